@@ -1,4 +1,7 @@
-"""The messages between control process and worker: JSON objects, each after its length as four bytes, network order.
+"""The messages between the control process (kubevip's main process) and a worker (a child that relays traffic).
+
+Each message is a JSON object, preceded by its length as four bytes in network order. The key `do` has the type of the
+message, and `id` names the listener or health check that the message is about.
 
 The order on a connection is kept; only the messages that say so are acknowledged. Times are durations in seconds.
 
@@ -10,21 +13,22 @@ control -> worker
 `update`              id, changed, removed, drain: as `backends`, with only the backends that are new or differ, and the
                       keys of the removed ones. New backends come last, unless `order` lists all keys
 `edit`                id, options, and the fields of `backends`: both apply at once, and no connection ends
-`close`               id, drain: stop listening, end connections after `drain`; again: a new end for a drain. With
-                      keepsIdle an idle connection of HTTP stays for one more request
-`ping`                nothing: to be answered
+`close`               id, drain: stop listening, and end connections after `drain`. A second `close` moves that end.
+                      With keepsIdle, an idle HTTP connection stays open for one more request
+`ping`                no fields: the worker has to answer
 worker -> control
 `health`              id, connections, waiting, down ({key: reason}), problem, and since it was opened accepted
                       (connections), connectErrors and traffic ({key: [connections, accepted, bytes]}); on changes, at
                       most one a second
 `checked`             id, found ({key: reason, "" if it passed}), problem: the results of a `watch` that have changed
 `closed`              id: nothing listens and nothing is relayed any more
-`pong`                nothing: the answer
+`pong`                no fields: the answer to `ping`
 ====================  ==================================================================================
 
-A backend is `{key, host, port, weight, isBackup, name, isEncrypted, illness, isUnchecked}`; `key` is opaque, `host` a
-literal address if the weight is above 0, `name` the host as it was configured. A backend of weight 0, or with an
-illness, gets no new connections and keeps its open ones. A client that has no other waits for one that `isUnchecked`.
+A backend is `{key, host, port, weight, isBackup, name, isEncrypted, illness, isUnchecked}`. `key` is opaque, `host` is
+a literal address if the weight is above 0, and `name` is the host as it was configured. `illness` says why the backend
+failed its health check. A backend of weight 0, or with an illness, gets no new connections and keeps its open ones.
+`isUnchecked` marks a backend whose first check is under way; a client that has no other backend waits for the result.
 """
 
 from __future__ import annotations

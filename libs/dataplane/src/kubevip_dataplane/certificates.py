@@ -1,4 +1,7 @@
-"""The server certificates of a listener: which of them serve each name, and their TLS contexts.
+"""Selects a listener's server certificate by the name that a client asks for (SNI), and builds the TLS contexts.
+
+Worker processes use `Certificates` to terminate TLS. `kubevip check` uses the same selection to warn about a
+certificate that no client can get. The names and the key type are read directly from a certificate's DER encoding.
 
 Standard library only; imported only where something is encrypted, because `ssl` takes 6 MB.
 """
@@ -49,9 +52,14 @@ def assign_names(identities: Sequence[Identity]) -> dict[str, tuple[int, ...]]:
     for index, identity in enumerate(identities):
         for name in identity.names:
             by_name.setdefault(name, {}).setdefault(identity.key_type, index)
-    assigned = {name: tuple((by_name.get(_wildcard_of(name), {}) | own).values()) for name, own in by_name.items()}
+
+    assigned: dict[str, tuple[int, ...]] = {}
+    for name, by_key_type in by_name.items():
+        of_wildcard = by_name.get(_wildcard_of(name), {})  # these add the key types that the name lacks
+        assigned[name] = tuple((of_wildcard | by_key_type).values())
     if identities:
-        assigned[""] = assigned[identities[0].names[0]] if identities[0].names else (0,)
+        default_names = identities[0].names
+        assigned[""] = assigned[default_names[0]] if default_names else (0,)
     return assigned
 
 
@@ -71,34 +79,37 @@ class Certificates:
 
     def __init__(self, wire: Message, contents: Contents, before: Certificates | None, *, is_http: bool) -> None:
         self._ca_file: str | None = wire["clientCaFile"]
-        self._is_needed = bool(wire["isClientCertificateNeeded"])
+        self._requires_client_certificate = bool(wire["isClientCertificateNeeded"])
         self._is_http = is_http
         self._min_version = wire["leastVersion"]
         self._ciphers = wire["ciphers"]
-        self._made: dict[object, ssl.SSLContext] = {}  # by all that they were made of
+        self._contexts: dict[object, ssl.SSLContext] = {}  # by the certificates and settings that each was built from
         self._by_name: dict[str, ssl.SSLContext] = {}
-        known = {} if before is None else before._made
+
+        known = {} if before is None else before._contexts
         ca_bundle = None if self._ca_file is None else tuple(contents.get(key_of([self._ca_file]), ()))
         pairs = [tuple(texts) for files in wire["certificates"] if (texts := contents.get(key_of(files)))]
         in_directory = contents.get(key_of((DIRECTORY, wire["folder"] or "")), [])
         pairs += [tuple(in_directory[start : start + 2]) for start in range(0, len(in_directory), 2)]
         identities = [read_identity(texts[0]) for texts in pairs] if ca_bundle != () else []
+
         for name, indexes in assign_names(identities).items():
             chosen = tuple(pairs[index] for index in indexes)
-            basis = (chosen, ca_bundle, self._is_needed, self._min_version, self._ciphers)
-            context = self._made.get(basis) or known.get(basis) or self._load(chosen, contents)
+            inputs = (chosen, ca_bundle, self._requires_client_certificate, self._min_version, self._ciphers)
+            context = self._contexts.get(inputs) or known.get(inputs) or self._load(chosen, contents)
             context.sni_callback = self._choose  # type: ignore[assignment]  # it gets the owner of the connection
-            self._made[basis] = self._by_name[name] = context
+            self._contexts[inputs] = self._by_name[name] = context
         self.context = self._by_name.get("")
         """The TLS context that a handshake begins with; None: there is no usable certificate."""
 
     def _load(self, pairs: Sequence[Sequence[str]], contents: Contents) -> ssl.SSLContext:
+        """Build a TLS context from the texts of certificates and their keys."""
         if self._ca_file is None:
             context = make_tls_context(is_server=True)
         else:
             with opened([self._ca_file], contents) as (ca_bundle,):
                 context = make_tls_context(ca_file=ca_bundle, is_server=True)
-            context.verify_mode = ssl.CERT_REQUIRED if self._is_needed else ssl.CERT_OPTIONAL
+            context.verify_mode = ssl.CERT_REQUIRED if self._requires_client_certificate else ssl.CERT_OPTIONAL
         if self._min_version == "1.3":
             context.minimum_version = ssl.TLSVersion.TLSv1_3
         if self._ciphers is not None:
@@ -114,6 +125,7 @@ class Certificates:
         return context
 
     def _choose(self, connection: TlsSocket, name: str | None, _context: ssl.SSLContext) -> None:
+        """Switch a handshake to the context for the server name. OpenSSL calls this on a ClientHello."""
         if name:
             connection.server_name = name = name.lower()
             found = self._by_name.get(name) or self._by_name.get(_wildcard_of(name))
@@ -134,6 +146,7 @@ def read_identity(pem: str) -> Identity:
 
 
 def _read_names(der: bytes) -> list[str]:
+    """Return the DNS names in the extension subjectAltName."""
     at = der.find(_SUBJECT_ALT_NAME)
     if at < 0:
         return []
@@ -145,11 +158,13 @@ def _read_names(der: bytes) -> list[str]:
 
 
 def _first_value(der: bytes) -> bytes:
-    return next(_values(der, 0), (0, b""))[1]
+    """Return the content of the first DER value in `der`."""
+    _, content = next(_values(der, 0), (0, b""))
+    return content
 
 
 def _values(der: bytes, at: int) -> Iterator[tuple[int, bytes]]:
-    """Yield tag and content of the values that stand one after the other (X.690 8.1)."""
+    """Yield tag and content of consecutive DER values (X.690 8.1)."""
     while at + 2 <= len(der):
         tag = der[at]
         length = der[at + 1]

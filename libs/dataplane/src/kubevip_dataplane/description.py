@@ -1,4 +1,9 @@
-"""Describes a proxy's load balancers, for `kubevip check` and `kubevip plan`."""
+"""Describes a proxy's load balancers, for `kubevip check` and `kubevip plan`.
+
+The proxy plugins call these functions to list their load balancers and firewall ports, and to find mistakes in their
+configuration. An `Outlook` is what such a command knows without a running daemon: the configuration, and facts about
+this machine. `balancer.places` locates a problem in the configuration file.
+"""
 
 from __future__ import annotations
 
@@ -42,7 +47,9 @@ def describe(workers: int | Literal["auto", "kernel"], outlook: Outlook, *, uses
 
 
 def _validate_own_address(balancer: LoadBalancer, outlook: Outlook, *, is_translated: bool) -> Iterator[Problem]:
-    if (own := balancer.own_address) is None:
+    """Check a `bindTo` that is a plain address instead of a virtual IP. `is_translated`: the kernel does NAT."""
+    own = balancer.own_address
+    if own is None:
         return
     if is_translated:
         yield balancer.places.problem(
@@ -57,18 +64,17 @@ def _openings(balancer: LoadBalancer, outlook: Outlook, is_translated: bool) -> 
     """Yield the ports to open in the firewall's input chain. With NAT, only packets for local backends pass it."""
     purpose = f"load balancer {balancer.name!r}"
     protocol = "udp" if balancer.protocol == "udp" else "tcp"
-    if (own_address := balancer.own_address) and own_address.is_loopback:
+    own_address = balancer.own_address
+    if own_address and own_address.is_loopback:
         return
     if not is_translated:
-        addresses = (
-            (own_address,)
-            if own_address and not own_address.is_unspecified
-            else tuple(it.address for it in _vips(balancer, outlook))
-        )
+        addresses = tuple(it.address for it in _vips(balancer, outlook))
+        if own_address and not own_address.is_unspecified:
+            addresses = (own_address,)
         yield Opening(purpose=purpose, protocol=protocol, port=balancer.port, destinations=addresses)
         return
     for backend in balancer.backends:
-        with suppress(ValueError):  # a name
+        with suppress(ValueError):  # the backend has a host name instead of an address
             if outlook.machine.device_of(own := ip_address(backend.address)):
                 yield Opening(
                     purpose=purpose, protocol=protocol, port=backend.port, destinations=(own,), is_translated=True
@@ -76,7 +82,7 @@ def _openings(balancer: LoadBalancer, outlook: Outlook, is_translated: bool) -> 
 
 
 def find_unknown_backends(balancer: LoadBalancer, section: str, routes: Iterable[Sequence[str]]) -> Iterator[Problem]:
-    """Yield a problem for each backend that one of `routes`, in the options `section`, names and `balancer` lacks."""
+    """Yield a problem for each backend of a route that `balancer` lacks. `section` is the key of the options."""
     known = set(map(str, balancer.backends))
     for index, names in enumerate(routes):
         for at, name in enumerate(names):
@@ -110,8 +116,10 @@ def find_tls_problems(balancer: LoadBalancer, section: str, tls: FrontTls | None
     used = {index for indexes in assign_names(identities).values() for index in indexes}
     for index, (path, file, _) in enumerate(readable):
         if index not in used:
-            why = "earlier ones have all its names, with the same key type"
-            why = why if identities[index].names else "it has no DNS name in subjectAltName, and is not the first"
+            if identities[index].names:
+                why = "earlier ones have all its names, with the same key type"
+            else:
+                why = "it has no DNS name in subjectAltName, and is not the first"
             message = f"no client gets the certificate in {file}, because {why}: remove it, or list it first"
             yield balancer.places.problem(message, section, "tls", *path, severity=Severity.WARNING)
     if isinstance(tls, WorkerTls) and tls.ciphers is not None:
@@ -151,7 +159,8 @@ def _find_unused_paths(balancer: LoadBalancer) -> Iterator[Problem]:
     """Report backend URLs with a path. It is an error only for HTTP, where a user would rely on the path."""
     severity = Severity.ERROR if balancer.protocol == "http" else Severity.WARNING
     for index, backend in enumerate(balancer.backends):
-        if path := path_of(backend):
+        path = path_of(backend)
+        if path:
             message = (
                 f"proxy {balancer.proxy} cannot use the path {path[:80]} of this url: remove it, or use proxy http"
             )
@@ -160,8 +169,10 @@ def _find_unused_paths(balancer: LoadBalancer) -> Iterator[Problem]:
 
 def _format_line(balancer: LoadBalancer, workers: int | str) -> str:
     on = ", ".join(balancer.bind_to) or balancer.own_address or "every address"
-    given = [f"those of source {name}" for name in balancer.backend_sources]
-    backends = " and ".join([show_backends(balancer.backends), *given] if balancer.backends or not given else given)
+    parts = [f"those of source {name}" for name in balancer.backend_sources]
+    if balancer.backends or not parts:
+        parts.insert(0, show_backends(balancer.backends))
+    backends = " and ".join(parts)
     if workers == "kernel":
         where = "kernel"
     elif workers == 1:
@@ -192,9 +203,9 @@ def show_backends(backends: Sequence[Backend]) -> str:
     network = ""
     for backend in backends:
         head, dot, last = backend.address.rpartition(".")
-        is_near = bool(dot) and head == network and backend.address.count(".") == 3
+        is_in_same_network = bool(dot) and head == network and backend.address.count(".") == 3
         weight = f" (weight {backend.weight})" if backend.weight != 1 else ""
-        shown.append((f".{last}:{backend.port}" if is_near else str(backend)) + weight)
+        shown.append((f".{last}:{backend.port}" if is_in_same_network else str(backend)) + weight)
         network = head
     return " ".join(shown)
 

@@ -1,4 +1,8 @@
-"""Finds programs that occupy the ports of load balancers, for `kubevip doctor`."""
+"""Finds programs that occupy the ports of load balancers, for `kubevip doctor`.
+
+Each proxy plugin calls `examine` with an `Outlook`, which has the load balancers of that proxy, the virtual IPs, and
+the daemon's status if the daemon runs.
+"""
 
 from __future__ import annotations
 
@@ -26,15 +30,16 @@ async def examine(outlook: Outlook) -> Sequence[Finding]:
     """
     if outlook.status is not None:
         return ()
-    return await to_thread.run_sync(lambda: list(_ports(outlook)))
+    return await to_thread.run_sync(lambda: list(_examine_ports(outlook)))
 
 
-def _ports(outlook: Outlook) -> Iterator[Finding]:
+def _examine_ports(outlook: Outlook) -> Iterator[Finding]:
     free: list[str] = []
     for balancer in outlook.load_balancers:
-        if holder := _holder(balancer, outlook):
+        occupant = _find_occupant(balancer, outlook)
+        if occupant:
             yield Finding(
-                fact=f"port {balancer.port} of load balancer {balancer.name!r} is taken: {holder}",
+                fact=f"port {balancer.port} of load balancer {balancer.name!r} is taken: {occupant}",
                 consequence="this node does not listen there; others hold the address, if they can",
                 remedy="end that program, have it listen on an address of its own, or choose another port",
             )
@@ -44,7 +49,8 @@ def _ports(outlook: Outlook) -> Iterator[Finding]:
         yield Finding(fact=f"nobody else has port {list_some(free, MOST_LISTED)}")
 
 
-def _holder(balancer: LoadBalancer, outlook: Outlook) -> str:
+def _find_occupant(balancer: LoadBalancer, outlook: Outlook) -> str:
+    """Describe the process that listens on an address and port of `balancer`; "" if there is none."""
     bound = [vip.socket_address for vip in outlook.vips if vip.name in balancer.bind_to]
     addresses: list[IPAddress | None] = [*bound] or [balancer.own_address]
     return next(filter(None, (find_holder(address, balancer.port) for address in addresses)), "")

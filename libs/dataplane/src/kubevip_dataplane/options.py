@@ -1,4 +1,8 @@
-"""User options for load balancers of several proxies. Imports nothing heavy: it is loaded by `kubevip check`."""
+"""The configuration classes that the proxies share: timeouts, limits, balancing and TLS.
+
+The docstrings of their fields become the configuration reference. The `wire` functions encode the options as JSON for
+the worker processes that relay the traffic. This module imports nothing heavy, because every `kubevip check` loads it.
+"""
 
 from __future__ import annotations
 
@@ -142,7 +146,8 @@ class RelayOptions:
     """
 
     def __attrs_post_init__(self) -> None:
-        if problems := self.find_problems():
+        problems = self.find_problems()
+        if problems:
             raise ValueError("; ".join(problems))
 
     def find_problems(self) -> list[str]:
@@ -289,7 +294,7 @@ class BackendTls:
 
 def find_pem_files(front: FrontTls | None, back: BackendTls) -> Iterator[tuple[tuple[str | int, ...], PemFiles]]:
     """Yield the files that `tls` and `backendTls` name, each with its path in the configuration."""
-    from kubevip_dataplane.pem import DIRECTORY  # a plugin's entry module loads this one, and no more of the library
+    from kubevip_dataplane.pem import DIRECTORY  # imported late, to keep the start of every command fast
 
     if front is not None:
         for index, certificate in enumerate(front.certificates):
@@ -306,18 +311,17 @@ def find_pem_files(front: FrontTls | None, back: BackendTls) -> Iterator[tuple[t
 
 def wire_check(check: BackendCheck) -> Message:
     """Encode `check` for a worker."""
+    min_status, max_status = check.statuses
     return {
         "type": check.type,
         "port": check.port,
         "host": check.host,
         "path": check.path,
-        "sendHex": check.sent_bytes.hex(),
-        "expectHex": check.expected_bytes.hex(),
-        "expectPattern": check.expect_pattern,
+        **_wire_step(check),
         "then": [_wire_step(step) for step in check.then] or None,
         "method": check.method,
-        "status": check.statuses[0] if check.status is not None else None,
-        "highestStatus": check.statuses[1],
+        "status": min_status if check.status is not None else None,
+        "highestStatus": max_status,
         "caFile": None if check.ca_file is None else str(check.ca_file),
         "intervalSeconds": check.interval,
         "retrySeconds": check.retry_interval,
@@ -330,7 +334,8 @@ def wire_check(check: BackendCheck) -> Message:
     }
 
 
-def _wire_step(step: CheckStep) -> Message:
+def _wire_step(step: BackendCheck | CheckStep) -> Message:
+    """Encode what one step sends and expects. The check itself is its first step."""
     return {
         "sendHex": step.sent_bytes.hex(),
         "expectHex": step.expected_bytes.hex(),
@@ -341,10 +346,11 @@ def _wire_step(step: CheckStep) -> Message:
 def name_routes(written: Sequence[tuple[str, str]]) -> list[str]:
     """Return a name for each route, given as (`name`, description). Unnamed routes get unique names."""
     counts = Counter(name or described for name, described in written)
-    return [
-        name or (described if counts[described] == 1 and described != DEFAULT_ROUTE else f"{described} #{number}")
-        for number, (name, described) in enumerate(written, 1)
-    ]
+    names: list[str] = []
+    for number, (name, described) in enumerate(written, 1):
+        is_unique = counts[described] == 1 and described != DEFAULT_ROUTE
+        names.append(name or (described if is_unique else f"{described} #{number}"))
+    return names
 
 
 def find_disagreements(key: str, routes: Iterable[tuple[Sequence[str], object]]) -> list[str]:

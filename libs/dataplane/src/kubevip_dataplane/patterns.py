@@ -1,5 +1,7 @@
 """Regular expressions for bytes that come from the network, with a limit on the time of each search.
 
+Worker processes use them for the patterns that users write in routes and health checks.
+
 Python's `re` backtracks, so one pattern can take hours for a short text. It runs signal handlers while it matches,
 which lets a timer end the search. The timer counts CPU time, so a busy machine does not trip it.
 """

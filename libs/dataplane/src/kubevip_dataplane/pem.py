@@ -1,7 +1,8 @@
-"""Reads and validates the files that listeners need, and passes their content to OpenSSL. Standard library only.
+"""Reads and validates the files that load balancers need, mostly certificates, and passes them to OpenSSL.
 
-The control process reads the files, and the workers get their content. So the last good content outlives a worker, and
-a node that stands by has it before a failover.
+The control process reads the files, and sends their content to the worker processes that relay the traffic. The last
+valid content therefore survives a worker's crash, and a standby node has it before a failover. Workers import this
+module, so it uses no third-party package.
 """
 
 from __future__ import annotations
@@ -67,8 +68,11 @@ def read_pem(files: Sequence[str]) -> list[str]:
 
     :raises OSError: naming the file that cannot be used.
     """
-    if files[0] in (DIRECTORY, PLAIN):
-        return _read_directory(files[1]) if files[0] == DIRECTORY else [read_text(files[1])]
+    if files[0] == DIRECTORY:
+        return _read_directory(files[1])
+    if files[0] == PLAIN:
+        return [read_text(files[1])]
+
     import ssl  # it takes 6 MB, which a node without TLS saves
 
     def refuse_password() -> bytes:  # without this OpenSSL would ask on the terminal
@@ -79,6 +83,7 @@ def read_pem(files: Sequence[str]) -> list[str]:
         raise PemError("it has no certificate in PEM", files[0])
     if len(files) > 1 and "PRIVATE KEY-----" not in texts[1]:
         raise PemError("it has no private key in PEM", files[1])
+
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     try:
         with opened(files, {key_of(files): texts}) as copies:
@@ -108,6 +113,7 @@ def list_directory(directory: str) -> list[PemFiles]:
 
 
 def _read_directory(directory: str) -> list[str]:
+    """Return the texts of all certificates and keys in `directory`. An error still carries the valid texts."""
     texts: list[str] = []
     failure = None
     for files in list_directory(directory):
@@ -132,7 +138,8 @@ def opened(files: Sequence[str], contents: Mapping[str, Sequence[str]] | None) -
     if contents is None:
         yield files
         return
-    if (texts := contents.get(key_of(files))) is None:
+    texts = contents.get(key_of(files))
+    if texts is None:
         raise PemError(f"{files[0]} cannot be used", files[0])
     with ExitStack() as stack:
         paths: list[str] = []

@@ -1,4 +1,9 @@
-"""The control process's side: workers, and listeners in them."""
+"""The API for the part of a proxy plugin that runs in the control process, which is kubevip's main process.
+
+A plugin starts its worker processes with `open_pool`, and gives the core a `WorkerProxy`, which opens listeners in
+those workers. Proxies that relay elsewhere, such as in the kernel, use single parts: `BackendWatch` for DNS and health
+checks, and `HealthTeller` for reports. `kubevip_dataplane.worker` is the API for the workers' side.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,9 @@
 """The worker that relays TCP connections: `python -P -m kubevip_dataplane.tcp`, started by `kubevip_dataplane.pool`.
 
+The control process sends the worker a listening socket for each load balancer, and `TcpRelay` makes a `TcpListener` for
+it. The listener picks the kind of connection for each client: plain, routed by the TLS server name, or with TLS
+terminated here.
+
 Standard library only.
 """
 
@@ -55,7 +59,7 @@ class TcpListener(BalancedListener[TcpSettings]):
         return RoutedConnection(self, client, host)
 
     def set_origin(self, connection: Relayed, origin: Origin) -> None:
-        """Keep the header, to pass it on."""
+        """Keep the client's PROXY header, to pass it on to the backend."""
         assert isinstance(connection, Connection)
         connection.origin = origin
 

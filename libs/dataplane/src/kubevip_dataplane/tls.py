@@ -1,6 +1,8 @@
-"""TLS on the sockets of the data path: the same calls as on a plain socket, and handshakes that never block.
+"""TLS for the worker processes that relay traffic: sockets with the usual calls, and handshakes that never block.
 
-For the worker process; imported only where something is encrypted, because `ssl` takes 6 MB.
+`start_handshake` wraps a connected socket in a `TlsSocket`. A `Handshake` gets the socket's events until the handshake
+is done, and then tells the owner of the connection. Import this module only where something is encrypted, because `ssl`
+takes 6 MB.
 """
 
 from __future__ import annotations
@@ -24,8 +26,8 @@ if TYPE_CHECKING:
 #: The events to watch for: OpenSSL may have to write before it can read, and the other way round.
 WATCH_TLS = select.EPOLLIN | select.EPOLLOUT | select.EPOLLRDHUP | select.EPOLLET
 
-_NONE = bytes(4)  # an int that is 0
-_WANTS = (ssl.SSLWantReadError, ssl.SSLWantWriteError)
+_ZERO = bytes(4)  # a C int, as FIONREAD returns it for an empty socket
+_WOULD_BLOCK = (ssl.SSLWantReadError, ssl.SSLWantWriteError)
 
 
 class _Socket(socket.SocketType):
@@ -79,20 +81,20 @@ class TlsSocket:
         return self._sock.getpeername()
 
     def shake(self) -> None:
-        """Go on with the handshake.
+        """Continue the handshake.
 
         :raises BlockingIOError: when the handshake waits for the peer.
         """
         try:
             self._tls.do_handshake()
-        except _WANTS:
+        except _WOULD_BLOCK:
             raise BlockingIOError from None
 
     def recv(self, size: int) -> bytes:
         """Receive up to `size` bytes; none at the end."""
         try:
             received: bytes = self._tls.read(size)
-        except _WANTS:
+        except _WOULD_BLOCK:
             raise BlockingIOError from None
         else:
             return received
@@ -101,14 +103,14 @@ class TlsSocket:
         """Receive into `buffer`; return how much, 0 at the end."""
         try:
             size: int = self._tls.read(len(buffer), buffer)
-        except _WANTS:
+        except _WOULD_BLOCK:
             raise BlockingIOError from None
         else:
             return size
 
     def has_waiting(self) -> bool:
         """Return whether received bytes are waiting. This is ten times cheaper than a read that finds nothing."""
-        return self._tls.pending() > 0 or ioctl(self.fileno(), FIONREAD, _NONE) != _NONE
+        return self._tls.pending() > 0 or ioctl(self.fileno(), FIONREAD, _ZERO) != _ZERO
 
     def send(self, data: bytes | memoryview) -> int:
         """Send as much of `data` as the socket takes; return how much that was."""
@@ -117,7 +119,7 @@ class TlsSocket:
             sent = self._tls.write(data)
             while sent < len(data):  # one record at a time, and no event says that there is room for the next
                 sent += self._tls.write(memoryview(data)[sent:])
-        except _WANTS:
+        except _WOULD_BLOCK:
             if not sent:
                 raise BlockingIOError from None
         return sent
@@ -126,7 +128,7 @@ class TlsSocket:
         """Signal the end of the data to send (close_notify)."""
         try:
             self._tls.shutdown()
-        except _WANTS:
+        except _WOULD_BLOCK:
             pass  # close_notify was sent; the peer has not answered yet
         else:
             self._sock.shutdown(how)
@@ -174,7 +176,7 @@ class Handshake:
         self._owner = whose
 
     def on_events(self, events: int) -> None:
-        """Go on with the handshake."""
+        """Continue the handshake."""
         try:
             self._sock.shake()
         except BlockingIOError:
@@ -216,7 +218,7 @@ def start_handshake(
 def client_context(
     *, ca_file: str | None, verify: bool, certificate: tuple[str, str] | None = None, contents: Contents | None = None
 ) -> ssl.SSLContext:
-    """Return the TLS context for a backend; without `ca_file` the CAs of the system count.
+    """Return the TLS context for a backend; without `ca_file` it trusts the CAs of the system.
 
     :param contents: the content of the files, from the control process; None: the files are read here.
     :raises OSError: when a file cannot be read, or has no usable certificate or key.

@@ -1,4 +1,7 @@
-"""The worker process of a proxy: its main function and the parts of its relay. Standard library only.
+"""The API for a proxy's worker process, which relays traffic for the control process. Standard library only.
+
+`run` is the worker's main function. The proxy supplies a *relay*, which makes a listener for each listening socket,
+usually from the classes that this module exports.
 
 A worker is started as `python -P -m <module> <descriptor> <parent>`. The descriptor is the worker's end of a socket
 pair, and the module calls `run`. The worker exits when the control process closes the other end. It ignores termination
@@ -91,7 +94,7 @@ IGNORED_SIGNALS = (
     signal.SIGPIPE,
 )
 
-#: Allocations between two runs of the collector: connections leave no cycles, so there is little for it to find.
+#: Allocations between two runs of the garbage collector. Connections leave no cycles, so it has little to find.
 _COLLECT_AFTER = 100_000
 
 _PR_SET_PDEATHSIG = 1

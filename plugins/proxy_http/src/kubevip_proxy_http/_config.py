@@ -1,4 +1,9 @@
-"""User settings: for the provider, and for each load balancer under `http:`."""
+"""The configuration classes of the proxy `http`.
+
+`HttpConfig` configures the proxy as a whole, and `HttpOptions` configures one load balancer, under its key `http`. The
+docstrings of their fields become the configuration reference. `wire_options` encodes the options as JSON for the worker
+processes that relay the traffic.
+"""
 
 from __future__ import annotations
 
@@ -232,7 +237,7 @@ def wire_options(options: HttpOptions, workers: int) -> Message:
         "reuseConnections": options.reuse_connections,
         "mostHeaderBytes": options.max_header_bytes,
         "cookieAffinity": options.cookie_affinity,
-        "routes": [_route(name, route, options) for name, route in zip(names, options.routes, strict=True)],
+        "routes": [_wire_route(name, route, options) for name, route in zip(names, options.routes, strict=True)],
         "isInWrittenOrder": options.route_order == "written",
         "usesDrained": any(it.cookie_affinity for it in options.routes) or bool(options.cookie_affinity),
         "errorPages": [
@@ -248,19 +253,19 @@ def wire_options(options: HttpOptions, workers: int) -> Message:
         "redirectToHttps": options.redirect_to_https,
         "needsBackends": not options.redirect_to_https and not any(route.answer for route in options.routes),
         "httpsPort": options.https_port,
-        "requestHeaders": _headers(options.request_headers),
-        "responseHeaders": _headers(options.response_headers),
+        "requestHeaders": _wire_headers(options.request_headers),
+        "responseHeaders": _wire_headers(options.response_headers),
         "latencyBounds": RequestCounts.BOUNDS_SECONDS,
         "trustedProxies": [str(network) for network in options.trusted_proxies],
         "requestId": options.request_id,
         "accessLog": None if options.access_log is None else (str(options.access_log.file), options.access_log.format),
         "tls": None if options.tls is None else options.tls.wire(),
-        "backendTls": _back(options.backend_tls),
+        "backendTls": _wire_backend_tls(options.backend_tls),
         "pemFiles": [files for _, files in options.find_files()],
     }
 
 
-def _route(name: str, route: Route, options: HttpOptions) -> Message:
+def _wire_route(name: str, route: Route, options: HttpOptions) -> Message:
     """Encode a route. `own` holds the options that the route overrides, under the load balancer's keys."""
     redirects = options.redirect_to_https if route.redirect_to_https is None else route.redirect_to_https
     own = {
@@ -272,30 +277,30 @@ def _route(name: str, route: Route, options: HttpOptions) -> Message:
         "responseSeconds": route.response_timeout,
         "idleSeconds": route.idle_timeout,
     }
+    only_redirects = redirects and not route.backends
+    only_restricts = not route.takes_requests and options.route_order == "written"
     wire = {
         "name": name,
         "host": route.host,
         "path": route.path,
-        "when": [_condition(it) for it in route.when],
+        "when": [_wire_condition(it) for it in route.when],
         "backends": route.backends,
         "answer": None if route.answer is None else asdict(route.answer),
         "isGuard": not route.takes_requests,
-        "needsBackends": route.answer is None
-        and (bool(route.backends) or not redirects)
-        and (route.takes_requests or options.route_order != "written"),
+        "needsBackends": route.answer is None and not only_redirects and not only_restricts,
         "replacePrefix": route.replace_prefix,
         "rewritePath": [(it.pattern, it.to) for it in route.rewrite_path],
         "sourceRanges": [str(network) for network in route.source_ranges],
         "redirectToHttps": redirects,
-        "requestHeaders": _headers(route.request_headers or Headers()),
-        "responseHeaders": _headers(route.response_headers or Headers()),
+        "requestHeaders": _wire_headers(route.request_headers or Headers()),
+        "responseHeaders": _wire_headers(route.response_headers or Headers()),
         "healthCheck": None if route.health_check is None else wire_check(route.health_check),
         "own": {key: value for key, value in own.items() if value is not None},
     }
-    return wire if route.backend_tls is None else {**wire, "backendTls": _back(route.backend_tls)}
+    return wire if route.backend_tls is None else {**wire, "backendTls": _wire_backend_tls(route.backend_tls)}
 
 
-def _condition(condition: Condition) -> Message:
+def _wire_condition(condition: Condition) -> Message:
     ((test, texts),) = condition.tests.items()
     return {
         "part": condition.of,
@@ -307,13 +312,14 @@ def _condition(condition: Condition) -> Message:
     }
 
 
-def _headers(headers: Headers) -> Message:
-    replaced, added = ({name: str(value).strip() for name, value in it.items()} for it in (headers.set, headers.add))
+def _wire_headers(headers: Headers) -> Message:
+    replaced = {name: str(value).strip() for name, value in headers.set.items()}
+    added = {name: str(value).strip() for name, value in headers.add.items()}
     of_client = headers.client_address if isinstance(headers, RequestHeaders) else ()
     return {"set": replaced, "remove": headers.remove, "add": added, "clientAddress": of_client}
 
 
-def _back(tls: BackendTls) -> Message:
+def _wire_backend_tls(tls: BackendTls) -> Message:
     return {
         "caFile": None if tls.ca_file is None else str(tls.ca_file),
         "verify": tls.verify,

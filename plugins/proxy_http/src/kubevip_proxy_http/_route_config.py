@@ -1,4 +1,8 @@
-"""User settings of a route: the requests that it takes, and what it does with them."""
+"""The configuration classes for the routes of an HTTP load balancer.
+
+A route selects requests by host, path and further conditions, and says what happens to them. Each class validates its
+values when the configuration is loaded, and the docstrings of its fields become the configuration reference.
+"""
 
 from __future__ import annotations
 
@@ -69,7 +73,7 @@ class RequestHeaders(Headers):
 
     def __attrs_post_init__(self) -> None:
         super().__attrs_post_init__()
-        Headers(remove=self.client_address)  # the same names are refused
+        Headers(remove=self.client_address)  # raises an error for names that cannot be changed
 
 
 @frozen(kw_only=True)
@@ -310,9 +314,9 @@ class Route:
             raise ValueError(why)
         if len(self.name) > 200 or not self.name.isprintable():
             raise ValueError("name: expected up to 200 characters that print")
-        spans = {"connectTimeout": self.connect_timeout, "responseTimeout": self.response_timeout}
-        spans["idleTimeout"] = self.idle_timeout
-        problems = find_bad_timeouts(**{key: span for key, span in spans.items() if span is not None})
+        timeouts = {"connectTimeout": self.connect_timeout, "responseTimeout": self.response_timeout}
+        timeouts["idleTimeout"] = self.idle_timeout
+        problems = find_bad_timeouts(**{key: seconds for key, seconds in timeouts.items() if seconds is not None})
         problems += find_bad_cookie(self.cookie_affinity)
         if problems:
             raise ValueError("; ".join(problems))
@@ -322,8 +326,8 @@ class Route:
         """Whether the route serves requests, as opposed to only restricting them with `sourceRanges`."""
         keys = (self.answer, self.replace_prefix, self.redirect_to_https, self.request_headers, self.response_headers)
         choice = (self.cookie_affinity, self.client_affinity, self.balance, self.reuse_connections)
-        spans = (self.connect_timeout, self.response_timeout, self.idle_timeout)
-        return bool(self.backends or self.rewrite_path) or any(it is not None for it in (*keys, *choice, *spans))
+        timeouts = (self.connect_timeout, self.response_timeout, self.idle_timeout)
+        return bool(self.backends or self.rewrite_path) or any(it is not None for it in (*keys, *choice, *timeouts))
 
     def why_misread(self) -> str:
         """Return why the route probably does not match what its author intended; "" if it looks right."""
@@ -348,7 +352,7 @@ def find_bad_cookie(name: str | None) -> list[str]:
 def _count_groups(pattern: str) -> int:
     """Return the number of groups in a regular expression.
 
-    :raises ValueError: when `pattern` is none.
+    :raises ValueError: when `pattern` is not a valid regular expression.
     """
     from kubevip_dataplane.patterns import compile_pattern  # every command loads this module, and few need that one
 

@@ -1,4 +1,9 @@
-"""The worker process: `python -P -m kubevip_proxy_http._worker`, started by `kubevip_dataplane.pool`."""
+"""The worker process that relays HTTP: `python -P -m kubevip_proxy_http._worker`.
+
+The control process starts it through `kubevip_dataplane.pool`, and sends it a listening socket for each load balancer.
+`HttpRelay` makes a listener for each socket. `targets` are the backends, and through `notices` the listener reports its
+changes.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,10 @@
-"""HTTP balancing in user space: `proxy: http`, the default for `type: http`."""
+"""HTTP balancing in user space: `proxy: http`, the default for `type: http`.
+
+This is the plugin's entry module. It registers a `Provider`: the record from which the core learns the proxy's name,
+its configuration classes and its functions. The daemon calls `open_http`, `kubevip check` and `kubevip plan` call
+`describe_http`, and `kubevip doctor` calls `examine_http`. An `Outlook` is what those commands know about the
+configuration and this machine. Imports are late, because every command loads this module.
+"""
 
 from __future__ import annotations
 
@@ -42,7 +48,8 @@ def describe_http(config: HttpConfig, outlook: Outlook) -> Description:
     described = describe(config.workers, outlook, uses_paths=True)
     problems = [*described.problems]
     for balancer in outlook.load_balancers:
-        if isinstance(options := balancer.options.get(balancer.proxy), HttpOptions):
+        options = balancer.options.get(balancer.proxy)
+        if isinstance(options, HttpOptions):
             problems += find_unknown_backends(balancer, "http", (route.backends for route in options.routes))
             problems += find_broken_files(balancer, "http", options.find_files(), outlook)
             checks = (route.health_check for route in options.routes)
@@ -55,7 +62,8 @@ def describe_http(config: HttpConfig, outlook: Outlook) -> Description:
 def _find_likely_mistakes(balancer: LoadBalancer, options: HttpOptions, outlook: Outlook) -> Iterator[Problem]:
     """Report routes that probably do not match as intended, and an access log whose directory is missing."""
     for index, route in enumerate(options.routes):
-        if why := route.why_misread():  # for a route with sourceRanges or an answer, this is already an error
+        why = route.why_misread()
+        if why:  # for a route with sourceRanges or an answer, this is already an error
             yield balancer.places.problem(why, "http", "routes", index, severity=Severity.WARNING)
     if options.access_log is None:
         return

@@ -1,4 +1,9 @@
-"""User settings: for the provider, and for each load balancer under `tcp:`."""
+"""The configuration classes of the proxy `tcp`.
+
+`TcpConfig` configures the proxy as a whole, and `TcpOptions` configures one load balancer, under its key `tcp`. The
+docstrings of their fields become the configuration reference. `wire_options` encodes the options as JSON for the worker
+processes that relay the traffic.
+"""
 
 from __future__ import annotations
 
@@ -67,10 +72,9 @@ class Route:
     """
 
     def __attrs_post_init__(self) -> None:
-        is_end = self.server_name[:1] == "*" and self.server_name[1:2] != "."
-        check_host_pattern(
-            self.server_name[1:] if is_end and self.server_name[1:2] not in ("", "*") else self.server_name
-        )
+        name = self.server_name
+        is_partial_label = name.startswith("*") and name[1:2] not in ("", ".", "*")  # as in *build.example.org
+        check_host_pattern(name[1:] if is_partial_label else name)
         if not self.backends:
             raise ValueError("backends lists nothing: name the backends that serve this name")
 
@@ -116,14 +120,14 @@ def wire_options(options: TcpOptions, workers: int) -> Message:
     """Return the options for each of `workers` processes; they share the connections evenly."""
     return options.wire(workers) | {
         "proxyProtocol": options.proxy_protocol,
-        "routes": [_route(route) for route in options.routes],
+        "routes": [_wire_route(route) for route in options.routes],
         "sourceRanges": [str(it) for it in options.source_ranges],
         "tls": None if options.tls is None else options.tls.wire(),
         "pemFiles": [files for _, files in options.find_files()],
     }
 
 
-def _route(route: Route) -> Message:
+def _wire_route(route: Route) -> Message:
     return {
         "name": route.name or route.server_name,
         "serverName": route.server_name,

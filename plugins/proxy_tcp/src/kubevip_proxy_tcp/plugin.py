@@ -1,4 +1,10 @@
-"""TCP balancing in user space: `proxy: tcp`, the default for `type: tcp`."""
+"""TCP balancing in user space: `proxy: tcp`, the default for `type: tcp`.
+
+This is the plugin's entry module. It registers a `Provider`: the record from which the core learns the proxy's name,
+its configuration classes and its functions. The daemon calls `open_tcp`, `kubevip check` and `kubevip plan` call
+`describe_tcp`, and `kubevip doctor` calls `examine_tcp`. An `Outlook` is what those commands know about the
+configuration and this machine. Imports are late, because every command loads this module.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +46,8 @@ def describe_tcp(config: TcpConfig, outlook: Outlook) -> Description:
     described = describe(config.workers, outlook)
     problems = [*described.problems]
     for balancer in outlook.load_balancers:
-        if isinstance(options := balancer.options.get(balancer.proxy), TcpOptions):
+        options = balancer.options.get(balancer.proxy)
+        if isinstance(options, TcpOptions):
             problems += find_unknown_backends(balancer, "tcp", (route.backends for route in options.routes))
             problems += find_broken_files(balancer, "tcp", options.find_files(), outlook)
             problems += find_tls_problems(balancer, "tcp", options.tls)

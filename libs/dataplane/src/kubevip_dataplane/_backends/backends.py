@@ -284,10 +284,12 @@ class Backends:
     def _usable(self, eligible: _Candidates, now: float, tried: Collection[Target]) -> Sequence[int]:
         """Return the backends that are up; else the backups; else the backends that refused."""
         main = self._untried(eligible.main, tried)
-        if usable := [index for index in main if self._is_usable(self._targets[index], now)]:
+        usable = [index for index in main if self._is_usable(self._targets[index], now)]
+        if usable:
             return usable
         backups = self._untried(eligible.backups, tried)
-        if usable := [index for index in backups if self._is_usable(self._targets[index], now)]:
+        usable = [index for index in backups if self._is_usable(self._targets[index], now)]
+        if usable:
             return usable[:1] if self._has_one_backup else usable
         return [index for index in (main if eligible.main else backups) if not self._targets[index].is_silent]
 

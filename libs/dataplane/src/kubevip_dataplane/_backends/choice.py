@@ -1,5 +1,7 @@
 """The two balancing algorithms: smooth weighted round robin, and rendezvous hashing for sticky sessions.
 
+The *candidates* are backends. The workers of the proxies tcp and http, and the proxy nft, choose with these classes.
+
 Round robin: at each choice, every candidate's credit grows by its weight. The candidate with the highest credit is
 chosen, and its credit is reduced by the sum of all weights. So each candidate is chosen in proportion to its weight,
 and the choices of a heavy candidate are spread over the cycle.
@@ -79,5 +81,6 @@ class Rendezvous:
 
 
 def _score(digest: bytes, weight: int) -> float:
+    """Turn a hash into a score, such that each candidate wins in proportion to its weight."""
     share = (int.from_bytes(digest, "big") + 0.5) / 2**64  # between 0 and 1, never either
-    return -weight / math.log(share)  # so that each wins as often as its weight says
+    return -weight / math.log(share)

@@ -1,5 +1,8 @@
 """Finds the differences between two states of a listener's backends, so that only changed backends cost work.
 
+The control process uses this module in both directions: it sends its worker processes only the backends that differ,
+and it adds up only those of their counters that differ. A *key* is the text that identifies a backend.
+
 Comparing a thousand entries that are the same objects takes some 50 µs. Building or encoding them takes 100 times more.
 """
 
@@ -32,7 +35,8 @@ def encode_update(before: dict[str, Message], after: dict[str, Message]) -> Mess
         return update if keys else None
     update["removed"] = [key for key in keys if key not in after]
     update["changed"] = [wire for key, wire in after.items() if key in keys]
-    if [key for key in before | after if key in after] != [*after]:  # new backends would come last
+    implied_order = [key for key in before | after if key in after]  # a worker appends new backends at the end
+    if implied_order != [*after]:
         update["order"] = [*after]
     return update
 
@@ -52,7 +56,8 @@ class Sums(Generic[T]):
         """Return the sums of the workers' current reports. The result is valid until the next call."""
         pairs = zip_longest(self._reports, reports, fillvalue=dict[str, Any]())
         for key in set[str]().union(*(find_changed(before, after) for before, after in pairs)):
-            if counts := [report[key] for report in reports if key in report]:
+            counts = [report[key] for report in reports if key in report]
+            if counts:
                 self._sums[key] = self._add(counts)
             else:
                 del self._sums[key]

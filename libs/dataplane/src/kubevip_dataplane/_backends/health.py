@@ -1,9 +1,14 @@
-"""Reports a listener's health to the core and to the log: whenever it changes."""
+"""Reports the health of a listener's backends to the core, and logs when a backend goes down or comes up.
+
+A proxy keeps one `HealthTeller` for each listener (a load balancer on one address and port), and calls `tell` with all
+that it currently knows. The core gets a report only if something has changed, and shows it in `kubevip status` and in
+metrics.
+"""
 
 from __future__ import annotations
 
 import logging
-from time import time  # noqa: TID251 -- since when a backend is down is for people and decides nothing
+from time import time  # noqa: TID251 -- the time at which a backend went down is only displayed
 from typing import TYPE_CHECKING, Any
 
 from attrs import frozen
@@ -114,11 +119,13 @@ class HealthTeller:
         :param requests: the request counts of each backend, by the same keys. Counts under other keys are added only to
             the listener's total. None means that requests are not counted.
         :param problem: why the listener cannot serve, if the caller knows a better reason than the backends' states.
+        :param is_broken: as in `kubevip.ListenerHealth`; so are `is_unusable` and `shortfall`.
         :param warning: a fault that no client notices yet.
         :param routes: the backends of each route, by its name; `route_requests` has its requests, if they are counted.
         """
         changed = self._set_backends(backends) | self._set_down(down) | self._set_counts(traffic, requests)
         self._update_rows(changed, default_traffic)
+
         used = self._used
         down = self._down
         known = tuple(self._rows.values())
@@ -128,6 +135,7 @@ class HealthTeller:
         elif not used and self.needs_backends:
             lack = f"all of its {len(known)} backends are drained" if known else "it has no backends"
             problem = problem or f"{lack}: clients are turned away"
+
         health = ListenerHealth(
             connections=connections,
             waiting=waiting,
@@ -150,6 +158,7 @@ class HealthTeller:
             shortfall=shortfall,
             requests=self._all_requests,
         )
+
         if health == self._reported:
             return None
         if health.warning and (self._reported is None or self._reported.warning != health.warning):
@@ -190,6 +199,7 @@ class HealthTeller:
         return changed
 
     def _update_rows(self, changed: set[str], default_traffic: Traffic | None) -> None:
+        """Rebuild the status rows of the backends in `changed`, and log the backends that went down or came up."""
         now = time()
         went_down: list[BackendHealth] = []
         came_up: list[BackendHealth] = []

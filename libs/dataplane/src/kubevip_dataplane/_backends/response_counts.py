@@ -1,4 +1,8 @@
-"""Counts responses by class of status and by latency, for `kubevip.RequestCounts`."""
+"""Counts HTTP responses by class of status (such as 2xx) and by latency.
+
+A worker process counts each response, and sends the counters to the control process. There they become a
+`kubevip.RequestCounts`, for the status and the metrics.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +11,7 @@ from operator import add
 
 
 class Tally:
-    """The responses of one backend, or of the proxy itself.
+    """The response counters of one backend, of one route, or of the proxy itself.
 
     :param bounds: the upper bounds of the latency buckets, in seconds, in ascending order.
     """
@@ -18,7 +22,7 @@ class Tally:
         self._bounds = bounds
         self._by_digit = [0] * 10  # by the first digit of the status
         self._by_latency = [0] * (len(bounds) + 1)
-        self._seconds = 0.0
+        self._seconds = 0.0  # the sum of all latencies
 
     def count(self, status: int, seconds: float) -> None:
         """Count a response whose headers arrived `seconds` after the headers of its request."""

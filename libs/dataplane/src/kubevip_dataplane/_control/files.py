@@ -1,5 +1,8 @@
 """Reads the files that listeners need, such as certificates, and reloads them when they change.
 
+The control process has one `Files` for each proxy. A listener or a health check *follows* the files that it needs, and
+is called back when their content changes. The worker processes get the content in messages.
+
 If a file becomes invalid, its last valid content stays in use.
 """
 
@@ -42,13 +45,15 @@ class Files:
 
     def __init__(self, inherited: Contents | None = None) -> None:
         self._inherited = inherited or {}
+        # By owner: its files, and its callback.
         self._followers: dict[object, tuple[frozenset[PemFiles], Callable[[], None]]] = {}
         self._snapshots: Mapping[PemFiles, _Snapshot] = {}
         self._wake = Event()
 
     def follow(self, owner: object, wanted: Iterable[PemFiles], changed: Callable[[], None]) -> None:
         """Replace the files that `owner` follows by `wanted`, and call `changed` when they change."""
-        if files := frozenset(wanted):
+        files = frozenset(wanted)
+        if files:
             self._followers[owner] = files, changed
             if not self.has_read(files):
                 self._wake.set()
@@ -69,7 +74,7 @@ class Files:
         return {key_of(files): it.texts for files, it in snapshots if it is not None and it.texts is not None}
 
     def find_problem(self, wanted: Iterable[PemFiles]) -> str:
-        """Return why the first broken one of `wanted` cannot be used; "" if all can."""
+        """Return the error of the first invalid entry of `wanted`; "" if all are valid."""
         return next((it.problem for files in wanted if (it := self._snapshots.get(files)) and it.problem), "")
 
     def find_unusable(self, wanted: Iterable[PemFiles]) -> str:
@@ -83,15 +88,18 @@ class Files:
         while True:
             self._wake = Event()
             before = self._snapshots
-            wanted = {files for some, _ in self._followers.values() for files in some}
+            wanted = {files for followed, _ in self._followers.values() for files in followed}
             self._snapshots = await in_background(lambda: self._read_all(wanted), limiter) if wanted else {}  # noqa: B023
+
             changed = {files for files, it in self._snapshots.items() if files not in before or before[files] is not it}
             for files in changed & before.keys():
                 if not self._snapshots[files].problem:
                     logger.info("read again file=%s", files[-1])
-            for some, callback in tuple(self._followers.values()) if changed else ():
-                if not some.isdisjoint(changed):
-                    callback()
+            if changed:
+                for followed, callback in tuple(self._followers.values()):
+                    if not followed.isdisjoint(changed):
+                        callback()
+
             with move_on_after(POLL_SECONDS if self._followers else None):
                 await self._wake.wait()
 

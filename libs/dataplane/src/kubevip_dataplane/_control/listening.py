@@ -1,4 +1,9 @@
-"""Opens listening sockets in the control process."""
+"""Opens the listening sockets of load balancers in the control process, which passes them to its worker processes.
+
+A *listener* is a load balancer on one address and port. It is *bound* if that address is a virtual IP. A bound listener
+may listen only during its *tenure*, the period in which this node holds the virtual IP. Binding and listening are
+separate steps, so that a standby node can bind in advance.
+"""
 
 from __future__ import annotations
 
@@ -92,7 +97,7 @@ def listen_now(listener: Listener, sockets: Sequence[socket.socket]) -> None:
     """Let `sockets` listen.
 
     :raises ProxyError: when the tenure of a bound listener is over.
-    :raises OSError: when the machine refuses.
+    :raises OSError: when the kernel refuses.
     """
     if listener.tenure is not None and listener.tenure.remaining_seconds <= 0:
         raise ProxyError(
@@ -123,6 +128,7 @@ def close_sockets(sockets: Sequence[socket.socket]) -> None:
 
 
 def _open(listener: Listener, *, is_shared: bool) -> socket.socket:
+    """Return one bound socket. For a listener on all addresses, try IPv6 with dual stack first, and then IPv4."""
     address = listener.address
     if address is not None:
         family = socket.AF_INET6 if address.version == 6 else socket.AF_INET
@@ -139,6 +145,7 @@ def _open(listener: Listener, *, is_shared: bool) -> socket.socket:
 def _open_at(
     listener: Listener, family: socket.AddressFamily, host: str, *, interface: str = "", is_shared: bool
 ) -> socket.socket:
+    """Return a socket that is bound to `host`, even if this machine does not have that address yet."""
     opened = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
     try:
         opened.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -169,16 +176,17 @@ def _allow_resets_after_address_removal(opened: socket.socket, family: socket.Ad
     """Allow the kernel to reset connections after their address has left this machine (ip(7), IP_TRANSPARENT).
 
     Otherwise the kernel refuses to send from that address, and clients would hang. Accepted sockets inherit the option.
-    Setting it needs CAP_NET_ADMIN or CAP_NET_RAW; without these, the new holder resets the clients.
+    Setting it needs CAP_NET_ADMIN or CAP_NET_RAW; without these, the next node with the address resets the clients.
     """
-    option = (
-        (socket.IPPROTO_IPV6, _IPV6_TRANSPARENT) if family == socket.AF_INET6 else (socket.IPPROTO_IP, _IP_TRANSPARENT)
-    )
     with contextlib.suppress(OSError):
-        opened.setsockopt(*option, 1)
+        if family == socket.AF_INET6:
+            opened.setsockopt(socket.IPPROTO_IPV6, _IPV6_TRANSPARENT, 1)
+        else:
+            opened.setsockopt(socket.IPPROTO_IP, _IP_TRANSPARENT, 1)
 
 
 async def _explain(listener: Listener, error: OSError) -> str:
+    """Return the message for a failure to bind or listen, with a remedy where one is known."""
     endpoint = show_place(listener.address, listener.port)
     start = f"load balancer {listener.name!r} cannot listen on {endpoint}/tcp: "
     if error.errno == errno.EADDRINUSE:

@@ -1,5 +1,8 @@
 """Resolves backends that are given by host name. Each address of a name becomes a separate backend.
 
+The control process has one `Names` for each proxy. A listener *follows* the names of its backends, and is called back
+when their addresses change.
+
 Lookups run in daemon threads. getaddrinfo cannot be interrupted, and blocks for a minute if the DNS server is down. At
 exit the interpreter waits for the worker threads of asyncio and anyio, so a lookup in those threads would delay the
 shutdown past its deadline. The interpreter does not wait for daemon threads.
@@ -36,7 +39,7 @@ RETRY_SECONDS = 2.0
 GONE_SECONDS = 30.0
 
 #: If the first lookup of a name takes longer than this, the addresses that an earlier process saved are used.
-PATIENCE_SECONDS = 0.5
+FIRST_LOOKUP_SECONDS = 0.5
 
 #: The reason of a backend whose first lookup is under way.
 BEING_LOOKED_UP = "its address is being looked up"
@@ -44,13 +47,13 @@ BEING_LOOKED_UP = "its address is being looked up"
 #: The errors by which a resolver that works says that a name has no address (NXDOMAIN and NODATA, RFC 2308).
 _NO_SUCH_NAME = (socket.EAI_NONAME, socket.EAI_NODATA)
 
-#: Lookups at a time. Each takes a thread until the resolver answers or gives up.
+#: The maximum number of concurrent lookups. Each takes a thread until the resolver answers or gives up.
 MAX_LOOKUPS = 32
 
 #: Results within this time are reported together, so that a listener with 1,000 names is not updated 1,000 times.
 BATCH_SECONDS = 0.1
 
-
+#: Any port would do for the test of a route, because connecting a UDP socket sends no packet.
 _DISCARD_PORT = 9
 
 
@@ -88,18 +91,20 @@ class Names:
 
     def __init__(self, state_dir: Path | None = None) -> None:
         self._saved = SavedAddresses(None if state_dir is None else state_dir / "names")
-        self._gone_since: dict[str, float] = {}
+        self._gone_since: dict[str, float] = {}  # by name: when DNS began to report that the name does not exist
+        # By owner: its names, and its callback.
         self._followers: dict[object, tuple[frozenset[str], Callable[[], None]]] = {}
         self._addresses: dict[str, Sequence[str]] = {}
-        self._problems: dict[str, str] = {}
-        self._due: dict[str, float] = {}
+        self._problems: dict[str, str] = {}  # by name: the last error of a lookup
+        self._due: dict[str, float] = {}  # by name: when to look it up again
         self._in_progress: set[str] = set()
-        self._changed: set[str] = set()
+        self._changed: set[str] = set()  # the names whose followers still have to be called
         self._wake = Event()
 
     def follow(self, owner: object, backends: Iterable[Backend], changed: Callable[[], None]) -> None:
         """Replace the names that `owner` follows by those of `backends`, and call `changed` when a result changes."""
-        if names := frozenset(backend.address for backend in backends if not is_literal(backend.address)):
+        names = frozenset(backend.address for backend in backends if not is_literal(backend.address))
+        if names:
             self._followers[owner] = names, changed
             self._wake.set()
         else:
@@ -121,24 +126,27 @@ class Names:
         pending: set[str] = set()
         aliases: dict[str, list[str]] = {}
         for configured in backends:
-            each = [
+            by_address = [
                 evolve(configured, address=it, host=configured.address)
                 for it in self._addresses.get(configured.address, ())
             ]
-            for backend in each:
+            for backend in by_address:
                 aliases.setdefault(str(backend), []).append(str(configured))
-            if not each and not is_literal(configured.address):
+            if not by_address and not is_literal(configured.address):
                 unknown[str(configured)] = self._problems.get(configured.address, BEING_LOOKED_UP)
                 if configured.address not in self._problems:
                     pending.add(str(configured))
-            for backend in each or (configured,):
-                if (key := str(backend)) not in found or backend.weight > found[key].weight:
+            for backend in by_address or (configured,):
+                key = str(backend)
+                if key not in found or backend.weight > found[key].weight:
                     found[key] = backend
         return Resolved(tuple(found.values()), unknown, aliases, frozenset(pending))
 
     def find_problem(self, backends: Iterable[Backend]) -> str:
         """Return a message about the first of `backends` whose name no longer exists; "" if there is none."""
-        name = next((it.address for it in backends if it.address in self._gone_since), "") if self._gone_since else ""
+        if not self._gone_since:
+            return ""
+        name = next((it.address for it in backends if it.address in self._gone_since), "")
         if name in self._addresses:
             return f"the name {name} no longer exists: its last addresses are dropped after {GONE_SECONDS:g} s"
         return name and f"the name {name} does not exist: fix or remove that backend"
@@ -155,11 +163,13 @@ class Names:
                 for known in (self._addresses, self._problems, self._due, self._gone_since):
                     for name in known.keys() - wanted:
                         del known[name]
+
                 now = current_time()
                 for name in wanted - self._in_progress:
                     if self._due.get(name, now) <= now:
                         self._in_progress.add(name)
                         tg.start_soon(self._resolve, name, limiter)
+
                 if has_reported or len(wanted) > MAX_LOOKUPS:
                     await sleep(BATCH_SECONDS)
                 due = (self._due[name] - current_time() for name in wanted - self._in_progress)
@@ -167,6 +177,7 @@ class Names:
                     await self._wake.wait()
 
     def _report_changes(self) -> bool:
+        """Call the followers of the names that have changed; return whether any name had changed."""
         changed = self._changed
         self._changed = set()
         if changed:
@@ -176,18 +187,21 @@ class Names:
         return bool(changed)
 
     def _state_of(self, name: str) -> object:
+        """Return all that followers can see of `name`, to detect a change."""
         return self._addresses.get(name) or self._problems.get(name), name in self._gone_since
 
     async def _resolve(self, name: str, limiter: CapacityLimiter) -> None:
+        """Look `name` up once, then record and save the result. A slow first lookup falls back on saved addresses."""
         is_first = name not in self._due
         answer: Sequence[str] | OSError = ()
         async with create_task_group() as tg:
             if is_first:
-                tg.start_soon(self._use_saved, name, PATIENCE_SECONDS)
+                tg.start_soon(self._use_saved, name, FIRST_LOOKUP_SECONDS)
             answer = await _look_up(name, limiter)
             tg.cancel_scope.cancel()
         if is_first and isinstance(answer, OSError) and answer.errno not in _NO_SUCH_NAME:
             await self._use_saved(name, 0.0)
+
         before = self._state_of(name)
         self._record(name, answer)
         self._in_progress.discard(name)
@@ -200,6 +214,7 @@ class Names:
             await self._saved.save(name, ())
 
     def _record(self, name: str, answer: Sequence[str] | OSError) -> None:
+        """Store the result of a lookup, and schedule the next lookup."""
         now = current_time()
         if not isinstance(answer, OSError):
             self._addresses[name] = answer
@@ -214,7 +229,8 @@ class Names:
     async def _use_saved(self, name: str, after_seconds: float) -> None:
         """Use the addresses that an earlier process saved, because DNS does not answer."""
         await sleep(after_seconds)
-        if (addresses := await self._saved.load(name)) and name not in self._addresses:
+        addresses = await self._saved.load(name)
+        if addresses and name not in self._addresses:
             logger.info("the resolver is away: using the saved addresses name=%s", name)
             self._addresses[name] = addresses
             self._changed.add(name)
@@ -240,12 +256,12 @@ class Lookup:
         self._name = name
         self._answer: list[str] = []
         self._error: Exception | None = None
-        self._done, self._theirs = socket.socketpair()  # the thread closes its end when it is done
+        self._done, self._thread_end = socket.socketpair()  # the thread closes its end when it is done
         try:
             Thread(target=self._resolve, name=f"resolve {name}", daemon=True).start()
         except RuntimeError as error:
             self._done.close()
-            self._theirs.close()
+            self._thread_end.close()
             raise OSError(errno.EAGAIN, "cannot start a thread for the lookup; raise the task limit") from error
 
     async def answer(self) -> list[str]:
@@ -262,7 +278,7 @@ class Lookup:
         return self._answer
 
     def _resolve(self) -> None:
-        with self._theirs:
+        with self._thread_end:
             try:
                 found = socket.getaddrinfo(self._name, None, type=socket.SOCK_STREAM)
             except Exception as error:  # for the waiting task

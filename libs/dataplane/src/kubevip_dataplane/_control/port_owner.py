@@ -1,4 +1,7 @@
-"""Finds the process that has a TCP port, for the message of a listener that cannot bind it."""
+"""Finds the process that occupies a TCP port, so that an error message or `kubevip doctor` can name that process.
+
+/proc/net/tcp gives the inode of the listening socket, and /proc/PID/fd shows which process has that inode open.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,7 @@ _LISTEN = "0A"  # include/net/tcp_states.h
 
 @frozen(kw_only=True)
 class ListeningSocket:
-    """One line of /proc/net/tcp or tcp6 that listens."""
+    """A listening socket, as one line of /proc/net/tcp or /proc/net/tcp6 describes it."""
 
     address: IPAddress
     port: int
@@ -77,16 +80,17 @@ def find_holder(address: IPAddress | None, port: int) -> str:
 
 
 def _process_with(inode: int) -> str:
-    if _has(Path("/proc/self"), inode):
+    """Describe the process that has the socket `inode` open; "" if none is visible."""
+    if _has_socket(Path("/proc/self"), inode):
         return "another load balancer of this kubevip"
     for entry in Path("/proc").iterdir():
-        if entry.name.isdigit() and _has(entry, inode):
+        if entry.name.isdigit() and _has_socket(entry, inode):
             with contextlib.suppress(OSError):
                 return f"{(entry / 'comm').read_text().strip()} (pid {entry.name})"
     return ""
 
 
-def _has(process: Path, inode: int) -> bool:
+def _has_socket(process: Path, inode: int) -> bool:
     """Return whether a process has the socket `inode` open; False if it ended, or belongs to another user."""
     wanted = f"socket:[{inode}]"
     with contextlib.suppress(OSError), os.scandir(process / "fd") as descriptors:

@@ -33,16 +33,20 @@ MAX_NAMED = 3
 
 @define(kw_only=True)
 class _Problem:
+    """The current or recent problem of one listener."""
+
     problem: str
     since: float
     is_logged: bool = False
-    away_since: float | None = None
+    absent_since: float | None = None
+    """When the listener stopped reporting the problem; None while the problem lasts."""
 
     @property
     def due_at(self) -> float | None:
+        """When the start or the end of the problem has to be logged; None if nothing is due."""
         if not self.is_logged:
             return self.since + GATHER_SECONDS
-        return None if self.away_since is None else self.away_since + QUIET_SECONDS
+        return None if self.absent_since is None else self.absent_since + QUIET_SECONDS
 
 
 class ProblemTracker:
@@ -55,13 +59,13 @@ class ProblemTracker:
         """Record the problem of `listener` ("" for none). Return whether a log line may become due."""
         known = self._known.get(listener)
         if not problem:
-            if known is None or known.away_since is not None:
+            if known is None or known.absent_since is not None:
                 return False
-            known.away_since = now
+            known.absent_since = now
         elif known is None or known.problem != problem:
             self._known[listener] = _Problem(problem=problem, since=now if known is None else known.since)
         else:
-            known.away_since = None
+            known.absent_since = None
         return True
 
     def forget(self, listener: str) -> None:
@@ -70,17 +74,17 @@ class ProblemTracker:
 
     def due(self, now: float) -> Iterator[tuple[int, str]]:
         """Yield level and text of the log lines that are due."""
-        begun: defaultdict[str, list[str]] = defaultdict(list)
-        over: defaultdict[int, list[str]] = defaultdict(list)
+        begun: defaultdict[str, list[str]] = defaultdict(list)  # listeners, by their problem
+        over: defaultdict[int, list[str]] = defaultdict(list)  # listeners, by the duration in seconds
         for listener, state in tuple(self._known.items()):
             if state.due_at is None or state.due_at > now:
                 continue
             if not state.is_logged:
                 state.is_logged = True
                 begun[state.problem].append(listener)
-            elif state.away_since is not None:
+            elif state.absent_since is not None:
                 del self._known[listener]
-                over[max(1, round(state.away_since - state.since))].append(listener)
+                over[max(1, round(state.absent_since - state.since))].append(listener)
         for problem, listeners in begun.items():
             yield logging.WARNING, f"{_named(listeners)}: {problem}"
         for seconds, listeners in over.items():
@@ -112,7 +116,7 @@ class ProblemLog:
         self._problems.forget(listener)
 
     async def run(self) -> None:
-        """Write until cancelled."""
+        """Write the log lines as they become due, until cancelled."""
         while True:
             next_at = self._problems.next_at()
             with move_on_after(None if next_at is None else max(next_at - current_time(), 0.0)):

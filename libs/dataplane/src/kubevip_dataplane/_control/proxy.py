@@ -1,4 +1,9 @@
-"""The proxy that plugins give to the core: hands its listeners to the workers."""
+"""The object that the plugins proxy_tcp and proxy_http give to the core as their proxy.
+
+The core calls `serve` for each listener (a load balancer on one address and port) that has to accept clients on this
+node. It calls `stand_by` for a listener whose virtual IP may fail over to this node. Both methods encode the listener's
+options, and leave the traffic to a pool of worker processes.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +28,7 @@ OptionsT = TypeVar("OptionsT")
 class WorkerProxy(Generic[OptionsT]):
     """A `kubevip.abc.Proxy` whose listeners are served by the workers of `pool`.
 
-    :param options: the default options of a listener; all other options are of the same class.
+    :param options: the default options of a listener. A listener's own options must be of the same class.
     :param wire_options: encodes a listener's options for each of a number of workers.
     :param takes_edits: whether the listeners in the workers have the method `edit`.
     """
@@ -63,6 +68,7 @@ class WorkerProxy(Generic[OptionsT]):
         return self._pool.status()
 
     def _options_of(self, listener: Listener) -> Message:
+        """Return the options of `listener`, encoded for a worker."""
         options = listener.options if listener.options is not None else self._options
         if not isinstance(options, type(self._options)):
             raise ProxyError(f"load balancer {listener.name!r}: options of another provider: {options!r}")

@@ -1,4 +1,9 @@
-"""Detects when another program takes the port of a standby listener."""
+"""Detects when another program takes the port of a standby listener.
+
+A standby listener has bound its socket, but listens only after its virtual IP has failed over to this node. Until then
+the kernel lets another program listen on the same port, and the failover would fail. A periodic test finds that problem
+in advance.
+"""
 
 from __future__ import annotations
 
@@ -30,6 +35,7 @@ class ReservedPorts:
     def watching(self, reserved: socket.socket, is_idle: Callable[[], bool], what: str) -> Generator[None]:
         """Test the port periodically while the body runs, whenever `is_idle()` returns True.
 
+        :param what: names the listener in the error message.
         :raises ProxyError: when the port is taken; the body is cancelled then.
         """
         with CancelScope() as scope:
@@ -55,7 +61,7 @@ class ReservedPorts:
 
 def _is_taken(reserved: socket.socket) -> bool:
     """Test the port by listening briefly. No client connects, because the virtual IP is on another node."""
-    # The previous version still serves with this socket.
+    # After an upgrade, a worker of the previous version may still listen on this socket.
     if reserved.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN):
         return False
     try:

@@ -1,4 +1,9 @@
-"""Watches the backends of a listener whose routes may have health checks of their own."""
+"""Resolves and checks the backends of a listener whose routes may have health checks of their own.
+
+A *route* is a rule that sends some clients to particular backends. A *watch* (`BackendWatch`) resolves the names of a
+set of backends, and runs one health check on them. `RouteWatches` divides a listener's backends among watches, and
+merges their results for the listener. A *key* is the text that identifies a backend, as "ADDRESS:PORT".
+"""
 
 from __future__ import annotations
 
@@ -14,16 +19,23 @@ if TYPE_CHECKING:
     from kubevip_dataplane._control.workers.pool import WorkerPool
     from kubevip_dataplane._messages import Message
 
+#: The index of the watch that runs the listener's own check. The other watches have the index of their route.
+_LISTENER = -1
+
 
 class _Layout(NamedTuple):
     """Data derived from the configuration and from DNS. It is cached, because health check results do not change it."""
 
     sources: Sequence[Mapping[str, Backend]]
+    """The `by_key` of each watch. The layout is valid as long as the watches have these same objects."""
     by_key: Mapping[str, Backend]
     backends: tuple[Backend, ...]
     used: int
+    """The number of backends with a weight above 0."""
     routes: Mapping[str, set[str]]
+    """The keys of each route's backends, by the route's name."""
     exempt: frozenset[str]
+    """The keys of the backends that have `check: false`."""
 
 
 class RouteWatches:
@@ -36,8 +48,8 @@ class RouteWatches:
     def __init__(self, pool: WorkerPool, changed: Callable[[], None]) -> None:
         self._pool = pool
         self._changed = changed
-        self._watches: dict[int, BackendWatch] = {}  # by the index of the route; -1: the listener's own
-        self._order: dict[str, int] = {}
+        self._watches: dict[int, BackendWatch] = {}  # by the index of the route, or `_LISTENER`
+        self._order: dict[str, int] = {}  # the position of each backend in the configuration
         self._routes: Sequence[Message] = ()
         self._known_layout: _Layout | None = None
 
@@ -46,23 +58,27 @@ class RouteWatches:
         self._routes = options.get("routes", ())
         self._known_layout = None
         self._order = {str(backend): index for index, backend in enumerate(listener.backends)}
+
         own = None if listener.health_check is None else wire_check(listener.health_check)
-        checks = {-1: add_traffic_options(own, options)}
-        owners = dict[str, int]()
+        checks = {_LISTENER: add_traffic_options(own, options)}
+        owners = dict[str, int]()  # by backend: the first route that has its own check for it
         for index, route in enumerate(self._routes):
-            if (check := add_traffic_options(route.get("healthCheck") or own, options | route)) != checks[-1]:
+            check = add_traffic_options(route.get("healthCheck") or own, options | route)
+            if check != checks[_LISTENER]:
                 checks[index] = check
                 owners = dict.fromkeys(route["backends"], index) | owners
         backends_by_watch: dict[int, list[Backend]] = {}
         for backend in listener.backends:
-            backends_by_watch.setdefault(owners.get(str(backend), -1), []).append(backend)
+            backends_by_watch.setdefault(owners.get(str(backend), _LISTENER), []).append(backend)
+
         before = self._watches
         self._watches = {}
         watched_by = {str(backend): index for index, watch in before.items() for backend in watch.written}
         for index, backends in backends_by_watch.items():
             # An edit may reorder the routes, so reuse the watch that had one of these backends before.
-            former = next((watched_by[key] for key in map(str, backends) if watched_by.get(key) in before), -1)
-            if (watch := before.pop(former, None)) is None:
+            former = next((watched_by[key] for key in map(str, backends) if watched_by.get(key) in before), _LISTENER)
+            watch = before.pop(former, None)
+            if watch is None:
                 watch = BackendWatch(self._pool, (), None, self._changed)
                 watch.enter()
             self._watches[index] = watch
@@ -117,8 +133,12 @@ class RouteWatches:
 
     def find_failed_route_share(self) -> float:
         """Return the share of the routes whose backends have all failed their checks."""
-        failed = {key for watch in self._watches.values() for key in watch.failed()} if self._routes else set[str]()
-        routes = [keys for keys in self.backends_of_routes().values() if keys] if failed else []
+        if not self._routes:
+            return 0.0
+        failed = {key for watch in self._watches.values() for key in watch.failed()}
+        if not failed:
+            return 0.0
+        routes = [keys for keys in self.backends_of_routes().values() if keys]
         return sum(keys <= failed for keys in routes) / max(len(routes), 1)
 
     def find_problem(self) -> str:
@@ -130,12 +150,13 @@ class RouteWatches:
         return next(filter(None, (watch.find_warning() for watch in self._watches.values())), "")
 
     def _layout(self) -> _Layout:
+        """Return the cached layout, or rebuild it if the backends of a watch have changed."""
         sources = [watch.by_key for watch in self._watches.values()]
         known = self._known_layout
         if known is None or [*map(id, sources)] != [*map(id, known.sources)]:
-            by_key = {key: it for some in sources for key, it in some.items()}
+            by_key = {key: it for source in sources for key, it in source.items()}
             if len(sources) > 1:
-                by_key = dict(sorted(by_key.items(), key=lambda item: self._position_of(item[1])))
+                by_key = {str(it): it for it in sorted(by_key.values(), key=self._position_of)}
             backends = tuple(by_key.values())
             used = sum(1 for it in backends if it.weight)
             exempt = frozenset(key for key, it in by_key.items() if not it.is_checked)
@@ -146,6 +167,7 @@ class RouteWatches:
         return self._order.get(f"{backend.host}:{backend.port}" if backend.host else str(backend), 0)
 
     def _find_routes(self) -> Iterator[tuple[str, set[str]]]:
+        """Yield the name of each route with the keys of its backends. The default route is left out if it is empty."""
         if not self._routes:
             return
         keys: dict[str, list[str]] = {}  # by the backends as they are written

@@ -1,5 +1,8 @@
 """Saves resolved addresses on disk, for a process that starts while the DNS server is unreachable.
 
+`Names`, which resolves the host names of backends, saves each result here, and loads it if its first lookup fails or is
+slow.
+
 Each name has a file of its own, with an address on each line, so several proxies share the directory without a lock.
 """
 
@@ -22,9 +25,9 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.dataplane")
 
-#: An unchanged result is saved again after RENEW_SECONDS. At startup, files older than OLDEST_SECONDS are removed.
+#: An unchanged result is saved again after RENEW_SECONDS. At startup, files older than MAX_AGE_SECONDS are removed.
 RENEW_SECONDS = 86_400.0
-OLDEST_SECONDS = 30 * 86_400.0
+MAX_AGE_SECONDS = 30 * 86_400.0
 
 T = TypeVar("T")
 
@@ -35,6 +38,7 @@ class SavedAddresses:
     def __init__(self, directory: Path | None) -> None:
         self._directory = directory
         self._limiter = CapacityLimiter(1)
+        # By name: the saved addresses, and when they were saved.
         self._written: dict[str, tuple[Sequence[str], float]] = {}
 
     async def load(self, name: str) -> Sequence[str]:
@@ -61,17 +65,18 @@ class SavedAddresses:
             await self._in_thread(write)
 
     async def remove_old(self) -> None:
-        """Remove the files of names that no process has looked up for long."""
+        """Remove the files of names that no process has looked up for a long time."""
 
         def remove(directory: Path) -> None:
             for file in directory.iterdir():
                 with suppress(OSError):
-                    if time() - file.stat().st_mtime > OLDEST_SECONDS:
+                    if time() - file.stat().st_mtime > MAX_AGE_SECONDS:
                         file.unlink()
 
         await self._in_thread(remove)
 
     async def _in_thread(self, work: Callable[[Path], T]) -> T | None:
+        """Run `work` on the directory in a thread; return None if there is no directory, or `work` fails."""
         if self._directory is None:
             return None
         try:

@@ -1,4 +1,13 @@
-"""Manages one active listener in the control process: its sockets, commands to the workers, and their reports."""
+"""Manages one active listener in the control process: its sockets, commands to the workers, and their reports.
+
+A *listener* is a load balancer on one address and port. It is *bound* if that address is a virtual IP. *Workers* are
+the child processes that relay the traffic, and the *pool* supervises them. *Predecessors* are the workers of the
+previous version, which finish their connections after an upgrade. A `Setup` has the listener's current options and
+backends.
+
+`serve` opens the sockets, and the pool sends one to each worker. From then on `ServedListener` sends changes to the
+workers, and merges their reports into one report for the core. At the end the workers drain or reset their connections.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +35,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.dataplane")
 
-#: How long a worker may take to carry out a command. After that it is killed, which also ends its connections.
+#: How long a worker may take to execute a command. After that it is killed, which also ends its connections.
 COMMAND_SECONDS = 0.5
 
 #: Extra time for each connection that a worker has to reset. One reset takes about 40 µs.
@@ -71,7 +80,7 @@ class ServedListener:
         self._is_bound = is_bound
         self._health = HealthTeller(setup.listener.name, report)
         self._drain_seconds = 0.0 if is_bound else None  # None: the listener's `drain`
-        self._reports: dict[int, _Report] = {}
+        self._reports: dict[int, _Report] = {}  # by the index of the worker
         self._traffic = Sums(add_traffic)
         self._requests = Sums(add_encoded_requests)
         self._route_requests = Sums(add_encoded_requests)
@@ -79,9 +88,9 @@ class ServedListener:
         self._is_leaving = False
         self._waits_for_resets = True
         self._log_level = logging.INFO
-        self._logged_as = ""
+        self._logged_as = ""  # the name under which the problem log knows this listener
         self._all_closed = Event()
-        self._timeout = CancelScope(shield=True)
+        self._timeout = CancelScope(shield=True)  # limits the wait for the workers in `leave`
 
     @property
     def _listener(self) -> Listener:
@@ -181,11 +190,12 @@ class ServedListener:
         backends = self._setup.watch.wire_backends()
         for index, before in self._open_in.items():
             self._open_in[index] = backends
-            if (update := encode_update(before, backends)) is not None:
+            update = encode_update(before, backends)
+            if update is not None:
                 self._send(index, {"do": "update", **update})
         if not self._setup.watch.has_unchecked():  # until then, the old workers have better health information
-            whole = {"drain": self._listener.drain_seconds, "backends": [*backends.values()]}
-            self._pool.predecessors.send_backends(self._listener, whole)
+            full_list = {"drain": self._listener.drain_seconds, "backends": [*backends.values()]}
+            self._pool.predecessors.send_backends(self._listener, full_list)
         self._report()
 
     def _send(self, index: int, command: Message) -> None:
@@ -200,12 +210,14 @@ class ServedListener:
         setup = self._setup
         reports = self._reports.values()
         backends = setup.watch.backends()
-        down: dict[str, str] = {}
+
+        down: dict[str, str] = {}  # failed connections in the workers, then failed health checks
         for report in reports:
             down.update(report.down)
         for key in down.keys() & setup.watch.exempt_backends():
             del down[key]
         down.update(setup.watch.down())
+
         counts_requests = "latencyBounds" in setup.options
         outage = setup.find_outage()
         problems = (report.problem for report in reports if report.problem)
@@ -230,6 +242,7 @@ class ServedListener:
             traffic=self._traffic.add_up([it.traffic for it in reports] + [it.traffic for it in inherited]),
             default_traffic=_UNUSED,
         )
+
         if health is not None and not any(report.has_ended for report in reports):
             title = f"{self._listener.name} on {self._endpoint_text}"
             if self._logged_as != title:
@@ -299,6 +312,7 @@ class ServedListener:
         return show_place(self._listener.address, self._listener.port)
 
     def _send_close(self) -> None:
+        """Tell all workers, old and new, to close the listener, and set the deadline for their answers."""
         self._timeout.deadline = current_time() + self._seconds_to_drain + self._command_timeout_seconds
         self._pool.predecessors.close(self._listener, self._seconds_to_drain)
         for index in tuple(self._open_in):
@@ -308,6 +322,7 @@ class ServedListener:
             worker.send({"do": "close", "id": self.name, "drain": self._seconds_to_drain})
 
     def _closed_in(self, index: int) -> None:
+        """Record that worker `index` no longer has this listener."""
         self._open_in.pop(index, None)
         if self._is_leaving and not self._open_in:
             self._all_closed.set()
@@ -324,8 +339,8 @@ async def serve(
 ) -> AsyncGenerator[Serving]:
     """Serve `listener` in the workers of `pool`; see `kubevip.abc.Proxy.serve`.
 
-    Entered when the sockets listen; no worker is waited for, because clients wait in the socket's queue until one
-    accepts.
+    The block is entered as soon as the sockets listen. It does not wait for a worker, because clients wait in the
+    listen queue until a worker accepts them.
 
     :param options: the options for the relay in the worker; JSON-compatible. Their `pemFiles`, if any, lists files of
         TLS as `kubevip_dataplane.pem.PemFiles`; the relay finds their content in `pem`, and needs `encode` for that.

@@ -1,4 +1,9 @@
-"""The state of a listener that outlives tenures and edits: its configuration, files and backend health."""
+"""The current configuration of a listener, together with the content of its files and the health of its backends.
+
+A *listener* is a load balancer on one address and port. Its `Setup` lives in the control process, both while this node
+serves the listener and while the node is on standby. A failover therefore finds the certificates read and the backends
+checked. The *relay* is the code in a worker process that carries the listener's traffic.
+"""
 
 from __future__ import annotations
 
@@ -42,7 +47,7 @@ class Setup:
     ) -> None:
         self._pool = pool
         self._encode = encode
-        self._wanted = listener, options
+        self._wanted = listener, options  # the latest edit, which may still wait for its files
         self.listener = listener
         self.options = options
         """The current listener, and its options together with the content of their files."""
@@ -89,7 +94,8 @@ class Setup:
         return "" if files.find_unusable(named) else files.find_problem(named) or self.watch.find_warning()
 
     def _apply_wanted(self) -> None:
-        (listener, options) = self._wanted
+        """Apply the latest edit if its files have been read. Otherwise this is called again when they are."""
+        listener, options = self._wanted
         files = self._pool.files
         needed = _files_of(options)
         files.follow(self, needed, self._apply_wanted)

@@ -1,4 +1,9 @@
-"""Prepares a listener on a node that does not hold its virtual IP, so that a failover only has to call listen()."""
+"""Prepares a listener on a node that does not hold its virtual IP, so that a failover only has to call listen().
+
+A *listener* is a load balancer on one address and port; it is *bound* if that address is a virtual IP. A *tenure* is
+one period in which this node holds the virtual IP. For each tenure the core calls `listen`, then `relay`, and finally
+`close`. The sockets stay open from one tenure to the next. *Workers* are the child processes that relay the traffic.
+"""
 
 from __future__ import annotations
 
@@ -45,8 +50,8 @@ class StandbyListener:
         self._setup = setup
         self._report = report
         self._sockets = tuple(sockets)
-        self._served: ServedListener | None = None
-        self._leaving: list[ServedListener] = []
+        self._served: ServedListener | None = None  # the active listener of the current tenure
+        self._leaving: list[ServedListener] = []  # those of earlier tenures, whose connections still drain
         self._drain_seconds = 0.0
         self._reported = ListenerHealth()
 
@@ -72,16 +77,16 @@ class StandbyListener:
     def listen(self, tenure: Tenure) -> None:
         """Listen at once; clients wait in the sockets' queue until `relay`.
 
-        :raises ProxyError: when the machine refuses, or the tenure is over.
+        :raises ProxyError: when the kernel refuses, or the tenure is over.
         """
         listener = evolve(self._setup.listener, tenure=tenure)
         try:
             listen_now(listener, self._sockets)
         except OSError as error:
             stop_listening(self._sockets)
-            place = show_place(listener.address, listener.port)
+            endpoint = show_place(listener.address, listener.port)
             raise ProxyError(
-                f"load balancer {listener.name!r} cannot listen on {place}/tcp: {(error.strerror or '').lower()}"
+                f"load balancer {listener.name!r} cannot listen on {endpoint}/tcp: {(error.strerror or '').lower()}"
             ) from error
         self._served = ServedListener(self._pool, self._setup, self._sockets, self._report, is_bound=True)
         self._served.set_drain(self._drain_seconds)
@@ -138,7 +143,8 @@ async def stand_by(
 ) -> AsyncGenerator[Standby]:
     """Be ready to serve a bound `listener` in the workers of `pool`; see `kubevip.abc.SupportsStandby`.
 
-    :param options: as for `serve`, and so is `encode`.
+    :param options: as for `serve`.
+    :param encode: as for `serve`.
     :raises ProxyError: when a socket cannot be opened, or could not listen.
     """
     count = len(pool.workers)

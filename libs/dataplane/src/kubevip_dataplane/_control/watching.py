@@ -1,8 +1,9 @@
-"""Resolves and checks the backends of one listener, also while the listener only stands by.
+"""Resolves and checks the backends of one listener (a load balancer on one address), also on a standby node.
 
-A backend with a health check is healthy, unhealthy or unchecked. Only healthy backends get clients. Worker 0 runs the
-probes, but the control process keeps the states, so that they survive an edit, the end of a tenure, a worker crash and
-an upgrade.
+A backend with a health check is healthy, unhealthy or unchecked. Only healthy backends get clients. The first worker
+process runs the probes, but the control process keeps the states, so that they survive an edit, a failover, a worker
+crash and an upgrade. A *key* is the text that identifies a backend. The `wire` methods encode backends as JSON for the
+workers.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ class BackendWatch:
     """Resolves the names of `backends`, and has a worker run `check` on them, between `enter` and `leave`.
 
     :param check: None: no backend is checked, and only backends with unknown names are down.
-    :param changed: called when `backends`, `down`, `unchecked` or a problem changes by itself.
+    :param changed: called when `backends`, `down`, `unchecked` or a problem changes without a call from the owner.
     """
 
     def __init__(
@@ -53,15 +54,15 @@ class BackendWatch:
         self._configured = tuple(backends)
         self._resolved = pool.names.resolve(backends)
         self._check = None if check is None else wire_check(check)
-        self._fingerprint = _fingerprint_of(self._check)
+        self._fingerprint = _fingerprint_of(self._check)  # results stay valid while this hash stays the same
         self._running: Message | None = None  # the check that the worker has, with the content of its files
-        self._unhealthy: dict[str, str] = {}
+        self._unhealthy: dict[str, str] = {}  # by key: why the backend failed the check
         self._answered: set[str] = set()  # the backends with a result for this check, good or bad
         self._checked: set[str] = set()  # the backends that are to be checked
         self._by_key = {str(it): it for it in self._resolved.backends}
-        self._used = {key for key, it in self._by_key.items() if it.weight}
+        self._used = {key for key, it in self._by_key.items() if it.weight}  # the backends with a weight
         self._encoded: dict[str, Message] = {}  # the encoded backends that are still up to date
-        self._is_encoded = False  # whether these are all, in order
+        self._is_encoded = False  # whether `_encoded` has all backends, in order
         self._sent: dict[str, Message] = {}  # the backends that the worker checks
         self._is_entered = False
         self.uses_drained = False
@@ -111,7 +112,7 @@ class BackendWatch:
         if previous_fingerprint != self._fingerprint:
             self._answered.clear()
         self._encoded = {}
-        self._track()
+        self._update_checked()
         if self._is_entered:
             self._follow_files()
 
@@ -194,7 +195,10 @@ class BackendWatch:
         """Keep the last results: another worker is about to run the checks."""
 
     def describe(self) -> Message | None:
-        """Return the check results for a handover, as a listener without a port that the next version just closes."""
+        """Return the check results for the next version of kubevip, during an upgrade.
+
+        They have the form of a listener without a port, which the next version closes at once.
+        """
         found = {key: self._unhealthy.get(key, "") for key in self._answered}
         closed: Message = {"id": self.name, "address": None, "port": None, "drain": 0.0, "sockets": [], "workers": [0]}
         return closed | {"question": self._fingerprint, "found": found}
@@ -211,24 +215,28 @@ class BackendWatch:
     # The checks
 
     def _resolve(self) -> None:
+        """Take the current addresses of the backends, and tell the checking worker which backends have changed."""
         before = self._resolved
         self._resolved = self._pool.names.resolve(self._configured)
         known = self._by_key
         self._by_key = {str(it): it for it in self._resolved.backends}
         self._used = {key for key, it in self._by_key.items() if it.weight}
+
         changed = find_changed(known, self._by_key)
         changed |= find_changed(before.unknown, self._resolved.unknown)
         changed |= find_changed(before.aliases, self._resolved.aliases)
         for key in changed | (self._by_key.keys() - self._used):  # `uses_drained` may have changed, too
             self._encoded.pop(key, None)
-        self._track()
+        self._update_checked()
+
         if self._running is not None:
             sent = self._sent
             self._sent = self._wire_checked({key: wire for key, wire in sent.items() if key not in changed})
-            if (update := encode_update(sent, self._sent)) is not None:
+            update = encode_update(sent, self._sent)
+            if update is not None:
                 self._pool.workers[0].send({"do": "update", "id": self.name, "drain": 0.0, **update})
 
-    def _track(self) -> None:
+    def _update_checked(self) -> None:
         """Forget the results of backends that are no longer checked, and inherit those of the previous version."""
         before = self._checked
         self._is_encoded = False
@@ -246,6 +254,7 @@ class BackendWatch:
         self._record({key: reason for key, reason in inherited.items() if key not in before})
 
     def _record(self, found: Mapping[str, str]) -> None:
+        """Store check results: for each key the reason of the failure, or "" if the backend passed."""
         for key in found.keys() & self._checked:
             self._answered.add(key)
             if found[key]:
@@ -256,6 +265,7 @@ class BackendWatch:
                 self._encoded[key] = self._wire_for_clients(key)
 
     def _files(self) -> list[PemFiles]:
+        """Return the CA file and the client certificate that the check needs, if any."""
         check: Message = self._check or {}
         tls: Message = check.get("backendTls") or {}
         named = ([check["caFile"]] if check.get("caFile") else None, tls.get("certificate"))
@@ -338,5 +348,5 @@ def _fingerprint_of(check: Message | None) -> str:
     """Return a hash of what a check tests. A hash is used because the check may contain a password."""
     if check is None:
         return ""
-    asked = {key: value for key, value in check.items() if key not in _SCHEDULE and value is not None}
-    return sha256(json.dumps(asked, sort_keys=True).encode()).hexdigest()[:16]
+    tested = {key: value for key, value in check.items() if key not in _SCHEDULE and value is not None}
+    return sha256(json.dumps(tested, sort_keys=True).encode()).hexdigest()[:16]

@@ -1,4 +1,10 @@
-"""One relayed connection: a client, the backend that is found for it, and how both end."""
+"""One TCP connection through the proxy: finds a backend for a client, and ends both sides together.
+
+The listener in a worker process creates a `Connection` for each client, and calls `start`. It then calls `seek`, at
+once or after a wait in its queue, and `seek` begins to connect to a backend. If that backend refuses or times out, the
+next backend is tried. Once a backend has accepted, two `End` objects, one for each socket, relay the bytes. A *target*
+is the worker's record of one backend.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +32,7 @@ class Connection:
 
     __slots__ = (
         "_client",
-        "_first",
+        "_early_data",
         "_host",
         "_is_kept_alive",
         "_listener",
@@ -52,12 +58,12 @@ class Connection:
         self._client = End(self, sock, listener.resources)
         self._server: End | None = None
         self._tried: tuple[Target, ...] = ()
-        self._first = b""
-        self._is_kept_alive = False
+        self._early_data = b""  # bytes that the client sent before it had a backend
+        self._is_kept_alive = False  # whether TCP keepalive is on
         self.target: Target | None = None
         """The backend that is tried, or that accepted."""
         self.started_at = self.active_at = listener.resources.loop.now
-        """`active_at`: the time of the last event of either end."""
+        """When the client connected, and the time of the last event of either end."""
         self.deadline = 0.0
         """When the backend that is tried must have accepted."""
         self.is_up = False
@@ -70,7 +76,7 @@ class Connection:
         Bytes that the client has already sent go out with the last ACK of the backend's handshake.
         """
         try:
-            self._first = self._client.sock.recv(FIRST_BYTES)
+            self._early_data = self._client.sock.recv(FIRST_BYTES)
         except BlockingIOError:
             pass
         except OSError:
@@ -98,12 +104,13 @@ class Connection:
             if target is None:
                 break
             self._tried = (*self._tried, target)
-            if self._begin(target):
+            if self._connect(target):
                 return True
         self.reset()
         return True
 
     def _choose(self, client: str) -> Target | None:
+        """Return the next backend to try. `client` is the key for sticky sessions, or ""."""
         listener = self._listener
         return listener.backends.choose(listener.resources.loop.now, self._tried, client)
 
@@ -111,10 +118,10 @@ class Connection:
         """Reset the client: no backend has room for it."""
         self.reset()
 
-    def _begin(self, target: Target) -> bool:
+    def _connect(self, target: Target) -> bool:
         """Begin to connect to `target`; return whether that is under way."""
         listener = self._listener
-        sock = listener.connect(target, has_data=self._first != b"")
+        sock = listener.connect(target, has_data=self._early_data != b"")
         if sock is None:
             return False
         self.target = target
@@ -130,11 +137,11 @@ class Connection:
         if end is self._client:
             if events & _FAILED:
                 self.reset()  # the client gave up; a FIN alone may end a complete request
-        elif events & _FAILED and (code := _refusal(end)):
+        elif events & _FAILED and (code := _connect_error(end)):
             self._listener.refused(self._abandon(), code)
             self._listener.find_backend(self)
         elif events & (select.EPOLLOUT | _FAILED):
-            self._accepted(end, events)
+            self._start_relaying(end, events)
 
     def watch_client(self) -> None:
         """Start to watch whether the client disconnects, because connecting to a backend is taking a while."""
@@ -166,7 +173,8 @@ class Connection:
         self._listener.leave(target)
         return target
 
-    def _accepted(self, server: End, events: int) -> None:
+    def _start_relaying(self, server: End, events: int) -> None:
+        """Join the two ends after the backend has accepted, and send the PROXY header and the client's first bytes."""
         assert self.target is not None
         listener = self._listener
         client = self._client
@@ -175,11 +183,13 @@ class Connection:
         self._tried = ()
         self.is_up = True
         self.active_at = listener.resources.loop.now
+
         client.other = server
         server.other = client
         client.target = server.target = self.target
-        first = self._first
-        self._first = b""
+
+        first = self._early_data
+        self._early_data = b""
         server.delays_acks = first != b""
         if listener.options.proxy_protocol is not None:
             first = self._header(listener.options.proxy_protocol) + first
@@ -228,6 +238,7 @@ class Connection:
         self._client.reset()
 
     def _end(self, how: Callable[[End], None]) -> None:
+        """End the connection once, by applying `how` to both ends."""
         if self.is_over:
             return
         self.is_over = True
@@ -244,7 +255,7 @@ class Connection:
         listener.forget(self)
 
 
-def _refusal(end: End) -> int:
+def _connect_error(end: End) -> int:
     """Return the errno with which a backend refused the connection; 0 if it sent bytes before it closed.
 
     If the backend sent bytes, no other backend is tried. The client gets those bytes, followed by the close.

@@ -1,4 +1,8 @@
-"""A connection whose client speaks TLS with the proxy. The backend gets the plain bytes."""
+"""Terminates TLS for one client of the TCP proxy. The backend gets the decrypted bytes.
+
+The listener in a worker process uses this kind of connection if its load balancer has certificates. The server name
+(SNI) from the handshake selects the route, and so the backends.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +37,7 @@ class EncryptedConnection(RoutedConnection):
         self, listener: BalancedListener[TcpSettings], sock: Socket, host: str, context: SSLContext | None
     ) -> None:
         super().__init__(listener, sock, host)
-        self._hello = None  # OpenSSL reads it
+        self._hello = None  # OpenSSL reads the ClientHello, so the base class must not
         self._context = context
         self._is_encrypted = False
 

@@ -1,4 +1,8 @@
-"""A connection whose backend is chosen by the server name of TLS.
+"""Routes a TLS connection by its server name (SNI), without decrypting it.
+
+The listener in a worker process uses `RoutedConnection` if its load balancer has routes, each of which maps a server
+name to backends. The connection reads the client's first TLS message, the ClientHello, and passes it unchanged to the
+chosen backend.
 
 RFC 8446 5.1 (records), 4.1.2 (ClientHello); RFC 6066 3 (the extension server_name).
 """
@@ -19,7 +23,7 @@ if TYPE_CHECKING:
 HELLO_SECONDS = 5.0
 
 
-#: The most bytes that are read. A ClientHello with post-quantum keys has about 2 KiB.
+#: The maximum number of bytes that are read. A ClientHello with post-quantum keys has about 2 KiB.
 MAX_BYTES = 32 << 10
 
 _RECORD_HEADER_BYTES = 5
@@ -60,6 +64,7 @@ class HelloReader:
 
 
 def _server_name(hello: bytes) -> str:
+    """Return the server name in the body of a ClientHello, in lower case; "" if it has none."""
     at = _VERSION_AND_RANDOM_BYTES
     for width in (1, 2, 1):  # session id, cipher suites, compression methods
         _, at = _vector(hello, at, width)
@@ -69,7 +74,8 @@ def _server_name(hello: bytes) -> str:
         kind = extensions[at : at + 2]
         extension, at = _vector(extensions, at + 2, 2)
         if kind == b"\0\0" and extension[2:3] == b"\0":  # server_name, whose first entry is a host_name
-            return _vector(extension, 3, 2)[0].decode("ascii", "replace").lower().removesuffix(".")
+            name, _ = _vector(extension, 3, 2)
+            return name.decode("ascii", "replace").lower().removesuffix(".")
     return ""
 
 
@@ -115,15 +121,17 @@ class RoutedConnection(Connection):
                 self._choose_route(name)
 
     def _choose_route(self, name: str) -> None:
+        """Stop reading the ClientHello and take the route for `name`, unless that has happened already."""
         hello = self._hello
         self._hello = None
         if hello is not None and not self.is_over:
-            self._first = bytes(hello.received)
+            self._early_data = bytes(hello.received)
             self._take_route(name)
 
     def _take_route(self, name: str) -> None:
+        """Find a backend among the backends of the route for the server name `name`."""
         routes = self._listener.options.routes
-        self._route = frozenset[str]() if routes is None else routes.find_backends(name)  # an edit may remove them
+        self._route = frozenset[str]() if routes is None else routes.find_backends(name)  # an edit may remove routes
         self._listener.find_backend(self)
 
     @property

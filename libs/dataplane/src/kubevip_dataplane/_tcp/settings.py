@@ -1,4 +1,8 @@
-"""The options of a TCP load balancer, as a worker uses them."""
+"""The options of a TCP load balancer, as a worker process uses them.
+
+The plugin proxy_tcp encodes the user's options as JSON (`wire`), and the worker decodes them here when it opens or
+edits a listener.
+"""
 
 from __future__ import annotations
 
@@ -18,11 +22,11 @@ class ServerNames:
 
     def __init__(self, routes: Iterable[Message]) -> None:
         self._backends = {str(route["serverName"]).lower(): frozenset[str](route["backends"]) for route in routes}
-        self._end_sizes = sorted({len(it) - 1 for it in self._backends if it.startswith("*")}, reverse=True)
+        self._suffix_lengths = sorted({len(it) - 1 for it in self._backends if it.startswith("*")}, reverse=True)
 
     def find_backends(self, name: str) -> frozenset[str]:
         """Return the backends of the route for `name`; empty when no route has it."""
-        patterns = (name, *("*" + name[-size:] for size in self._end_sizes))
+        patterns = (name, *("*" + name[-size:] for size in self._suffix_lengths))
         return next((self._backends[it] for it in patterns if it in self._backends), frozenset[str]())
 
 

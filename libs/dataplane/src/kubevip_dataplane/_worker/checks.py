@@ -1,4 +1,8 @@
-"""Runs the periodic health checks of a listener's backends. One worker does this for all workers.
+"""Runs the periodic health checks of a listener's backends. One worker process does this for all workers.
+
+The control process starts a `Checker` with the message `watch`. For each backend, the checker runs a `Probe` at every
+interval, and a `Verdict` decides from the results whether the backend is up. Changes go back to the control process in
+batches. A *target* is the worker's record of one backend.
 
 Each check opens a new connection, because an unhealthy backend may still answer on an existing one.
 """
@@ -39,7 +43,7 @@ class Verdict:
     successes in a row mark it up.
 
     :param reason: why the backend is known to be down already; "" when nothing is known.
-    :param is_known: whether the backend has answered this check before; None: if it is known to be down.
+    :param is_known: whether the backend has answered this check before. By default this is true if `reason` is set.
     """
 
     __slots__ = ("_contrary_results", "_fall", "_is_known", "_rise", "reason")
@@ -48,7 +52,7 @@ class Verdict:
         self._rise = rise
         self._fall = fall
         self._is_known = bool(reason) if is_known is None else is_known
-        self._contrary_results = 0
+        self._contrary_results = 0  # results in a row that contradict `reason`
         self.reason = reason
         """Why the backend is down; "": it is up."""
 
@@ -80,7 +84,9 @@ class CheckSettings(ProbeSettings):
         super().__init__(wire)
         self.interval_seconds = float(wire["intervalSeconds"])
         self.retry_seconds: float | None = wire.get("retrySeconds")
+        """The interval while a backend is on its way up or down; None: the usual interval."""
         self.down_seconds: float | None = wire.get("downSeconds")
+        """The interval while a backend is down; None: the usual interval."""
         self.rise = int(wire["rise"])
         self.fall = int(wire["fall"])
 
@@ -105,7 +111,7 @@ class RateLimiter:
         self._next_at = max(self._next_at, now - _CATCH_UP_SECONDS)
         while waiting and self._next_at <= now:
             self._next_at += 1 / PROBES_PER_SECOND
-            waiting[0]()
+            waiting[0]()  # it stays queued meanwhile, so that a nested `call` does not start this loop again
             waiting.popleft()
         if waiting:
             self._loop.call_at(self._next_at, self._call_due)
@@ -138,18 +144,20 @@ class Checker:
         for key in self._backends.keys() - wanted.keys():
             self._backends.pop(key).stop()
             self._new_results.pop(key, None)
-        pause = 0.0
+
+        offset = 0.0
         step = self._settings.interval_seconds / max(len(wanted), 1)
         for key, target in wanted.items():
-            if (known := self._backends.get(key)) is not None:
+            known = self._backends.get(key)
+            if known is not None:
                 known.target = target
             else:
                 backend = self._backends[key] = _CheckedBackend(
                     self._loop, self._rate_limiter, self._settings, target, self._record_result
                 )
-                backend.offset_seconds = pause
+                backend.offset_seconds = offset
                 self._loop.call_soon(backend.request_check)  # at once: it gets no clients until it has answered
-                pause += step
+                offset += step
 
     def _load_files(self, targets: Iterable[Target]) -> None:
         """Read the files that TLS with `targets` needs, and report if they cannot be used."""
@@ -225,6 +233,7 @@ class _CheckedBackend:
             self._rate_limiter.call(self._run_check)
 
     def _run_check(self) -> None:
+        """Schedule the next check, and start a probe unless the previous probe is still running."""
         if self._is_stopped:
             return
         pause = self._settings.interval_seconds - self.offset_seconds
@@ -243,6 +252,7 @@ class _CheckedBackend:
             self.request_check()
 
     def _record_answer(self, reason: str | None) -> None:
+        """Handle the result of a probe. None means that the probe says nothing about the backend."""
         self._probe = None
         if reason is None or self._is_stopped:
             return

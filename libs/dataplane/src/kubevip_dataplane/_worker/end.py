@@ -1,5 +1,8 @@
 """One end of a relayed connection: its socket, and the received bytes on their way to the other end.
 
+A TCP connection through the proxy, or an HTTP tunnel, has two `End` objects: one for the client and one for the
+backend. The event loop of the worker process calls `on_events`, and each end passes what it reads to the other end.
+
 Rules of this module
 
 * Sockets are registered once, edge-triggered. An edge is not repeated, so an end that stops reading before its socket
@@ -10,7 +13,7 @@ Rules of this module
   pending error; in those cases reading continues until the kernel has no more data.
 * At most one buffer, or one pipe, of bytes waits between the two ends; while it does, nothing is read.
 * Small messages are copied through one buffer that all connections share. After `SPLICE_AFTER` full buffers in a row a
-  direction is spliced through a pipe, until a turn moves less than `SMALL_BYTES`.
+  direction is spliced through a pipe, until one loop iteration moves less than `SMALL_BYTES`.
 * End of stream is forwarded as a FIN after all earlier bytes were sent. Any error resets both ends, so that no peer
   mistakes truncated data for complete data. A FIN that arrived with the last bytes is sent in the same packet.
 """
@@ -36,14 +39,14 @@ SPLICE_AFTER = 3
 SMALL_BYTES = 16 << 10
 
 #: The maximum number of reads per direction in one loop iteration, so that other connections are served too.
-BUDGET = 8
+MAX_READS = 8
 
 _READABLE = select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR | select.EPOLLPRI
 _SHORT_READ_UNRELIABLE = select.EPOLLPRI | select.EPOLLERR | select.EPOLLHUP
 
 _IN = select.EPOLLIN
 _OUT = select.EPOLLOUT
-_READS = range(BUDGET)
+_READS = range(MAX_READS)
 
 #: The events that a client is watched for; EPOLLOUT is added when a send to it first blocks.
 WATCH = select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLPRI | select.EPOLLET
@@ -73,7 +76,7 @@ class Pair(Protocol):
         """End the connection with a RST to both sides."""
 
 
-class _Over:
+class _ClosedPair:
     """Replaces a closed connection in its ends. This breaks the reference cycle, so the connection is freed at once."""
 
     active_at = 0.0
@@ -89,7 +92,7 @@ class _Over:
         """Do nothing: the connection is closed."""
 
 
-_OVER = _Over()
+_CLOSED = _ClosedPair()
 
 
 class End:
@@ -133,14 +136,14 @@ class End:
         self._is_holding = False  # bytes wait here that the other end did not take
         self._pending: memoryview | None = None  # the waiting bytes, if they were copied
         self._pipe: Pipe | None = None  # the waiting bytes, if they are spliced
-        self._in_pipe = 0
-        self._full_reads = 0
+        self._in_pipe = 0  # the number of bytes in `_pipe`
+        self._full_reads = 0  # reads in a row that filled the whole buffer
         self._is_at_eof = False  # everything was read, and then the FIN
         self._is_shut = False  # a FIN was sent here
         self._has_hung_up = False  # the FIN is in the socket's queue
-        self._can_splice = can_splice  # not where this process encrypts
+        self._can_splice = can_splice  # False if this process encrypts either side
         self._must_read_until_empty = not can_splice  # a short read does not prove the socket empty
-        self._is_queued = False
+        self._is_queued = False  # whether `_resume` is scheduled
 
     def watch(self, mask: int) -> None:
         """Let the loop watch the socket for `mask`; pending events are reported, too."""
@@ -173,7 +176,7 @@ class End:
     def begin(self) -> None:
         """Start to relay. This includes bytes that were already read or are buffered by TLS, which cause no event."""
         self.watch(WATCH_ALL)
-        self._queue()
+        self._pump_later()
 
     def on_events(self, events: int) -> None:
         """Handle the events of the socket."""
@@ -222,6 +225,7 @@ class End:
             self.connection.reset()
 
     def _copy(self, other: End) -> None:
+        """Move bytes to `other` through the shared buffer."""
         buffer = self._resources.buffer
         for _ in _READS:
             try:
@@ -258,9 +262,10 @@ class End:
                 return
             if self._full_reads >= SPLICE_AFTER and self._can_splice:
                 break
-        self._queue()
+        self._pump_later()
 
     def _splice(self, other: End) -> None:
+        """Move bytes to `other` through a pipe, without copying them into this process."""
         pipe = self._pipe = self._pipe or self._resources.pipes.take()
         if pipe is None:  # no descriptors left: copying needs none
             self._full_reads = 0
@@ -272,7 +277,7 @@ class End:
                 size = os.splice(self.fd, pipe.write_fd, PIPE_BYTES, flags=SPLICE_FLAGS)
             except BlockingIOError:
                 self._drop_pipe()
-                if 0 < moved < SMALL_BYTES:  # with 0 the event was for bytes that the turn before has moved
+                if 0 < moved < SMALL_BYTES:  # with 0 the event was for bytes that the previous iteration moved
                     self._full_reads = 0
                 return
             if size == 0:
@@ -286,7 +291,7 @@ class End:
             if not self._flush(other):
                 return
         self._drop_pipe()
-        self._queue()
+        self._pump_later()
 
     def _flush(self, other: End) -> bool:
         """Send the waiting bytes; return whether all were sent."""
@@ -324,7 +329,8 @@ class End:
             other._is_shut = True
             other.sock.shutdown(socket.SHUT_WR)
 
-    def _queue(self) -> None:
+    def _pump_later(self) -> None:
+        """Continue after the other connections have been served."""
         if not self._is_queued:
             self._is_queued = True
             self._resources.loop.call_soon(self._resume)
@@ -343,14 +349,14 @@ class End:
 
     def close(self) -> None:
         """Close the socket and drop the waiting bytes; no events come any more. Harmless when it is closed."""
-        if self.connection is _OVER:
+        if self.connection is _CLOSED:
             return
         if self._pipe is not None:
             self._drop_pipe()
         self._pending = None
         self._is_holding = False
         self.other = None
-        self.connection = _OVER
+        self.connection = _CLOSED
         self._resources.loop.discard(self.fd, self.sock)
 
     def reset(self) -> None:

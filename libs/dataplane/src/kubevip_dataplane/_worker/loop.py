@@ -1,4 +1,7 @@
-"""The event loop of a worker: one epoll instance, edge-triggered where its users say so, with timers.
+"""The event loop of a worker process: one epoll instance, with callbacks and timers.
+
+Workers relay a proxy's traffic, and use this small loop instead of asyncio. One iteration (`turn`) handles a batch of
+events, then the callbacks of `call_soon`, and then the timers that are due.
 
 `discard` delays closing a descriptor until the current batch of events is handled. Otherwise a new connection could get
 the same descriptor number, and would receive the events of the old connection.
@@ -48,7 +51,7 @@ class Loop:
         self._sources: dict[int, Source] = {}
         self._soon: deque[Callable[[], None]] = deque()
         self._timers: list[tuple[float, int, Callable[[], None]]] = []
-        self._ticket = count()
+        self._sequence = count()  # keeps timers of the same time in order
         self._discarded: list[Closable] = []
         self._is_in_batch = self._is_stopped = False
 
@@ -91,10 +94,10 @@ class Loop:
 
         Timers cannot be cancelled: the callback checks whether it still applies.
         """
-        heappush(self._timers, (when, next(self._ticket), callback))
+        heappush(self._timers, (when, next(self._sequence), callback))
 
     def stop(self) -> None:
-        """Return from `run` after the current turn."""
+        """Return from `run` after the current iteration."""
         self._is_stopped = True
 
     def run(self) -> None:
@@ -109,20 +112,26 @@ class Loop:
         sources = self._sources
         self._is_in_batch = True
         for fd, events in batch:
-            if (source := sources.get(fd)) is not None:
+            source = sources.get(fd)
+            if source is not None:
                 source.on_events(events)
         self._is_in_batch = False
+
         if self._discarded:
             for thing in self._discarded:
                 thing.close()
             self._discarded.clear()
         for _ in range(len(self._soon)):
             self._soon.popleft()()
-        while self._timers and self._timers[0][0] <= self.now:
+        while self._timers and self._timers[0][0] <= self.now:  # the time of the earliest timer
             _, _, callback = heappop(self._timers)
             callback()
 
     def _timeout(self) -> float | None:
+        """Return how long the next iteration may wait for events; None: without a limit."""
         if self._soon:
             return 0
-        return max(0.0, self._timers[0][0] - self._clock()) if self._timers else None
+        if not self._timers:
+            return None
+        when, _, _ = self._timers[0]
+        return max(0.0, when - self._clock())

@@ -1,4 +1,9 @@
-"""A single health probe of a backend. It connects in the same way as client traffic."""
+"""A single health probe of a backend. It connects in the same way as client traffic.
+
+A worker process runs probes for the periodic health checks, and to test an HTTP backend that has stopped responding. A
+probe connects, sends a PROXY header and completes a TLS handshake where these are configured, sends its request, and
+tests the response. A check with several steps repeats the last two. A *target* is the worker's record of one backend.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +26,7 @@ if TYPE_CHECKING:
     from kubevip_dataplane._worker.loop import Loop
     from kubevip_dataplane._worker.sockets import Socket, Stream
 
-#: The most bytes of an answer that are searched for the expected text.
+#: The maximum number of bytes of a response that are searched for the expected text.
 MAX_RESPONSE_BYTES = 64 << 10
 
 _LOST = select.EPOLLERR | select.EPOLLHUP
@@ -39,9 +44,9 @@ class ExpectedResponse(NamedTuple):
     status: int | None
     text: bytes
     highest_status: int | None = None
-    """With it, `status` is the lowest of a range."""
+    """If set, any status from `status` up to this one passes."""
     pattern: Pattern | None = None
-    """With it, a good answer has a match instead of `text`."""
+    """If set, the response must match this pattern, and `text` is not used."""
 
     @property
     def needs_answer(self) -> bool:
@@ -54,13 +59,11 @@ class ExpectedResponse(NamedTuple):
             return "it ended the connection without an answer" if is_complete else None
         if self.is_http:
             while (line := _status_line(answer)) is not None and line[1] < b"200":  # interim, RFC 9110 15.2
-                answer = _split(answer)[1]
+                _, answer = _split(answer)
             if line is None:
                 return "it does not answer in HTTP/1.1" if is_complete or b"\n" in answer else None
             status = int(line[1])
-            if not (
-                status < 400 if self.status is None else self.status <= status <= (self.highest_status or self.status)
-            ):
+            if not self._accepts_status(status):
                 return f"it answered {status}"
             answer = _body_of(answer) if self.text or self.pattern else b""
         if self.pattern is not None:
@@ -68,6 +71,11 @@ class ExpectedResponse(NamedTuple):
         if self.text in answer:
             return ""
         return f"its answer lacks {repr(self.text[:80])[1:]}" if is_complete else None
+
+    def _accepts_status(self, status: int) -> bool:
+        if self.status is None:
+            return status < 400
+        return self.status <= status <= (self.highest_status or self.status)
 
 
 def _evaluate_pattern(pattern: Pattern, answer: bytes, *, is_complete: bool) -> str | None:
@@ -131,7 +139,8 @@ class ProbeSettings:
 
     def address_of(self, target: Target) -> tuple[str, int]:
         """Return the address and port to connect to."""
-        return target.address[0], self._wire.get("port") or target.address[1]
+        host, port = target.address
+        return host, self._wire.get("port") or port
 
     def _is_traffic_port(self, target: Target) -> bool:
         return self.address_of(target) == target.address
@@ -144,6 +153,7 @@ class ProbeSettings:
         return encode_header(version, sock.getsockname()[:2], target.address)
 
     def _is_encrypted(self, target: Target) -> bool:
+        """Return whether to use TLS: the check asks for it, or exchanges data on a port whose clients use TLS."""
         is_like_traffic = self.is_dialogue and target.is_encrypted and self._is_traffic_port(target)
         return is_like_traffic or self._wire["type"] in ("tls", "https")
 
@@ -174,7 +184,8 @@ class ProbeSettings:
             return self._send
         if self._send:
             host = f"[{target.name}]" if ":" in target.name else target.name
-            return self._send.replace(b"${backend}", f"{host}:{self.address_of(target)[1]}".encode())
+            _, port = self.address_of(target)
+            return self._send.replace(b"${backend}", f"{host}:{port}".encode())
         name = self.server_name_of(target) if self._is_encrypted(target) else target.name
         host = self._wire.get("host") or (f"[{name}]" if ":" in name else name)
         line = f"{self._wire.get('method', 'GET')} {self._wire['path']} HTTP/1.1"
@@ -224,7 +235,7 @@ class Probe:
             self._loop.call_at(self._loop.now + self._settings.connect_seconds, self._time_out_connection)
 
     def on_events(self, events: int) -> None:
-        """Go on after the connection was made, or the backend has answered."""
+        """Continue after the connection was made, or the backend has answered."""
         try:
             if self._is_connected:
                 self._read()
@@ -241,7 +252,8 @@ class Probe:
         self._is_connected = True
         if self._settings.connect_seconds is not None:
             self._loop.call_at(self._loop.now + self._settings.timeout_seconds, self._time_out)
-        if header := self._settings.header_for(self._target, sock):
+        header = self._settings.header_for(self._target, sock)
+        if header:
             sock.send(header)
         if self._context is None:
             self._send_request()
@@ -265,7 +277,8 @@ class Probe:
 
     def _send_request(self) -> None:
         assert self._sock is not None
-        if request := self._settings.request_for(self._target):
+        request = self._settings.request_for(self._target)
+        if request:
             self._sock.send(request)  # the buffer of a new socket takes all of it
         if self._expectation.needs_answer:
             self._read()
@@ -276,7 +289,8 @@ class Probe:
         """Run the next steps for which the response has arrived. End the probe after the last step or a failure."""
         assert self._sock is not None
         while (reason := self._evaluate(is_complete=is_complete)) == "":
-            if (step := next(self._further_steps, None)) is None:
+            step = next(self._further_steps, None)
+            if step is None:
                 break
             request, self._expectation = step
             if request:
@@ -286,9 +300,9 @@ class Probe:
             self.end(reason)
 
     def _evaluate(self, *, is_complete: bool) -> str | None:
-        return (
-            self._expectation.evaluate(self.answer, is_complete=is_complete) if self._expectation.needs_answer else ""
-        )
+        if not self._expectation.needs_answer:
+            return ""
+        return self._expectation.evaluate(self.answer, is_complete=is_complete)
 
     def _read(self) -> None:
         assert self._sock is not None
@@ -328,7 +342,8 @@ class Probe:
         if self._is_over:
             return
         self._is_over = True
-        if (sock := self._sock) is not None:
+        sock = self._sock
+        if sock is not None:
             self._sock = None
             # A RST avoids TIME_WAIT. But databases log a RST as an error, so checks that exchange non-HTTP data end
             # with a FIN.

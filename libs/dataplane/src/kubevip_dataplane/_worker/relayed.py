@@ -1,4 +1,9 @@
-"""The interfaces between a listener and its clients' connections, and the options that they share."""
+"""The interfaces between a listener and its clients' connections, and the options that they share.
+
+`BalancedListener`, in a worker process, handles TCP and HTTP connections alike through `Relayed`. It applies the
+connect timeout through `Attempt`. `Settings` decodes the JSON options (`wire`) that the control process sends. A
+*target* is the worker's record of one backend.
+"""
 
 from __future__ import annotations
 
@@ -40,14 +45,18 @@ class Settings:
         self.keepalive_seconds = max(1, round(wire["keepaliveSeconds"]))
         self.tries = int(wire["tries"])
         self.most_connections = int(wire["mostConnections"])
+        """This worker's share of `maxConnections`."""
         self.backend_limit: Message | None = wire.get("backendLimit")
         """The limit per backend, as `kubevip_dataplane.options.BackendLimit.wire` encodes it; None: no limit."""
         self.slow_start_seconds = float(wire.get("slowStartSeconds", 0.0))
         self.has_affinity = bool(wire["clientAffinity"])
+        """Whether sticky sessions by client address are on."""
         self.greeted_by = SourceRanges(wire["proxyProtocolFrom"])
         """The networks of proxies whose connections begin with a PROXY header."""
         self.is_least_first = wire["balance"] == "leastConnections"
+        """Whether to balance by least connections instead of round robin."""
         self.has_one_backup = wire.get("backups") == "first"
+        """Whether only the first backup that is up gets clients, instead of all backups."""
         self.source_ranges = SourceRanges(wire.get("sourceRanges", ()))
         self.closes_when_down = bool(wire.get("closeConnections"))
         """Whether the connections to a backend are reset when it fails its health check."""

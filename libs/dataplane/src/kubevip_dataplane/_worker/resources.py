@@ -1,4 +1,8 @@
-"""The resources that the connections of a worker share: one buffer, and pipes for splice(2)."""
+"""The resources that all connections of a worker process share: one buffer, and pipes for splice(2).
+
+A worker has a single thread, and a connection empties the buffer before it returns to the event loop, so one buffer is
+enough. A connection borrows a pipe only while it moves bulk data.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,7 @@ if TYPE_CHECKING:
 #: 256 KiB reached 0.94. Beyond a limit per user (pipe-user-pages-soft) the kernel refuses, and the pipe keeps its size.
 PIPE_BYTES = 1 << 20
 
-#: The most empty pipes that are kept for reuse.
+#: The maximum number of empty pipes that are kept for reuse.
 MAX_IDLE = 64
 
 

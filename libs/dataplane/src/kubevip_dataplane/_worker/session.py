@@ -1,4 +1,9 @@
-"""The worker's side of its connection to the control process."""
+"""A worker process's side of its connection to the control process, which started the worker.
+
+`Session` executes the commands that `_messages.py` lists: it opens, edits and closes listeners, and starts health
+checks. It sends their reports back. The *relay* is the part that each proxy supplies: it makes a listener for each
+listening socket. A *target* is the worker's record of one backend.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +22,7 @@ if TYPE_CHECKING:
     from kubevip_dataplane._messages import Message
     from kubevip_dataplane._worker.loop import Loop
 
-#: Least time between two reports of a listener's health.
+#: The minimum time between two reports of a listener's health.
 HEALTH_SECONDS = 1.0
 
 _CHUNK_BYTES = 64 << 10
@@ -33,7 +38,7 @@ class RelayListener(Protocol):
     def close(self, drain_seconds: float) -> None:
         """Stop listening at once, end the connections after `drain_seconds` (0: reset them now), then report the end.
 
-        A second call during the drain sets a new end.
+        A second call during the drain sets a new deadline.
         """
 
     def health(self) -> Message:
@@ -82,7 +87,7 @@ class Session:
         self._relay = relay
         self._decoder = Decoder()
         self._rate_limiter = RateLimiter(loop)
-        self._sockets: deque[int] = deque()
+        self._sockets: deque[int] = deque()  # received descriptors, each for the next `open`
         self._listeners: dict[str, _Entry] = {}
         self._unsent = bytearray()
         self._is_ending = False
@@ -204,15 +209,15 @@ class Session:
 
 
 class _Entry:
-    """One listener of the session; reports to the control process at a bounded rate."""
+    """One listener or one health checker of the session. As a listener's `Notices`, it limits the rate of reports."""
 
-    __slots__ = ("_is_due", "_last", "_name", "_session", "_targets", "checker", "listener")
+    __slots__ = ("_is_due", "_name", "_reported_at", "_session", "_targets", "checker", "listener")
 
     def __init__(self, session: Session, name: str) -> None:
         self._session = session
         self._name = name
-        self._is_due = False
-        self._last = float("-inf")
+        self._is_due = False  # whether a report is scheduled
+        self._reported_at = float("-inf")
         self.listener: RelayListener | None = None
         self.checker: Checker | None = None
         self._targets: dict[str, Target] = {}
@@ -234,23 +239,26 @@ class _Entry:
         if not self._is_due:
             self._is_due = True
             loop = self._session._loop
-            if loop.now - self._last >= HEALTH_SECONDS:
+            if loop.now - self._reported_at >= HEALTH_SECONDS:
                 loop.call_soon(self._report)
             else:
-                loop.call_at(self._last + HEALTH_SECONDS, self._report)
+                loop.call_at(self._reported_at + HEALTH_SECONDS, self._report)
 
     def report_checks(self) -> None:
-        if (checker := self.checker) is not None and self._session._listeners.get(self._name) is self:
+        """Send the new results of the health checks, unless this entry was closed."""
+        checker = self.checker
+        if checker is not None and self._session._listeners.get(self._name) is self:
             message = {"do": "checked", "id": self._name, "found": checker.take_results(), "problem": checker.problem}
             self._session.send(message)
 
     def _report(self) -> None:
+        """Send the listener's health, or try again later if the control process is behind in reading."""
         session = self._session
         if self.listener is None or session._listeners.get(self._name) is not self:
             return
-        self._last = session._loop.now
+        self._reported_at = session._loop.now
         if session.is_backed_up:
-            session._loop.call_at(self._last + HEALTH_SECONDS, self._report)
+            session._loop.call_at(self._reported_at + HEALTH_SECONDS, self._report)
             return
         self._is_due = False
         session.send({"do": "health", "id": self._name, **self.listener.health()})

@@ -1,6 +1,7 @@
-"""Sockets of the data path: the C type of the interpreter, without the Python class that `socket` wraps around it.
+"""Creates, accepts and configures the TCP sockets of a worker process, which relays a proxy's traffic.
 
-The wrapper costs about 5 microseconds per accepted client, of about 60 for a whole short connection.
+`Socket` is the interpreter's C type, without the Python class that the module `socket` wraps around it. That wrapper
+costs about 5 microseconds per accepted client, of about 60 for a whole short connection.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Finds the end of a body: after a number of bytes, or with the last chunk (RFC 9112 6 and 7)."""
+"""Parses an HTTP body in chunked encoding while it is relayed, to validate it and to find its end (RFC 9112 7).
+
+Each chunk is a line with its size, the data, and CRLF. A chunk of size 0, followed by optional trailer fields, ends the
+body. A connection passes each piece that it receives to `Chunks.cut`, and forwards the result.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +10,7 @@ import re
 
 from kubevip_proxy_http._message.grammar import FIELDS, TOKEN, Refused
 
-#: Bytes of a chunk's first line, and of all trailer fields.
+#: The maximum size of a chunk's first line, and of all trailer fields.
 MAX_CHUNK_LINE_BYTES = 1 << 10
 MAX_TRAILER_BYTES = 8 << 10
 
@@ -37,7 +41,7 @@ class Chunks:
 
     def __init__(self, *, is_payload: bool = False) -> None:
         self._is_payload = is_payload
-        self._left = 0  # of the data of this chunk
+        self._left = 0  # the bytes of the current chunk's data that are still to come
         self._is_behind_data = False  # at the CRLF that ends the data
         self.is_complete = False
 
@@ -49,7 +53,7 @@ class Chunks:
         :raises Refused: when a chunk is not well formed.
         """
         pieces: list[bytes] = []
-        unchanged_from = 0
+        unchanged_from = 0  # the start of the bytes that are forwarded as they came
         at = 0
         size = len(data)
         while at < size:
@@ -69,9 +73,12 @@ class Chunks:
                 self._is_behind_data = False
                 at += 2
                 continue
+
+            # The line with the size of the next chunk.
             line_end = data.find(b"\n", at, at + MAX_CHUNK_LINE_BYTES) + 1
             usual = _usual_line(data, at, line_end)
-            if (line := usual or _legal_line(data, at, line_end)) is None:
+            line = usual or _legal_line(data, at, line_end)
+            if line is None:
                 _check_line(data, at)
                 break
             self._left = int(line[1], 16)

@@ -18,10 +18,10 @@ if TYPE_CHECKING:
 
     from kubevip_proxy_http._message.heads import Request
 
-#: One value of a list (RFC 9110 5.6.1): a comma within quotes divides nothing.
+#: One value of a list (RFC 9110 5.6.1): a comma within quotes does not separate values.
 _values = re.compile(rb'(?:[^,"]|"(?:[^"\\]|\\.?)*+"?)++').findall
 
-_AS_DOTS = bytes.maketrans(b":/?", b"...")
+_SEPARATORS_TO_DOTS = bytes.maketrans(b":/?", b"...")
 
 
 class Condition:
@@ -30,7 +30,7 @@ class Condition:
     :param has_source: for the part "source": returns whether an address is in the networks of `texts`.
     """
 
-    __slots__ = ("_fits", "_fits_loosely", "_has_source", "_is_negated", "_lines", "anchors", "part")
+    __slots__ = ("_find_header_values", "_fits", "_fits_loosely", "_has_source", "_is_negated", "anchors", "part")
 
     def __init__(
         self,
@@ -45,12 +45,15 @@ class Condition:
         self.part = part
         self._is_negated = is_negated
         encoded = [normalize_escapes(encode_path(it)) if part == "path" else it.encode() for it in texts]
-        self._fits = _make_search(texts, ignores_case) if test == "matches" else _make_test(test, encoded, ignores_case)
+        if test == "matches":
+            self._fits = _make_search(texts, ignores_case)
+        else:
+            self._fits = _make_test(test, encoded, ignores_case)
         self._fits_loosely = self._fits
         if part == "path" and test != "matches":
             self._fits_loosely = _make_test(test, map(read_loosely, encoded), ignores_case)
         self._has_source = has_source
-        self._lines = re.compile(rb"(?i)\r\n" + re.escape(field.encode()) + rb":([^\r]*)").findall
+        self._find_header_values = re.compile(rb"(?i)\r\n" + re.escape(field.encode()) + rb":([^\r]*)").findall
         self.anchors = encoded if part == "path" and test in ("is", "begins") and not is_negated else None
         """Prefixes, one of which every matching path begins with (ignoring case). None if any path may match."""
 
@@ -66,12 +69,13 @@ class Condition:
         return any(map(self._fits, self._texts_of(request))) != self._is_negated
 
     def _texts_of(self, request: Request) -> Iterator[bytes]:
+        """Yield the texts to test: the method, the query, or each value of the header."""
         if self.part == "method":
             yield request.method
         elif self.part == "query":
             yield from request.target.split(b"?", 1)[1:]
         else:
-            for line in self._lines(request.fields.lines):
+            for line in self._find_header_values(request.fields.lines):
                 yield from (value.strip(b" \t") for value in _values(line) or (b"",))
 
 
@@ -114,16 +118,18 @@ class Matcher:
 
 
 def _make_search(texts: Iterable[str], ignores_case: bool) -> Callable[[bytes], bool]:
+    """Return a function that tests whether any of these regular expressions matches."""
     patterns = [Pattern(it, ignores_case=ignores_case) for it in texts]
     return lambda text: any(it.search(text) for it in patterns)
 
 
 def _make_test(test: str, texts: Iterable[bytes], ignores_case: bool) -> Callable[[bytes], bool]:
+    """Return a function that compares its argument with each of `texts`, in the way that `test` names."""
     wanted = tuple(it.lower() if ignores_case else it for it in texts)
-    labels = [b".%b." % it.translate(_AS_DOTS).strip(b".") for it in wanted]
+    labels = [b".%b." % it.translate(_SEPARATORS_TO_DOTS).strip(b".") for it in wanted]
 
     def has_labels(text: bytes) -> bool:
-        return any(map((b".%b." % text.translate(_AS_DOTS)).__contains__, labels))
+        return any(map((b".%b." % text.translate(_SEPARATORS_TO_DOTS)).__contains__, labels))
 
     tests: dict[str, Callable[[bytes], bool]] = {
         "is": frozenset(wanted).__contains__,

@@ -1,4 +1,9 @@
-"""Parses the headers of an HTTP message: what they mean for framing and the connection, and which are forwarded."""
+"""Parses the headers of an HTTP message: what they mean for framing and the connection, and which are forwarded.
+
+*Field* is RFC 9110's word for a header. `heads.py` calls `read_fields` for each request and response. Only the headers
+that matter to a proxy are parsed; the other lines are validated and kept as bytes. `FieldEdits` applies the changes
+that users configure.
+"""
 
 from __future__ import annotations
 
@@ -10,14 +15,14 @@ from kubevip_proxy_http._message.grammar import FIELDS, TOKEN, Refused
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator, Mapping
 
-#: Field lines of one request; more are refused. A response is limited by its size alone.
+#: The maximum number of headers in a request. A response is limited by its size alone.
 MAX_HEADERS = 128
 
 _is_well_formed = re.compile(FIELDS).fullmatch
 
 #: The headers that matter to a proxy: hop-by-hop headers (RFC 9110 7.6.1), body framing, and the request's origin. CGI
 #: and WSGI treat "_" as "-", so both spellings are matched.
-_notable = re.compile(
+_find_proxy_headers = re.compile(
     rb"(?i)\r\n(connection|content-length|expect|host|keep-alive|proxy-connection|te|transfer-encoding|upgrade"
     rb"|forwarded|x[-_]forwarded[-_](?:for|host|port|proto)"
     rb"|(?:proxy-)?authorization(?=:[ \t]*(?:ntlm|nego|kerberos))):[ \t]*([^\r\n]*)"
@@ -76,8 +81,9 @@ class Fields:
         self.connection: frozenset[bytes] = frozenset()
         """The options that `Connection` lists, in lower case."""
         self.ends_1_0 = True
+        """Whether the connection ends with the message, if that is in HTTP/1.0 (RFC 9112 9.3)."""
         self.ends_1_1 = False
-        """Whether the connection ends with the message, in either version (RFC 9112 9.3)."""
+        """The same for HTTP/1.1."""
         self.upgrade = b""
         """The protocols that `Upgrade` names; empty unless `Connection` lists "upgrade"."""
         self.expects_continue = self.takes_trailers = False
@@ -94,18 +100,20 @@ def read_fields(lines: bytes, max_headers: int = MAX_HEADERS) -> Fields:
     :raises Refused: when a field is invalid or ambiguous.
     """
     if _is_well_formed(lines) is None:
-        raise Refused(400, _fault(lines))
+        raise Refused(400, _describe_fault(lines))
     if lines.count(b"\r\n") > max_headers:
         raise Refused(431, f"more than {max_headers} header fields")
+
     fields = Fields()
     fields.lines = lines
-    cuts: list[tuple[int, int]] = []
+    cuts: list[tuple[int, int]] = []  # the spans of `lines` that are not forwarded
     options: list[bytes] = []
     upgrade = te = b""
-    for found in _notable(lines):
+    for found in _find_proxy_headers(lines):
         name = found[1].lower()
         value = found[2]
-        if (trimmed := value.rstrip(b" \t")) != value:
+        trimmed = value.rstrip(b" \t")
+        if trimmed != value:
             value = trimmed
             # Trailing whitespace is not part of the value (RFC 9110 5.5), but not every recipient knows that.
             if name in _ESSENTIAL:
@@ -129,13 +137,15 @@ def read_fields(lines: bytes, max_headers: int = MAX_HEADERS) -> Fields:
         else:
             cuts.append(found.span())
             if name == b"connection":
-                options += (option,) if (option := value.lower()) in _CONNECTION_OPTIONS else _tokens(value)
+                option = value.lower()
+                options += (option,) if option in _CONNECTION_OPTIONS else _tokens(value)
             elif name == b"upgrade":
-                upgrade = _listed(upgrade, value)
+                upgrade = _append_value(upgrade, value)
             elif name == b"te":
                 te = value.lower()
             elif (attribute := _HOPS.get(name)) is not None:
-                setattr(fields, attribute, _listed(getattr(fields, attribute), value))
+                setattr(fields, attribute, _append_value(getattr(fields, attribute), value))
+
     if fields.is_chunked and fields.length is not None:
         raise Refused(400, "both Content-Length and Transfer-Encoding")
     fields.text = _without(lines, cuts)
@@ -150,20 +160,23 @@ def read_fields(lines: bytes, max_headers: int = MAX_HEADERS) -> Fields:
     return fields
 
 
-def _listed(before: bytes, value: bytes) -> bytes:
+def _append_value(before: bytes, value: bytes) -> bytes:
     """Append the value of a repeated header to its earlier values (RFC 9110 5.3)."""
     return before + b", " + value if before else value
 
 
 def _tokens(value: bytes) -> Iterator[bytes]:
+    """Yield the entries of a `Connection` header, in lower case."""
     for token in value.lower().split(b","):
-        if token := token.strip(b" \t"):
+        token = token.strip(b" \t")
+        if token:
             if _is_token(token) is None:
                 raise Refused(400, "Connection lists an invalid header name")
             yield token
 
 
 def _without(lines: bytes, cuts: list[tuple[int, int]]) -> bytes:
+    """Return `lines` without the spans in `cuts`, which are in ascending order."""
     if not cuts:
         return lines
     kept: list[bytes] = []
@@ -182,12 +195,13 @@ def without_fields(lines: bytes, names: Collection[bytes]) -> bytes:
 
 def _without_named(lines: bytes, names: frozenset[bytes]) -> bytes:
     """Remove the headers that `Connection` names, because they apply only to this connection."""
-    if needed := names & _ESSENTIAL:
+    needed = names & _ESSENTIAL
+    if needed:
         raise Refused(400, f"Connection names {min(needed).decode()}, which the message needs")
     return without_fields(lines, names)
 
 
-def _fault(lines: bytes) -> str:
+def _describe_fault(lines: bytes) -> str:
     """Describe what is wrong with malformed header lines."""
     for line in lines.split(b"\r\n")[1:]:
         if _is_well_formed(b"\r\n" + line) is None:
@@ -211,7 +225,7 @@ class FieldEdits:
     :param ends_connection: a request gets `Connection: close`.
     """
 
-    __slots__ = ("_added", "_of_client", "_old", "_then", "ends_connection")
+    __slots__ = ("_added", "_of_client", "_then", "_to_remove", "ends_connection")
 
     def __init__(
         self,
@@ -224,7 +238,7 @@ class FieldEdits:
         ends_connection: bool = False,
     ) -> None:
         names = ("[-_]".join(map(re.escape, re.split("[-_]", name))) for name in (*values, *removed, *of_client))
-        self._old = re.compile(rf"(?i)\r\n(?:{'|'.join(names)}):[^\r]*".encode())
+        self._to_remove = re.compile(rf"(?i)\r\n(?:{'|'.join(names)}):[^\r]*".encode())
         self._then = then
         self._added = "".join(f"\r\n{name}: {it}" for name, it in (*values.items(), *(added or {}).items())).encode()
         self._of_client = [f"\r\n{name}: ".encode() for name in of_client]
@@ -232,7 +246,7 @@ class FieldEdits:
 
     def apply(self, lines: bytes, client: str = "") -> bytes:
         """Return the edited field lines; each line has the CRLF before it. `client` is the client's address."""
-        lines = self._old.sub(b"", lines) + self._added
+        lines = self._to_remove.sub(b"", lines) + self._added
         for start in self._of_client:
             lines += start + client.encode("latin-1")
         return lines if self._then is None else self._then.apply(lines, client)

@@ -1,4 +1,9 @@
-"""Builds the header sections of forwarded requests and responses, and adds the headers of this proxy."""
+"""Builds the header sections of forwarded requests and responses, and adds the headers of this proxy.
+
+Each client connection has one `Forwarding`, which turns its requests into the bytes for a backend. `head_of` does the
+same for a backend's response, and `answer` builds the proxy's own responses. A *head* is the first line of a message
+together with its headers, and `Fields` are parsed headers.
+"""
 
 from __future__ import annotations
 
@@ -17,6 +22,7 @@ _request_id = re.compile(rb"(?i)\r\nX-Request-Id:[ \t]*([!-~]{0,200})[^\r\n]*")
 _with_port = re.compile(rb"\[(.*)\](?::[0-9]+)?|([0-9.]+):[0-9]+").fullmatch
 _transfer_encoding = re.compile(rb"(?i)\r\nTransfer-Encoding:[^\r\n]*")
 
+#: The headers that describe the client to a backend.
 _HOP = (
     b"\r\nX-Forwarded-For: %b\r\nX-Forwarded-Host: %b\r\nX-Forwarded-Proto: %b"
     b'\r\nForwarded: %bfor=%b;host="%b";proto=%b'
@@ -44,9 +50,9 @@ class Forwarding:
 
     __slots__ = (
         "_address",
+        "_forwarded",
         "_has_ids",
         "_is_trusted",
-        "_passed",
         "_scheme",
         "_trusts",
         "edits",
@@ -68,7 +74,7 @@ class Forwarding:
         self._scheme = scheme
         self.fields: Fields | None = None
         """The headers of the last request. They are cached because most clients repeat the same headers."""
-        self._passed = b""  # their forwarded form
+        self._forwarded = b""  # the forwarded form of `fields`, from the HTTP version on
         self.host = b""
         """The host that the last request is for."""
         self.source = host
@@ -101,8 +107,9 @@ class Forwarding:
         self.source = self._address
         self.request_id = b""
         lines = _request_id.sub(b"", fields.text) if self._has_ids else fields.text
-        if fields.host is None:  # HTTP/1.0 needs none, but it goes on as HTTP/1.1
+        if fields.host is None:  # HTTP/1.0 needs no Host, but the request is forwarded as HTTP/1.1
             lines = b"\r\nHost: " + host + lines
+
         address = self._address.encode()
         node = b'"[%b]"' % address if ":" in self._address else address  # RFC 7239 6
         if self._is_trusted:
@@ -112,13 +119,14 @@ class Forwarding:
                 lines += b"\r\nX-Forwarded-Port: " + fields.forwarded_port
         else:
             lines += _HOP % (address, host, self._scheme, b"", node, host, self._scheme)
+
         if self.edits is not None:
             lines = self.edits.apply(lines, self.source)
             if self.edits.ends_connection and not upgrade_of(fields) and not fields.has_connection_auth:
                 lines += b"\r\nConnection: close"
         if fields.upgrade or fields.takes_trailers:
             lines += _connection_fields(fields)
-        self._passed = b" HTTP/1.1%b%b" % (lines, b"" if self._has_ids else b"\r\n\r\n")
+        self._forwarded = b" HTTP/1.1%b%b" % (lines, b"" if self._has_ids else b"\r\n\r\n")
 
     def _continue_hops(self, fields: Fields, address: bytes) -> tuple[bytes, bytes, bytes, bytes]:
         """Return the first four values of `_HOP` for the request of a trusted proxy."""
@@ -136,7 +144,7 @@ class Forwarding:
         self.request_id = b""
 
     def set_id(self, new_id: bytes) -> None:
-        """Give the request its own id if it comes from a trusted proxy, else `new_id`."""
+        """Keep the id that a trusted proxy has given the request; otherwise use `new_id`."""
         assert self.fields is not None
         self.request_id = self._id_of(self.fields) or new_id
 
@@ -144,14 +152,16 @@ class Forwarding:
         """Return the request as a backend gets it, with the received part of its body."""
         if self._has_ids:
             body = b"\r\nX-Request-Id: " + self.request_id + b"\r\n\r\n" + body
-        return b"".join((method, b" ", target, self._passed, body))
+        return b"".join((method, b" ", target, self._forwarded, body))
 
     @property
     def is_encrypted(self) -> bool:
         """Whether the client sent the request by HTTPS, to this proxy or to a trusted one before it."""
         fields = self.fields
-        if self._scheme == b"https" or not self._is_trusted or fields is None:
-            return self._scheme == b"https"
+        if self._scheme == b"https":
+            return True
+        if not self._is_trusted or fields is None:
+            return False
         return fields.forwarded_proto.lower().startswith(b"https") or b"proto=https" in fields.forwarded.lower()
 
     def _client_of(self, fields: Fields) -> str:
@@ -159,9 +169,11 @@ class Forwarding:
         assert self._trusts is not None
         address = self._address
         for hop in reversed(fields.forwarded_for.split(b",")):
-            if not (hop := hop.strip()):
+            hop = hop.strip()
+            if not hop:
                 continue
-            if (found := _with_port(hop)) is not None:
+            found = _with_port(hop)
+            if found is not None:
                 hop = found[1] or found[2] or hop
             address = hop.decode("latin-1")
             if not self._trusts(address):
@@ -189,7 +201,9 @@ def upgrade_of(fields: Fields) -> bytes:
 
 
 def _connection_fields(fields: Fields) -> bytes:
-    if upgrade := upgrade_of(fields):
+    """Return the hop-by-hop headers that a backend has to see: an upgrade, or the support of trailers."""
+    upgrade = upgrade_of(fields)
+    if upgrade:
         return b"\r\nConnection: Upgrade\r\nUpgrade: " + upgrade
     return b"\r\nConnection: TE\r\nTE: trailers" if fields.takes_trailers else b""
 

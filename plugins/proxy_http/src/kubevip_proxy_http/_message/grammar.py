@@ -1,4 +1,4 @@
-"""The grammar of messages, and the error for a message that is refused.
+"""The regular expressions for the syntax of HTTP/1.1 messages, and the exception for a message that is refused.
 
 RFC 9110 and 9112 define what is legal. Request smuggling relies on messages that the proxy and the backend parse
 differently. So ambiguous framing is rejected, and legal but unusual framing is normalized before it is forwarded.
@@ -11,7 +11,7 @@ from __future__ import annotations
 TOKEN = rb"[!#$%&'*+\-.^_`|~0-9A-Za-z]+"
 #: RFC 9110 5.5, without the white space around it: visible characters, obs-text, and blanks between them.
 VALUE = rb"[^\x00-\x08\x0a-\x1f\x7f]*"
-#: Field lines, each with the CRLF before it. A line that begins with white space (obs-fold) is none.
+#: Field lines, each with the CRLF before it. A line that begins with white space (obs-fold) does not match.
 FIELDS = rb"(?:\r\n" + TOKEN + rb":" + VALUE + rb")*"
 
 #: A request with one of these methods may be repeated when nothing came back (RFC 9110 9.2.2).

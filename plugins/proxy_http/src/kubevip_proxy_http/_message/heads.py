@@ -1,4 +1,9 @@
-"""Parses the head of a request or response, which is its first line and its headers."""
+"""Parses the head of a request or response, which is its first line and its headers.
+
+Each connection in a worker process has one reader, and calls `read` with all the bytes that it has so far. A reader
+raises `Refused`, which carries the status for the client, if a head is malformed or too long. `Fields` are parsed
+headers.
+"""
 
 from __future__ import annotations
 
@@ -14,13 +19,14 @@ _request_line = re.compile(rb"(?!CONNECT )(" + TOKEN + rb") ([!-~]+) HTTP/1\.([0
 _status_line = re.compile(rb"HTTP/1\.([01]) ([1-9][0-9][0-9])(?: " + VALUE + rb")?(?=\r\n)").match
 
 _is_other_version = re.compile(TOKEN + rb" [!-~]+ HTTP/[0-9]\.[0-9]\r\n").match
-_is_beginning = re.compile(rb"\Z|\r|(?=" + TOKEN[:-1] + rb")").match
+_can_start_request = re.compile(rb"\Z|\r|(?=" + TOKEN[:-1] + rb")").match
 _absolute = re.compile(rb"(?i)https?://([^/?#@]+)(/[^#]*|\?[^#]*|)").fullmatch
 _bare_line_feed = re.compile(rb"(?<!\r)\n|\r(?=[^\n])").search
 
 _END = b"\r\n\r\n"
 _NO_FIELDS = Fields()
-_SLASH, _HASH = b"/#"  # as numbers: `in` with bytes first tries to read them as a number, which costs an exception
+#: These are integers, because `in` first tries to read a bytes operand as an integer, which costs an exception.
+_SLASH, _HASH = b"/#"
 
 
 class Request:
@@ -60,12 +66,12 @@ class Response:
 class RequestReader:
     """Parses the request heads of one client. Headers that equal those of the previous request are not parsed again."""
 
-    __slots__ = ("_checked", "_fields", "_lines", "_request", "max_bytes")
+    __slots__ = ("_fields", "_lines", "_request", "_searched", "max_bytes")
 
     def __init__(self, max_bytes: int = MAX_HEAD_BYTES) -> None:
         self.max_bytes = max_bytes
-        self._checked = 0  # bytes of an incomplete head that were searched already
-        self._lines: bytes | None = None
+        self._searched = 0  # bytes of an incomplete head that were searched already
+        self._lines: bytes | None = None  # the header lines of the previous request
         self._fields = _NO_FIELDS
         self._request: Request | None = None
 
@@ -76,26 +82,28 @@ class RequestReader:
 
         :raises Refused: with the status for the client.
         """
-        end = data.find(_END, self._checked)
+        end = data.find(_END, self._searched)
         if end < 0 or end > self.max_bytes:
             if data.startswith(b"\r\n"):
                 return None
             _check_size(data, end, self.max_bytes)
-            _check_beginning(data, self._checked)
-            self._checked = max(0, len(data) - 3)
+            _check_beginning(data, self._searched)
+            self._searched = max(0, len(data) - 3)
             return None
-        self._checked = 0
+
+        self._searched = 0
         line = _request_line(data)
         if line is None:
             if data.startswith(b"\r\n"):
                 return None
-            raise _wrong_line(data)
+            raise _refuse_request_line(data)
         method, target, minor = line.groups()
         start = line.end()
         lines = data[start:end]
         if lines != self._lines:
             self._fields = read_fields(lines)
             self._lines = lines
+
         fields = self._fields
         is_1_0 = minor == b"0"
         if is_1_0:
@@ -105,6 +113,7 @@ class RequestReader:
             raise Refused(400, "no Host")  # RFC 9112 3.2
         if target[0] != _SLASH or _HASH in target:
             target, fields = _origin_form(method, target, fields, lines)
+
         request = self._request
         if request is None or request.fields is not fields or request.is_1_0 is not is_1_0:
             request = self._request = Request(method, target, fields, end + 4, is_1_0)
@@ -118,12 +127,12 @@ class RequestReader:
 class ResponseReader:
     """Parses the response heads of one backend. A head that equals the previous one is not parsed again."""
 
-    __slots__ = ("_checked", "_head", "_max_bytes", "_response")
+    __slots__ = ("_head", "_max_bytes", "_response", "_searched")
 
     def __init__(self, max_bytes: int = MAX_HEAD_BYTES) -> None:
         self._max_bytes = max_bytes
-        self._checked = 0  # as in `RequestReader`
-        self._head: bytes | None = None
+        self._searched = 0  # as in `RequestReader`
+        self._head: bytes | None = None  # the previous head
         self._response: Response | None = None
 
     def read(self, data: bytes) -> Response | None:
@@ -131,15 +140,15 @@ class ResponseReader:
 
         :raises Refused: with the status for the client.
         """
-        end = data.find(_END, self._checked)
+        end = data.find(_END, self._searched)
         if end < 0 or end > self._max_bytes:
             if max(end, len(data)) > self._max_bytes:
                 raise Refused(502, f"the backend's header is longer than {self._max_bytes} bytes")
-            if (data[:5] != b"HTTP/"[: len(data)]) or _bare_line_feed(data, self._checked):
+            if (data[:5] != b"HTTP/"[: len(data)]) or _bare_line_feed(data, self._searched):
                 raise Refused(502, "the backend's answer is not HTTP/1.1")
-            self._checked = max(0, len(data) - 3)
+            self._searched = max(0, len(data) - 3)
             return None
-        self._checked = 0
+        self._searched = 0
         head = data[:end]
         if head != self._head:
             self._response = _read_response(data, end)
@@ -187,11 +196,12 @@ def _check_beginning(data: bytes, start: int) -> None:
     """Reject bytes that cannot start a request. Otherwise the client would wait for a response until the timeout."""
     if _bare_line_feed(data, start):
         raise Refused(400, "a line that does not end with CRLF")
-    if not _is_beginning(data):
+    if not _can_start_request(data):
         raise Refused(400, "no HTTP request")
 
 
-def _wrong_line(data: bytes) -> Refused:
+def _refuse_request_line(data: bytes) -> Refused:
+    """Return the error for a request line that this proxy cannot serve."""
     if data.startswith(b"CONNECT "):
         return Refused(501, "CONNECT is for forward proxies")
     if _is_other_version(data):
@@ -202,7 +212,7 @@ def _wrong_line(data: bytes) -> Refused:
 def _origin_form(method: bytes, target: bytes, fields: Fields, lines: bytes) -> tuple[bytes, Fields]:
     """Convert a target that does not begin with "/" to origin form. Return it with the matching headers.
 
-    The host of a URL takes the place of `Host` (RFC 9112 3.2.2).
+    The host of a URL replaces `Host` (RFC 9112 3.2.2).
     """
     if target == b"*" and method == b"OPTIONS":
         return target, fields

@@ -1,4 +1,8 @@
-"""Normalizes paths, both as RFC 3986 defines it and as lenient servers interpret them."""
+"""Normalizes paths, both as RFC 3986 defines it and as lenient servers interpret them.
+
+Routing compares both forms. Otherwise a client could bypass a route's `sourceRanges` with a path such as
+`/public/..;/admin`, which the proxy and the backend would read differently.
+"""
 
 from __future__ import annotations
 

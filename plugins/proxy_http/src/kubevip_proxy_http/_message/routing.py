@@ -42,7 +42,7 @@ _location = re.compile(rb"(?i)(\r\nLocation:[ \t]*)(?:(https?://)([^/?#\r]*))?(/
 
 
 class StaticResponse(NamedTuple):
-    """A response that the proxy sends itself; see `kubevip_proxy_http._route_config.StaticResponse`."""
+    """A response that the proxy sends itself; see `kubevip_proxy_http._route_config.Answer`."""
 
     status: int
     text: str = ""
@@ -69,14 +69,15 @@ class Rewrite:
 
     def __init__(self, pattern: str, to: str) -> None:
         self._pattern = Pattern(pattern)
-        self._pieces = re.split(rb"\\([1-9])", to.encode())  # texts and numbers of groups, in turns
+        self._pieces = re.split(rb"\\([1-9])", to.encode())  # literal texts alternate with numbers of groups
 
     def apply(self, path: bytes) -> bytes:
         """Return the new path.
 
         :raises Refused: when a group makes a dot segment, by which the request would leave the path of `to`.
         """
-        if (found := self._pattern.search(path)) is None:
+        found = self._pattern.search(path)
+        if found is None:
             return path
         path = b"".join((found[int(it)] or b"") if index % 2 else it for index, it in enumerate(self._pieces))
         path = path if path.startswith(b"/") else b"/" + path
@@ -151,8 +152,8 @@ class Route:
         public_path = self.matcher.path
 
         def restore(found: re.Match[bytes]) -> bytes:
-            path = found[4]
-            is_ours = found[3] is None or _name_of(found[3]).lower() == _name_of(host).lower()
+            _, _, authority, path = found.groups()
+            is_ours = authority is None or _name_of(authority).lower() == _name_of(host).lower()
             # A backend that knows its public path writes that itself.
             is_public = len(public_path) > len(prefix) and is_below(path, public_path)
             if not is_ours or is_public or not is_below(path, prefix):
@@ -168,7 +169,7 @@ class _HostRoutes:
     def __init__(self, routes: Sequence[Route]) -> None:
         self.all = routes
         self._by_anchor: dict[bytes, list[Route]] = {anchor: [] for route in routes for anchor in route.matcher.anchors}
-        self._sizes = sorted({*map(len, self._by_anchor)}, reverse=True)
+        self._anchor_lengths = sorted({*map(len, self._by_anchor)}, reverse=True)
 
     def candidates(self, path: bytes) -> Sequence[Route]:
         """Return the routes that `path` may match.
@@ -177,10 +178,12 @@ class _HostRoutes:
         """
         path = path.lower()
         by_anchor = self._by_anchor
-        for size in self._sizes:
-            if (anchor := path[:size]) in by_anchor:
-                if not (routes := by_anchor[anchor]):
-                    routes += (it for it in self.all if anchor.startswith(it.matcher.anchors))
+        for size in self._anchor_lengths:
+            anchor = path[:size]
+            if anchor in by_anchor:
+                routes = by_anchor[anchor]
+                if not routes:
+                    routes += (it for it in self.all if anchor.startswith(it.matcher.anchors))  # fills the cache
                 return routes
         return ()
 
@@ -190,7 +193,7 @@ class Routes:
 
     :param admits: returns whether a client's address may send requests at all; None: all may.
     :param redirects: whether requests that take no route are sent to HTTPS, on `https_port`.
-    :param is_in_order: the routes count in the given order instead.
+    :param is_in_order: the routes are tried in the given order instead.
     """
 
     def __init__(
@@ -206,10 +209,12 @@ class Routes:
         self.default = Route(Matcher("", "/"), redirects=redirects)
         """The route of the requests that take no other."""
         self._admits = admits
-        self._has_guards = any(it.admits for it in self._routes)
+        self._has_guards = any(it.admits for it in self._routes)  # whether any route restricts its clients
         self._https_port = b"" if https_port == _HTTPS_PORT else b":%d" % https_port
         self._by_host: dict[bytes, _HostRoutes] = {}
-        self._by_routes: dict[tuple[Route, ...], _HostRoutes] = {}  # most hosts have the same
+        self._by_routes: dict[
+            tuple[Route, ...], _HostRoutes
+        ] = {}  # most hosts have the same routes, and share an index
 
     def direct(self, request: Request, forwarding: Forwarding) -> tuple[Route, bytes, Refused | None]:
         """Return a request's route, the target that its backends get, and the proxy's own answer if it has one.
@@ -223,16 +228,15 @@ class Routes:
         except SearchTimeoutError:
             raise Refused(400, "a regular expression of a route takes too long for this request") from None
         if route.redirects and not forwarding.is_encrypted:
-            if not (name := _name_of(forwarding.host)):
+            name = _name_of(forwarding.host)
+            if not name:
                 raise Refused(400, "an empty Host")
             location = b"https://" + name + self._https_port + (request.target if request.target != b"*" else b"/")
             status = 301 if request.method in (b"GET", b"HEAD") else 308  # 308 keeps the method and the body
             return route, target, Refused(status, "this site is served by HTTPS", location)
-        return (
-            route,
-            target,
-            None if route.answer is None else route.answer.for_request(forwarding.host, request.target),
-        )
+        if route.answer is None:
+            return route, target, None
+        return route, target, route.answer.for_request(forwarding.host, request.target)
 
     def find(self, host: bytes, request: Request, source: str) -> tuple[Route, bytes]:
         """Return the route of a request, and its target without dot segments and with the route's prefix.
@@ -241,22 +245,24 @@ class Routes:
         """
         if not self._routes:
             return self.default, request.target
-        routes = self._by_host.get(host) or self._of_host(host)
+        routes = self._by_host.get(host) or self._find_host_routes(host)
         path, mark, query = request.target.partition(b"?")
         if not has_other_spellings(path):
-            route = self._first(routes.candidates(path), path, request, source)
+            route = self._first_match(routes.candidates(path), path, request, source)
             return route, route.rewrite(path) + mark + query if route.changes_path else request.target
+
         path = remove_dot_segments(path)
         normal = normalize_escapes(encode_path(path.decode("latin-1")))
         loose = read_loosely(path)
         resolved = remove_dot_segments(loose)
-        route = self._first(routes.candidates(normal), normal, request, source)
-        loose_route = self._first(routes.all, resolved, request, source, is_loose=True)
+        route = self._first_match(routes.candidates(normal), normal, request, source)
+        loose_route = self._first_match(routes.all, resolved, request, source, is_loose=True)
         if loose_route is not route or (route.changes_path and resolved != loose):
             raise _ambiguous()
         return route, route.rewrite(path) + mark + query
 
-    def _of_host(self, host: bytes) -> _HostRoutes:
+    def _find_host_routes(self, host: bytes) -> _HostRoutes:
+        """Return the routes that match the header `Host`, and cache them."""
         name = _name_of(normalize_escapes(host) if b"%" in host else host).lower().removesuffix(b".")
         routes = tuple(route for route in self._routes if route.matcher.fits_host(host, name))
         if len(self._by_host) >= MAX_HOSTS:
@@ -269,7 +275,7 @@ class Routes:
             self._by_routes = {}
         return found
 
-    def _first(
+    def _first_match(
         self, routes: Sequence[Route], path: bytes, request: Request, source: str, is_loose: bool = False
     ) -> Route:
         """Return the first route that serves the request. Raise `Refused` if any matching route forbids the client."""

@@ -1,4 +1,8 @@
-"""Writes the access log of one listener, some lines at a time."""
+"""Writes the access log of one HTTP listener, in a worker process.
+
+Lines are collected and written in batches, because a system call for each request would be slow. The log is a file, or
+the daemon's standard output or error. If it cannot be written, lines are dropped, and the listener reports `problem`.
+"""
 
 from __future__ import annotations
 
@@ -43,19 +47,19 @@ class AccessLog:
         self._file = file
         self._is_json = kind == "json"
         self.settings = file, kind
-        self._unread = bytearray()
+        self._stream_buffer = bytearray()  # bytes that standard output or error has not taken yet
         self._lines: list[str] = []
-        self._size = 0
+        self._size = 0  # the total length of `_lines`
         self._fd: int | None = None
-        self._second = -1
+        self._second = -1  # the second for which `_date` was formatted
         self._date = ""
         self.problem = ""
-        """Why lines are lost."""
+        """Why lines are lost; empty if the log works."""
 
     def write(self, entry: Entry) -> None:
         """Add a line."""
         format_line = json_line if self._is_json else combined_line
-        line = format_line(entry, self._now())
+        line = format_line(entry, self._timestamp())
         if not self._lines:
             self._loop.call_at(self._loop.now + FLUSH_SECONDS, self.flush)
         self._lines.append(line)
@@ -63,8 +67,8 @@ class AccessLog:
         if self._size >= FLUSH_BYTES:
             self.flush()
 
-    def _now(self) -> str:
-        second = int(time.time())  # noqa: TID251 -- for people
+    def _timestamp(self) -> str:
+        second = int(time.time())  # noqa: TID251 -- the log shows wall-clock time
         if second != self._second:
             form = "%Y-%m-%dT%H:%M:%SZ" if self._is_json else "%d/%b/%Y:%H:%M:%S +0000"
             self._date = time.strftime(form, time.gmtime(second))
@@ -91,11 +95,12 @@ class AccessLog:
         self.problem = f"accessLog: {self._file} cannot be written ({reason}): lines are lost"
 
     def _queue(self, data: bytes) -> None:
-        if len(self._unread) > MAX_UNREAD_BYTES:
+        """Buffer `data` for standard output or error, or drop it if the buffer is full."""
+        if len(self._stream_buffer) > MAX_UNREAD_BYTES:
             self._note_loss("its reader is too slow")
             return
-        is_waiting = bool(self._unread)
-        self._unread += data
+        is_waiting = bool(self._stream_buffer)
+        self._stream_buffer += data
         if not is_waiting:
             self._write_stream()
 
@@ -106,7 +111,7 @@ class AccessLog:
         once and in one piece (pipe(7)), so the lines of several workers do not mix.
         """
         fd = _STREAMS[self._file]
-        unread = self._unread
+        unread = self._stream_buffer
         try:
             while unread and select.select((), (fd,), (), 0)[1]:
                 size = unread.rfind(b"\n", 0, select.PIPE_BUF) + 1 or select.PIPE_BUF
@@ -123,6 +128,7 @@ class AccessLog:
             self.problem = ""
 
     def _open(self) -> int:
+        """Return the file's descriptor. Open the file again if it was moved away or deleted."""
         if self._fd is not None:
             try:
                 if os.path.samestat(os.fstat(self._fd), os.stat(self._file)):

@@ -1,4 +1,8 @@
-"""TLS with backends: by the load balancer's settings, or by those of a backend's route."""
+"""Provides the TLS settings and contexts for connections to `https://` backends, in a worker process.
+
+A backend uses the option `backendTls` of its route if the route has one, and otherwise that of the load balancer. A
+*target* is the worker's record of one backend.
+"""
 
 from __future__ import annotations
 
@@ -21,16 +25,17 @@ class BackendTls:
         self._default = settings.backend_tls
         self._of_routes = settings.route_tls
         self._contents = settings.pem
-        named = (files for it in (self._default, *self._of_routes.values()) for files in _files_of(it))
-        self.basis = self._default, self._of_routes, {key_of(files): settings.pem.get(key_of(files)) for files in named}
-        """All that the settings consist of, for a comparison."""
-        self._contexts: dict[str, SSLContext] = {}
+        keys = [key_of(files) for tls in (self._default, *self._of_routes.values()) for files in _files_of(tls)]
+        self.inputs = self._default, self._of_routes, {key: settings.pem.get(key) for key in keys}
+        """The options and the content of their files. Two objects with equal inputs behave alike."""
+        self._contexts: dict[str, SSLContext] = {}  # by their settings, as JSON
 
     def settings_of(self, target: Target) -> Message:
         """Return `backendTls` for `target`."""
-        return next(
-            (self._of_routes[it] for it in (target.key, *target.aliases) if it in self._of_routes), self._default
-        )
+        for name in (target.key, *target.aliases):
+            if name in self._of_routes:
+                return self._of_routes[name]
+        return self._default
 
     def context_of(self, target: Target) -> SSLContext:
         """Return the TLS context for `target`.
@@ -40,7 +45,8 @@ class BackendTls:
         from kubevip_dataplane.tls import client_context
 
         tls = self.settings_of(target)
-        if (key := json.dumps(tls)) not in self._contexts:
+        key = json.dumps(tls)
+        if key not in self._contexts:
             self._contexts[key] = client_context(
                 ca_file=tls["caFile"],
                 verify=bool(tls["verify"]),
@@ -51,5 +57,6 @@ class BackendTls:
 
 
 def _files_of(tls: Message) -> list[list[str]]:
+    """Return the CA file and the client certificate that `tls` names, if any."""
     ca_bundle = [[tls["caFile"]]] if tls["caFile"] else []
     return [*ca_bundle, tls["certificate"]] if tls["certificate"] else ca_bundle

@@ -46,7 +46,7 @@ class ServerPool:
     def set_backend_tls(self, settings: HttpSettings) -> None:
         """Use the TLS settings in `settings`. If they have changed, close the idle encrypted connections."""
         backend_tls = BackendTls(settings)
-        if backend_tls.basis != self.backend_tls.basis:
+        if backend_tls.inputs != self.backend_tls.inputs:
             self.backend_tls = backend_tls
             for target in [it for it in self._idle if it.is_encrypted]:
                 self.close_idle(target)

@@ -1,4 +1,9 @@
-"""The options of a load balancer and of its routes, as a worker uses them."""
+"""The options of an HTTP load balancer and of its routes, as a worker process uses them.
+
+`_config.wire_options` encodes the user's options as JSON (`wire`), and the worker decodes them here when it opens or
+edits a listener. Each route becomes a `Route`, which decides where a request goes, and a `Service`, which has the
+timeouts, header changes and sticky sessions for those requests.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +32,7 @@ _NO_EDITS: Message = {"set": {}, "remove": (), "add": {}, "clientAddress": ()}
 class AffinityCookie:
     """The cookie `name` for sticky sessions. Its value is a hash that identifies a backend without revealing it.
 
-    :param fallback: another cookie that counts while the client lacks this one.
+    :param fallback: another cookie that applies while the client lacks this one.
     """
 
     def __init__(self, name: bytes, fallback: AffinityCookie | None = None) -> None:
@@ -43,14 +48,16 @@ class AffinityCookie:
         return lambda key: _token_of(key) == found[1]
 
     def field_for(self, request: Request, key: str) -> bytes:
-        """Return the field that keeps a client at the backend `key`; empty if its request has that cookie already."""
-        if (found := self._find(request.fields.text)) is not None and found[1] == _token_of(key):
+        """Return the header that keeps a client at the backend `key`; empty if its request has that cookie already."""
+        found = self._find(request.fields.text)
+        if found is not None and found[1] == _token_of(key):
             return b""
         return b"\r\nSet-Cookie: %b=%b; Path=/; HttpOnly; SameSite=Lax" % (self._name, _token_of(key))
 
 
 @lru_cache(maxsize=20_000)
 def _token_of(key: str) -> bytes:
+    """Return the cookie value for the backend `key`."""
     return blake2b(key.encode(), digest_size=8).hexdigest().encode()
 
 
@@ -58,7 +65,7 @@ class Service:
     """The effective options for the requests of one route. Durations are in seconds.
 
     :param wire: the load balancer's options.
-    :param own: the route's; None: this is for the requests that take no route.
+    :param own: the route's options; None: this service is for the requests that take no route.
     """
 
     __slots__ = (
@@ -86,11 +93,11 @@ class Service:
         self.has_affinity = bool(merged["clientAffinity"])
         self.is_least_first = merged["balance"] == "leastConnections"
         self.cookie = AffinityCookie(merged["cookieAffinity"].encode()) if merged["cookieAffinity"] else None
-        self.request_edits = _edits(wire["requestHeaders"], then=_edits(own["requestHeaders"]))
+        self.request_edits = _read_edits(wire["requestHeaders"], then=_read_edits(own["requestHeaders"]))
         self.reuses_connections = bool(merged["reuseConnections"])
         if not self.reuses_connections:
             self.request_edits = FieldEdits({}, (), then=self.request_edits, ends_connection=True)
-        self.response_edits = _edits(own["responseHeaders"], then=_edits(wire["responseHeaders"]))
+        self.response_edits = _read_edits(own["responseHeaders"], then=_read_edits(wire["responseHeaders"]))
         self.rewriting: Route | None = None
         """The route, if it replaces a prefix."""
         self.response_counts: Tally | None = None
@@ -131,19 +138,20 @@ class HttpSettings(Settings):
         self.max_header_bytes = int(wire["mostHeaderBytes"])
         self.max_response_header_bytes = max(self.max_header_bytes, MAX_HEAD_BYTES)
         self.has_ids = bool(wire["requestId"])
+        """Whether requests get an `X-Request-Id`."""
         self.access_log: tuple[str, str] | None = wire["accessLog"]
-        """File and format."""
+        """The file and the format of the access log; None: there is no log."""
         self.service = Service(wire)
         """Serves the requests that take no route."""
         self.services = dict(_read_routes(wire, self.service))
         """The service of each route."""
-        self.routes = _join_routes(wire, [*self.services])
+        self.routes = _make_routes(wire, [*self.services])
         """Decides where each request goes; None: to any backend."""
         if self.routes is not None:
             self.services[self.routes.default] = self.service
         self.routed = frozenset[str](name for route in wire["routes"] for name in route["backends"])
         self.latency_bounds = tuple(map(float, wire["latencyBounds"]))
-        self.trusts = _members_of(wire["trustedProxies"])
+        self.trusts = _make_address_test(wire["trustedProxies"])
         """Returns whether an address is that of a trusted proxy; None: no proxy is trusted."""
         self.tls: Message | None = wire["tls"]
         """The TLS settings for clients; None: without TLS."""
@@ -159,18 +167,20 @@ class HttpSettings(Settings):
         """The type and the body of the proxy's own errors, by status."""
 
 
-def _members_of(networks: Sequence[str]) -> Callable[[str], bool] | None:
+def _make_address_test(networks: Sequence[str]) -> Callable[[str], bool] | None:
+    """Return a function that tests whether an address is in `networks`; None if there are no networks."""
     return SourceRanges(networks).has if networks else None
 
 
-def _edits(wire: Message, then: FieldEdits | None = None) -> FieldEdits | None:
+def _read_edits(wire: Message, then: FieldEdits | None = None) -> FieldEdits | None:
+    """Return the header changes in `wire`, followed by those of `then`; None if there are no changes."""
     if not any(wire.values()):
         return then
     return FieldEdits(wire["set"], wire["remove"], wire["add"], then, of_client=wire["clientAddress"])
 
 
 def _read_condition(wire: Message) -> Condition:
-    return Condition(**wire, has_source=_members_of(wire["texts"]) if wire["part"] == "source" else None)
+    return Condition(**wire, has_source=_make_address_test(wire["texts"]) if wire["part"] == "source" else None)
 
 
 def _read_routes(wire: Message, default: Service) -> Iterator[tuple[Route, Service]]:
@@ -181,7 +191,7 @@ def _read_routes(wire: Message, default: Service) -> Iterator[tuple[Route, Servi
             own["backends"],
             prefix=own["replacePrefix"],
             rewrites=[Rewrite(*it) for it in own["rewritePath"]],
-            admits=_members_of(own["sourceRanges"]),
+            admits=_make_address_test(own["sourceRanges"]),
             redirects=own["redirectToHttps"],
             answer=None if own["answer"] is None else StaticResponse(**own["answer"]),
             is_guard=own["isGuard"] and wire["isInWrittenOrder"],
@@ -189,7 +199,7 @@ def _read_routes(wire: Message, default: Service) -> Iterator[tuple[Route, Servi
         service = Service(wire, own)
         service.rewriting = None if route.prefix is None else route
         if not any(own["requestHeaders"].values()) and "reuseConnections" not in own["own"]:
-            service.request_edits = default.request_edits  # the same object spares a client's requests a rewrite
+            service.request_edits = default.request_edits  # with the same object, cached headers stay valid
         if default.cookie is not None and route.backends and "cookieAffinity" not in own["own"]:
             # Each set of backends needs its own cookie. Otherwise requests to two routes would overwrite each other's
             # cookie.
@@ -198,8 +208,9 @@ def _read_routes(wire: Message, default: Service) -> Iterator[tuple[Route, Servi
         yield route, service
 
 
-def _join_routes(wire: Message, routes: Sequence[Route]) -> Routes | None:
-    admits = _members_of(wire["requestSourceRanges"])
+def _make_routes(wire: Message, routes: Sequence[Route]) -> Routes | None:
+    """Return the router of a listener; None if every request may simply go to any backend."""
+    admits = _make_address_test(wire["requestSourceRanges"])
     redirects = wire["redirectToHttps"]
     if not routes and admits is None and not redirects:
         return None
@@ -209,6 +220,7 @@ def _join_routes(wire: Message, routes: Sequence[Route]) -> Routes | None:
 
 
 def _read_pages(pages: Sequence[Message], contents: Contents) -> Iterator[tuple[int, tuple[bytes, bytes]]]:
+    """Yield the status, content type and body of each error page whose content is available."""
     for page in pages:
         if page["file"] is None:
             yield page["status"], (page["contentType"].encode(), page["text"].encode(errors="replace"))

@@ -1,9 +1,13 @@
 """The base class of HTTP client and backend connections: reads one socket, and relays bodies to the other side.
 
+A *head* is the first line of a message together with its headers. The event loop of the worker process calls
+`on_events`. `Wire` gives a head to the subclass (`on_head`), which parses it and says how long the body is. `Wire` then
+passes that body to the `other` side, and calls `on_body_end`.
+
 Rules of this module
 
 * Sockets are watched edge-triggered and registered once. An edge is not repeated: `has_more` remembers that there may
-  be bytes to read, until a read finds nothing or fills less than the buffer (epoll(7), questions 9).
+  be bytes to read, until a read finds nothing or fills less than the buffer (epoll(7), question 9).
 * At most one buffer, or pipe, waits for a socket; while it does, nothing is read that would go there.
 * Small pieces are copied through one buffer that all connections share; long bodies go through a pipe (splice(2)),
   where neither side is encrypted. A pipe never outlasts its body, and the bytes in it count as `left`.
@@ -29,8 +33,8 @@ if TYPE_CHECKING:
     from kubevip_dataplane.worker import Pipe, Socket, Stream, WorkerResources
 
 #: The maximum number of reads in one loop iteration, so that other connections are served too.
-BUDGET = 8
-_READS = (None,) * BUDGET  # cheaper to iterate than a range
+MAX_READS = 8
+_READS = (None,) * MAX_READS  # cheaper to iterate than a range
 
 #: The read size while a message head is expected. Few heads are longer, and a long body stays in the socket, from where
 #: it can be spliced.
@@ -39,10 +43,10 @@ HEAD_BYTES = 4 << 10
 #: A body is spliced only if at least this many bytes remain.
 SPLICE_FROM_BYTES = 32 << 10
 
-#: The value of `Wire.left` in a chunked body: the chunks say where that ends.
-AS_CHUNKS_SAY = -1
+#: The value of `Wire.left` in a chunked body, whose length is not known in advance.
+CHUNKED = -1
 
-_NONE = bytes(4)  # an int that is 0
+_ZERO = bytes(4)  # a C int, as FIONREAD returns it for an empty socket
 
 _LOST = select.EPOLLERR | select.EPOLLHUP
 _READABLE = select.EPOLLIN | select.EPOLLRDHUP | _LOST
@@ -87,23 +91,26 @@ class Wire:
         """The backend for which the bytes that are sent here are counted."""
         self.mask = 0
         """The events that the loop watches the socket for; 0: not yet."""
-        self.has_more = self.has_hung_up = self.is_closed = False
+        self.has_more = False
+        """Whether the socket may have bytes that were not read yet."""
+        self.has_hung_up = False
+        """Whether the peer has sent its FIN."""
+        self.is_closed = False
         self.unsent: bytes | memoryview = b""
         """The bytes that the socket did not take yet."""
         self.rest = b""
         """The received bytes that are not handled yet."""
         self.left: int | None = 0
-        """The remaining bytes of the body. None: until the connection closes. `AS_CHUNKS_SAY`: chunked. 0: a head is
-        next."""
+        """The remaining bytes of the body, or `CHUNKED`. None: it ends with the connection. 0: a head is next."""
         self.chunks: Chunks | None = None
-        """The position in the body, while `left` is `AS_CHUNKS_SAY`."""
+        """The position in the body, while `left` is `CHUNKED`."""
         self.passed = 0
         """The bytes of the body that were passed on; for a body of known length, that length."""
         self.tls: TlsSocket | None = None
         """`sock`, if it encrypts."""
         self._pipe: Pipe | None = None
-        self._in_pipe = 0
-        self._is_queued = False
+        self._in_pipe = 0  # the number of bytes in `_pipe`
+        self._is_queued = False  # whether `_resume_queued` is scheduled
 
     # Methods that each side of an exchange overrides
 
@@ -151,7 +158,7 @@ class Wire:
     def encrypt(self, context: SSLContext, name: str | None = None) -> None:
         """Begin a TLS handshake; `on_encrypted` or `on_no_encryption` follows.
 
-        :param name: of the server, if this is the client's side.
+        :param name: the server name to verify, if this process is the TLS client.
         """
         from kubevip_dataplane.tls import WATCH_TLS, start_handshake
 
@@ -211,6 +218,7 @@ class Wire:
                 if not data:
                     self.on_end()
                     return
+                # A short read has emptied the socket, but TLS returns only one record at a time.
                 if len(data) < (self.head_bytes if left == 0 else BUFFER_BYTES) and not self.has_hung_up:
                     self.has_more = self.tls is not None and self.tls.has_waiting()
                 if self.rest:
@@ -228,7 +236,7 @@ class Wire:
         self.resume_later()
 
     def resume(self) -> None:
-        """Read again, if there may be bytes and a place for them."""
+        """Read again, if there may be bytes and the other side can take them."""
         if self.has_more and not self.is_closed and not self._in_pipe and self.may_read():
             self.read()
 
@@ -252,7 +260,7 @@ class Wire:
     def expect_chunks(self, *, is_payload: bool = False) -> None:
         """Read the next bytes as a chunked body. `is_payload` removes the chunk framing, for an HTTP/1.0 client."""
         self.chunks = Chunks(is_payload=is_payload)
-        self.left = AS_CHUNKS_SAY
+        self.left = CHUNKED
 
     def drop_input(self) -> None:
         """Forget the current body, and the received bytes that are not handled yet."""
@@ -273,7 +281,7 @@ class Wire:
             self.on_body_end()
 
     def cut_body(self, data: bytes | memoryview) -> bytes | memoryview:
-        """Count the body's part of `data`, and return it as it goes on; the rest waits in `rest`.
+        """Count the body's part of `data`, and return the bytes to forward; the rest waits in `rest`.
 
         :raises Refused: when a chunk is not well formed.
         """
@@ -294,7 +302,7 @@ class Wire:
         return data
 
     def _take_pipe(self) -> Pipe | None:
-        """Return the pipe that the body can go through; None: the buffer has to do."""
+        """Return the pipe that the body can go through; None if the body has to be copied."""
         if self.tls is not None or self.other is None or self.other.tls is not None or self.rest:
             return None
         self._pipe = self._pipe or self._resources.pipes.take()
@@ -329,7 +337,7 @@ class Wire:
         if self._pipe is None or self.left:
             return False
         self._drop_pipe()
-        self.has_more = self.has_hung_up or ioctl(self.fd, FIONREAD, _NONE) != _NONE  # a read that fails takes longer
+        self.has_more = self.has_hung_up or ioctl(self.fd, FIONREAD, _ZERO) != _ZERO  # faster than a failing read
         self.on_body_end()
         return True
 

@@ -1,4 +1,8 @@
-"""The control process's side of the connection to a worker."""
+"""The control process's side of the connection to a worker (a child process that relays traffic).
+
+The connection is a Unix socket that carries the messages of `_messages.py`. A message may bring listening sockets along
+(SCM_RIGHTS). The owner of a `Link` runs `flush` and `receive` as tasks, and may call `send` at any time.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,7 @@ if TYPE_CHECKING:
 
 _CHUNK_BYTES = 64 << 10
 
-#: The most bytes that may wait to be sent to a worker that does not read.
+#: The maximum number of bytes that may wait to be sent to a worker that does not read.
 MAX_UNSENT_BYTES = 32 << 20
 
 
@@ -30,13 +34,13 @@ class LinkError(Exception):
 class Link:
     """The connection to a worker. Sends messages immediately if possible, and buffers them otherwise. Owns `channel`.
 
-    :param rest: the start of an incomplete message that another process has read.
+    :param rest: the start of an incomplete message that the previous version of kubevip read before an upgrade.
     """
 
     def __init__(self, channel: socket.socket, rest: bytes = b"") -> None:
         self._channel = channel
         self._decoder = Decoder(rest)
-        self._unsent: deque[tuple[memoryview, tuple[int, ...]]] = deque()
+        self._unsent: deque[tuple[memoryview, tuple[int, ...]]] = deque()  # each message with copies of its descriptors
         self._unsent_bytes = 0
         self._wake = Event()
         self._is_closed = False
@@ -62,7 +66,7 @@ class Link:
         data = memoryview(encode(message))
         fds = tuple(opened.fileno() for opened in sockets)
         if not self._unsent:
-            sent = self._try(data, fds)
+            sent = self._try_send(data, fds)
             if sent == len(data):
                 return
             if sent:
@@ -72,9 +76,9 @@ class Link:
         self._unsent_bytes += len(data)
         self._wake.set()
         if self._unsent_bytes > MAX_UNSENT_BYTES:
-            self.shut()  # the worker does not read: `receive` ends, and it is replaced
+            self.shut()  # the worker does not read; `receive` returns now, and the pool replaces the worker
 
-    def _try(self, data: memoryview, fds: tuple[int, ...]) -> int:
+    def _try_send(self, data: memoryview, fds: tuple[int, ...]) -> int:
         """Send as much of `data` as the socket takes, with `fds` if it takes any; return how much that was."""
         try:
             if fds:
@@ -91,7 +95,7 @@ class Link:
             while self._unsent:
                 await wait_writable(self._channel)
                 data, fds = self._unsent[0]
-                sent = self._try(data, fds)
+                sent = self._try_send(data, fds)
                 if sent:
                     _close(fds)
                     self._unsent[0] = (data[sent:], ())

@@ -1,4 +1,12 @@
-"""Supervises the worker processes of one proxy instance: starts them, restarts them after a crash, and stops them."""
+"""Supervises the worker processes of one proxy: starts them, restarts them after a crash, and stops them.
+
+Workers are child processes that relay the traffic, so that no load can delay the control process. Every worker serves
+every listener (a load balancer on one address and port). The pool *hosts* these listeners: it opens them in each new
+worker, and passes the workers' messages on to them.
+
+The pool also owns what the listeners share, such as the DNS cache. In an upgrade, `hand_over` describes the workers to
+the next version of kubevip, which lets them finish their connections.
+"""
 
 from __future__ import annotations
 
@@ -37,26 +45,27 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.dataplane")
 
+#: From this number of listeners on, the opening and closing of a listener is logged only at the level DEBUG.
 FEW_LISTENERS = 10
 
 #: How long a worker may take to end after its connection was closed, before it is killed.
 END_SECONDS = 1.0
 
 #: The delay before a worker is restarted. The first restart is immediate; then the delay doubles from
-#: FIRST_PAUSE_SECONDS up to LONGEST_PAUSE_SECONDS.
+#: FIRST_PAUSE_SECONDS up to MAX_PAUSE_SECONDS.
 FIRST_PAUSE_SECONDS = 0.5
-LONGEST_PAUSE_SECONDS = 30.0
+MAX_PAUSE_SECONDS = 30.0
 
 #: A worker that ran for this long started successfully, so the restart backoff is reset.
-GOOD_LIFE_SECONDS = 60.0
+BACKOFF_RESET_SECONDS = 60.0
 
 #: After this many early exits in a row the pool is broken, until a worker has run for `STEADY_SECONDS`.
-CRASHES = 3
+MAX_CRASHES = 3
 STEADY_SECONDS = 10.0
 
 
 class HostedListener(Protocol):
-    """A listener that lives in the workers."""
+    """A listener or a health check that runs in the workers, as the pool sees it."""
 
     name: str
     """The listener's id in messages."""
@@ -86,9 +95,10 @@ class Worker:
         self.link: Link | None = None
         """The connection to the process, while there is one."""
         self._liveness = Liveness()
-        self._has_sent = Event()  # a message, since the last ping
+        self._has_sent = Event()  # set when a message was sent since the last ping
         self._why_killed = ""
-        self._first_end: Latest[str | None] = Latest(None)  # "" when the first process answered before it ended
+        # None at first. Then "" if the first process has answered, or the reason why it ended without an answer.
+        self._first_outcome: Latest[str | None] = Latest(None)
 
     @property
     def pid(self) -> int | None:
@@ -116,36 +126,37 @@ class Worker:
 
         :raises ProxyError: when the process ended before that.
         """
-        if reason := await self._first_end.wait_until(lambda reason: reason is not None):
+        reason = await self._first_outcome.wait_until(lambda reason: reason is not None)
+        if reason:
             raise ProxyError(f"a worker of this version does not start: {reason}")
 
     async def run(self, *, task_status: TaskStatus[None]) -> None:
         """Keep a process running until `stop` is called; reports the start after the first attempt to start one."""
-        backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
+        backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
         pause = 0.0
-        ends = 0
-        reason = self._begin()
+        exits = 0
+        reason = self._start_process()
         task_status.started()
         with self._scope:
             while True:
                 began = current_time()
                 if self._process is not None and self.link is not None:
                     reason = await self._serve_process(self._process, self.link)
-                if current_time() - began >= GOOD_LIFE_SECONDS:
+                if current_time() - began >= BACKOFF_RESET_SECONDS:
                     backoff.reset()
                     pause = 0.0
-                    ends = 0
-                ends += 1
-                if ends >= CRASHES:
+                    exits = 0
+                exits += 1
+                if exits >= MAX_CRASHES:
                     self._pool.set_failure(self._index, f"its workers keep ending ({reason})")
-                if self._first_end.value is None:
-                    self._first_end.set(reason)
+                if self._first_outcome.value is None:
+                    self._first_outcome.set(reason)
                 logger.warning("worker ended index=%d reason=%r next_in=%.1fs", self._index, reason, pause)
                 await sleep(pause)
                 pause = backoff.next(self._pool.rng.random())
-                reason = self._begin()
+                reason = self._start_process()
 
-    def _begin(self) -> str:
+    def _start_process(self) -> str:
         """Start a process; return the reason of a failure, else ""."""
         try:
             self._process = WorkerProcess(self._pool.command)
@@ -156,7 +167,8 @@ class Worker:
         self._why_killed = ""
         logger.info("worker started index=%d pid=%d", self._index, self._process.pid)
         for hosted in tuple(self._pool.hosted.values()):
-            if (opening := hosted.opening(self._index)) is not None:
+            opening = hosted.opening(self._index)
+            if opening is not None:
                 self.link.send(opening[0], opening[1:])
         return ""
 
@@ -166,7 +178,7 @@ class Worker:
         try:
             async with create_task_group() as tg:
                 tg.start_soon(link.flush)
-                tg.start_soon(self._watch, process, link)
+                tg.start_soon(self._ping_process, process, link)
                 tg.start_soon(self._clear_failure_when_steady)
                 try:
                     await link.receive(self._handle_message)
@@ -190,7 +202,7 @@ class Worker:
         await sleep(STEADY_SECONDS)
         self._pool.set_failure(self._index, "")
 
-    async def _watch(self, process: WorkerProcess, link: Link) -> None:
+    async def _ping_process(self, process: WorkerProcess, link: Link) -> None:
         """Ping the process, and kill it when it stops answering: it hangs, or was stopped."""
         while self._liveness.count_ping(process.waited_seconds()):
             link.send({"do": "ping"})
@@ -203,17 +215,18 @@ class Worker:
 
     def _handle_message(self, message: Message) -> None:
         self._liveness.record_answer()
-        if self._first_end.value is None:
-            self._first_end.set("")
-        if (hosted := self._pool.hosted.get(str(message.get("id")))) is not None:
+        if self._first_outcome.value is None:
+            self._first_outcome.set("")
+        hosted = self._pool.hosted.get(str(message.get("id")))
+        if hosted is not None:
             hosted.handle_message(self._index, message)
 
 
 class WorkerPool:
-    """The workers of one proxy instance and the listeners in them. Made by `open_pool`.
+    """The workers of one proxy and the listeners in them. Made by `open_pool`.
 
     :param command: arguments of the interpreter that start a worker.
-    :param before: the handover from the previous version of kubevip.
+    :param before: the state that the previous version of kubevip passed on in an upgrade.
     :param state_dir: keeps the addresses of names for the next process.
     """
 
@@ -240,7 +253,7 @@ class WorkerPool:
         self._last_name = 0
         self._failures: dict[int, str] = {}
         self.failure = ""
-        """Why this node cannot relay, because a worker keeps ending; empty: it can."""
+        """Why this node cannot relay, if a worker keeps crashing; otherwise empty."""
         self.on_failure: dict[object, Callable[[], None]] = {}
         """The functions to call when `failure` changes, by their owners."""
 
@@ -277,7 +290,8 @@ class WorkerPool:
         """Open a listener in all workers, including the ones that are still to be started."""
         self.hosted[tenant.name] = tenant
         for index, worker in enumerate(self.workers):
-            if (opening := tenant.opening(index)) is not None:
+            opening = tenant.opening(index)
+            if opening is not None:
                 worker.send(opening[0], opening[1:])
 
     def forget(self, tenant: HostedListener) -> None:
@@ -319,12 +333,12 @@ async def open_pool(
 ) -> AsyncGenerator[WorkerPool]:
     """Keep `count` workers running inside the block; on leaving, wait until they have ended.
 
-    Leave the block only when no listener is served any more. A cancellation from outside ends no worker by itself:
-    listeners that leave still reach their workers.
+    Leave the block only when no listener is served any more. A cancellation from outside does not end the workers,
+    because listeners that are closing still need them.
 
     :param module: the module that a worker runs (`python -m`); it calls `kubevip_dataplane.worker.run`.
     :param before: `Host.handed_over`, of a proxy that hands its workers over.
-    :param state_dir: `Host.state_dir`: there the addresses of names outlive this process.
+    :param state_dir: `Host.state_dir`, where resolved addresses are saved for the next process.
     :raises ProxyError: after an upgrade, when the new workers do not start.
     """
     pool = WorkerPool(("-P", "-m", module), count, rng, before, state_dir=state_dir)

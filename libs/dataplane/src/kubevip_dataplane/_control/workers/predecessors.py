@@ -1,4 +1,7 @@
-"""The workers of the previous version of kubevip: their listeners are adopted, their connections drain.
+"""After an upgrade, takes over the sockets of the previous version's workers, and lets their connections drain.
+
+Workers are the child processes that relay traffic. They keep running through an upgrade, and the previous control
+process describes them in a `Handover`. An old listener is matched with its new listener by address and port.
 
 Old and new workers briefly accept from the same sockets, so no client is refused. Once a new worker is ready, the old
 worker stops accepting and drains its connections. The old worker is still told about removed and failed backends, and
@@ -47,20 +50,26 @@ class OldReport(NamedTuple):
 
 @define(eq=False)
 class _Listener:
-    """A listener in the old workers. `open_in`: the workers that have or accept its connections."""
+    """A listener in the old workers."""
 
     name: str
     drain_seconds: float
     sockets: tuple[socket.socket, ...]
+    """Its listening sockets, until a new listener adopts them."""
     open_in: set[int]
+    """The workers that have or accept its connections."""
     draining: set[int] = field(factory=set[int])
+    """The workers that were told to stop accepting."""
     drained_at: float = 0.0
+    """When the drain ends."""
     reports: dict[int, OldReport] = field(factory=dict[int, OldReport])
     closed: Event = field(factory=Event)
 
 
 @define(eq=False)
 class _Worker:
+    """An old worker process, and the connection to it."""
+
     pid: int
     link: Link
 
@@ -75,27 +84,29 @@ class Predecessors:
         self._workers: dict[int, _Worker] = {}
         self._listeners: list[tuple[Endpoint, _Listener]] = []
         self._changed_endpoints: set[Endpoint] = set()
-        self._results: dict[str, dict[str, str]] = {}
+        self._results: dict[str, dict[str, str]] = {}  # the results of health checks, by fingerprint and backend
         self._on_report: dict[Endpoint, Callable[[], None]] = {}
         if before is None:
             return
+
         state: Message = dict(before.state)
         for index, it in enumerate(state["workers"]):
             if it is not None:
                 channel = socket.socket(fileno=it["channel"])
                 channel.setblocking(False)
                 self._workers[index] = _Worker(it["pid"], Link(channel, bytes.fromhex(it["rest"])))
+
         for it in state["listeners"]:
             sockets = tuple(socket.socket(fileno=fd) for fd in it["sockets"])
             for opened in sockets:
                 opened.setblocking(False)
             listener = _Listener(it["id"], it["drain"], sockets, {*it["workers"]} & self._workers.keys())
-            listener.draining = listener.open_in.intersection(it.get("relieved", ()))
+            listener.draining = listener.open_in.intersection(it.get("relieved", ()))  # the key for `draining`
             listener.drained_at = current_time() + listener.drain_seconds if listener.draining else 0.0
             if not listener.open_in:
                 listener.closed.set()
             self._listeners.append(((it["address"], it["port"]), listener))
-            if "question" in it:
+            if "question" in it:  # the fingerprint of a health check, whose results are in "found"
                 self._results.setdefault(it["question"], {}).update(it["found"])
 
     def follow(self, listener: Listener, changed: Callable[[], None]) -> None:
@@ -145,7 +156,7 @@ class Predecessors:
         return ()
 
     def stop_accepting(self, listener: Listener, index: int) -> None:
-        """Let old worker `index` accept no more clients: a new one does. Its connections drain."""
+        """Tell old worker `index` to stop accepting and to drain, because its successor accepts clients now."""
         for old in self._of(listener):
             if index in old.open_in - old.draining:
                 self._close(old, listener.upgrade_drain_seconds, index, keeps_idle=True)
@@ -155,7 +166,8 @@ class Predecessors:
         for old in self._of(listener):
             for index in old.open_in & old.draining:
                 self._workers[index].link.send({"do": "backends", "id": old.name, **backends})
-                self._close(old, _seconds_left(old), index, keeps_idle=True)  # or an early version would check again
+                # Without another `close`, a worker of an early version would start its health checks again.
+                self._close(old, _seconds_left(old), index, keeps_idle=True)
 
     def close(self, listener: Listener, drain_seconds: float) -> None:
         """Tell all old workers to end the connections of `listener` after at most `drain_seconds`."""
@@ -184,6 +196,7 @@ class Predecessors:
             for (_, port), old in self._listeners:
                 if port is None:
                     self._close(old, 0.0)
+
             await sleep(ADOPTION_SECONDS)
             self._results.clear()
             for _, old in self._listeners:
@@ -221,17 +234,20 @@ class Predecessors:
             await sleep(END_SECONDS / 20)
 
     async def _wait_until_done(self, index: int) -> None:
+        """Shut down the connection to a worker as soon as the worker has no listener left."""
         while any(index in old.open_in for _, old in self._listeners):
             await sleep(END_SECONDS / 4)
         self._workers[index].link.shut()
 
     def _of(self, listener: Listener) -> Iterator[_Listener]:
+        """Return the old listeners that have the address and port of `listener`."""
         endpoint = _endpoint(listener)
-        return (old for there, old in tuple(self._listeners) if there == endpoint)
+        return (old for old_endpoint, old in tuple(self._listeners) if old_endpoint == endpoint)
 
     def _close(
         self, old: _Listener, drain_seconds: float, only: int | None = None, *, keeps_idle: bool = False
     ) -> None:
+        """Send `close` for `old` to the worker with the index `only`, or to all its workers."""
         old.drained_at = current_time() + drain_seconds
         for index in tuple(old.open_in) if only is None else old.open_in & {only}:
             old.draining.add(index)

@@ -1,4 +1,4 @@
-"""Starts and ends worker processes.
+"""Starts and ends the worker processes that relay a proxy's traffic, and detects a worker that hangs.
 
 This module avoids `anyio.open_process`, because one anyio backend starts children from a pool thread, and
 PR_SET_PDEATHSIG fires when the thread that created the child exits.
@@ -50,16 +50,16 @@ class WorkerProcess:
     """
 
     def __init__(self, command: Sequence[str]) -> None:
-        self.channel, theirs = socket.socketpair()
+        self.channel, worker_end = socket.socketpair()
         self.channel.setblocking(False)
-        with theirs:
+        with worker_end:
             # The worker has to ignore these signals, and cannot before its interpreter runs: it inherits them blocked.
             before = signal.pthread_sigmask(signal.SIG_BLOCK, IGNORED_SIGNALS)
             try:
                 self._process = subprocess.Popen(
-                    [sys.executable, *command, str(theirs.fileno()), str(os.getpid())],
+                    [sys.executable, *command, str(worker_end.fileno()), str(os.getpid())],
                     stdin=subprocess.DEVNULL,
-                    pass_fds=[theirs.fileno()],
+                    pass_fds=[worker_end.fileno()],
                 )
             except BaseException:
                 self.channel.close()
@@ -125,7 +125,7 @@ class Liveness:
     """Counts the unanswered pings to one worker process."""
 
     def __init__(self) -> None:
-        self._unanswered = self._unanswered_waiting = 0
+        self._unanswered = self._unanswered_without_cpu = 0
         self._limit = MAX_UNANSWERED_AT_START
         self._waited_seconds = 0.0
 
@@ -134,16 +134,18 @@ class Liveness:
 
         :param waited_seconds: how long the worker has waited for a CPU since it began; None: unknown.
         """
-        if self._unanswered >= self._limit or self._unanswered_waiting >= max(self._limit, MAX_UNANSWERED_WITHOUT_CPU):
+        if self._unanswered >= self._limit or self._unanswered_without_cpu >= max(
+            self._limit, MAX_UNANSWERED_WITHOUT_CPU
+        ):
             return False
         if waited_seconds is None or waited_seconds - self._waited_seconds > PING_SECONDS / 2:
-            self._unanswered_waiting += 1
+            self._unanswered_without_cpu += 1
         else:
             self._unanswered += 1
         self._waited_seconds = waited_seconds or 0.0
         return True
 
     def record_answer(self) -> None:
-        """Record an answer."""
-        self._unanswered = self._unanswered_waiting = 0
+        """Record that the worker has sent a message, which answers all pings so far."""
+        self._unanswered = self._unanswered_without_cpu = 0
         self._limit = MAX_UNANSWERED

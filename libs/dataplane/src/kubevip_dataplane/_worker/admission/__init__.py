@@ -1,1 +1,1 @@
-"""Admits clients before they are relayed: their origin, the source ranges, and the queue for backends."""
+"""The steps before a client is relayed: accepting it, reading its PROXY header, `sourceRanges`, and the queue."""

@@ -1,4 +1,9 @@
-"""Filters accepted connections: reads the PROXY header if one is expected, and applies `sourceRanges`."""
+"""Filters accepted connections: reads the PROXY header if one is expected, and applies `sourceRanges`.
+
+A listener in a worker process passes each new connection to `Admission`. A proxy in front of kubevip names the real
+client in a PROXY header, which is decoded as an `Origin`. The allowed networks (`sourceRanges`) then apply to that
+client instead of the proxy.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +23,7 @@ if TYPE_CHECKING:
     from kubevip_dataplane._worker.sockets import Socket
 
 
-#: How long the header may take.
+#: How long a peer may take to send its PROXY header.
 HEADER_SECONDS = 5.0
 
 
@@ -59,8 +64,11 @@ class Admission:
         self.readers.discard(reader)
         if origin is None:
             reader.sock.close()
+        elif origin.source is None:
+            self._admit_or_reset(reader.sock, reader.host, origin)
         else:
-            self._admit_or_reset(reader.sock, reader.host if origin.source is None else origin.source[0], origin)
+            host, _ = origin.source
+            self._admit_or_reset(reader.sock, host, origin)
 
     def _admit_or_reset(self, sock: Socket, host: str, origin: Origin | None) -> None:
         if self._source_ranges.has(host):

@@ -1,6 +1,8 @@
-"""The PROXY protocol, versions 1 and 2, by which a proxy passes the client's address to the next hop. Pure.
+"""Encodes and decodes the PROXY protocol, by which a proxy passes the client's address to the next hop.
 
-HAProxy's proxy-protocol.txt, 2.1 and 2.2. A version 1 line is at most 107 bytes long.
+Version 1 is a line of text of at most 107 bytes, and version 2 is binary; see HAProxy's proxy-protocol.txt, sections
+2.1 and 2.2. Worker processes read these headers from proxies in front of kubevip, and write them to backends. This
+module does no I/O.
 """
 
 from __future__ import annotations
@@ -13,13 +15,14 @@ from typing import Literal, NamedTuple
 _SIGNATURE = b"\r\n\r\n\0\r\nQUIT\n"
 _HEAD = struct.Struct("!12sBBH")
 _PORTS = struct.Struct("!HH")
-# version 2, and the command
+# The byte with version 2 and the command.
 _LOCAL = 0x20
 _PROXY = 0x21
+# The byte with the address family and the transport protocol.
 _TCP4 = 0x11
 _TCP6 = 0x21
 
-#: Longest header that is read: of version 1 as above, of version 2 with its addresses and some extensions.
+#: The longest header that is read. It has room for the addresses of version 2 and some extensions.
 MAX_BYTES = 1024
 _MAX_LINE_BYTES = 107
 
@@ -53,15 +56,15 @@ class Origin(NamedTuple):
 def encode_header(version: Literal["v1", "v2"], source: tuple[str, int], target: tuple[str, int]) -> bytes:
     """Return the header of a connection from `source` to `target`, each an address and a port."""
     hosts = [_packed(host) for host, _ in (source, target)]
-    ports = source[1], target[1]
+    source_port, target_port = (port for _, port in (source, target))
     if len(hosts[0]) != len(hosts[1]):
         hosts = [_MAPPED + host if len(host) == 4 else host for host in hosts]
-    is_4 = len(hosts[0]) == 4
+    is_ipv4 = len(hosts[0]) == 4
     if version == "v1":
-        written = " ".join(socket.inet_ntop(socket.AF_INET if is_4 else socket.AF_INET6, host) for host in hosts)
-        return f"PROXY TCP{4 if is_4 else 6} {written} {ports[0]} {ports[1]}\r\n".encode()
-    addresses = b"".join(hosts) + _PORTS.pack(*ports)
-    return _HEAD.pack(_SIGNATURE, _PROXY, _TCP4 if is_4 else _TCP6, len(addresses)) + addresses
+        written = " ".join(socket.inet_ntop(socket.AF_INET if is_ipv4 else socket.AF_INET6, host) for host in hosts)
+        return f"PROXY TCP{4 if is_ipv4 else 6} {written} {source_port} {target_port}\r\n".encode()
+    addresses = b"".join(hosts) + _PORTS.pack(source_port, target_port)
+    return _HEAD.pack(_SIGNATURE, _PROXY, _TCP4 if is_ipv4 else _TCP6, len(addresses)) + addresses
 
 
 def decode_header(data: bytes) -> Origin | None:
@@ -87,6 +90,7 @@ def decode_header(data: bytes) -> Origin | None:
 
 
 def _decode_binary(data: bytes) -> Origin | None:
+    """Read a header of version 2, as `decode_header` does."""
     if len(data) < _HEAD.size:
         return None
     _, command, family, length = _HEAD.unpack_from(data)

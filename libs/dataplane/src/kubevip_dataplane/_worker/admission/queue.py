@@ -1,4 +1,8 @@
-"""Clients that wait until a backend has room for them, first come, first served."""
+"""Lets clients wait until a backend has room for them, first come, first served.
+
+A listener in a worker process uses the queue while all backends are at their `backendLimit`, or have not passed their
+first health check. Each set of backends has a queue of its own, whose key is the client's `line`.
+"""
 
 from __future__ import annotations
 
@@ -39,10 +43,10 @@ class BackendQueue:
         self._loop = loop
         self._changed = changed
         self.set_limits(wire)
-        self._queues: defaultdict[Hashable, OrderedDict[BackendRequester, float]] = defaultdict(
-            OrderedDict
-        )  # and their deadlines
-        self._is_awake = self._is_timed = False
+        # By `line`: the waiting clients in their order, each with its deadline.
+        self._queues: defaultdict[Hashable, OrderedDict[BackendRequester, float]] = defaultdict(OrderedDict)
+        self._is_serve_scheduled = False
+        self._is_expiry_scheduled = False
 
     def set_limits(self, wire: Message) -> None:
         """Apply other limits to the clients that come from now on."""
@@ -54,51 +58,54 @@ class BackendQueue:
 
     def admit(self, requester: BackendRequester) -> None:
         """Let `requester` find a backend, after the clients that wait already."""
-        line = self._queues[requester.line]
-        if not line and requester.seek():
+        queue = self._queues[requester.line]
+        if not queue and requester.seek():
             return
         if len(self) >= self._limit:
             requester.reject(f"all backends are busy, and {self._limit or 'no'} clients may wait")
             return
-        line[requester] = self._loop.now + self._seconds
+        queue[requester] = self._loop.now + self._seconds
         self._changed()
         self.wake()  # a backend that was down may be due to be tried again
-        if not self._is_timed:
-            self._is_timed = True
-            self._loop.call_at(line[requester], self._expire)
+        if not self._is_expiry_scheduled:
+            self._is_expiry_scheduled = True
+            self._loop.call_at(queue[requester], self._expire)
 
     def discard(self, requester: BackendRequester) -> None:
         """Remove `requester`, which has left, from its queue."""
-        for line in self._queues.values():
-            if line.pop(requester, None) is not None:
+        for queue in self._queues.values():
+            if queue.pop(requester, None) is not None:
                 self._changed()
 
     def wake(self) -> None:
         """Retry the waiting clients after the current batch of events, because a backend may have room now."""
-        if not self._is_awake and any(self._queues.values()):
-            self._is_awake = True
+        if not self._is_serve_scheduled and any(self._queues.values()):
+            self._is_serve_scheduled = True
             self._loop.call_soon(self._serve)
 
     def _serve(self) -> None:
-        self._is_awake = False
-        for line in tuple(self._queues.values()):
-            while line:
-                requester, deadline = line.popitem(last=False)  # first: it may fail at once, and queue again
+        """Let the clients of each queue try in their order, until one of them finds all backends busy."""
+        self._is_serve_scheduled = False
+        for queue in tuple(self._queues.values()):
+            while queue:
+                # Remove the client first, because `seek` may fail at once and queue the client again.
+                requester, deadline = queue.popitem(last=False)
                 if not requester.seek():
-                    line[requester] = deadline
-                    line.move_to_end(requester, last=False)
+                    queue[requester] = deadline
+                    queue.move_to_end(requester, last=False)
                     break
                 self._changed()
 
     def _expire(self) -> None:
         """Turn away the clients that have waited for too long."""
         now = self._loop.now
-        self._is_timed = False
-        for line in tuple(self._queues.values()):
-            while line and next(iter(line.values())) <= now:
-                requester, _ = line.popitem(last=False)
+        self._is_expiry_scheduled = False
+        for queue in tuple(self._queues.values()):
+            while queue and next(iter(queue.values())) <= now:
+                requester, _ = queue.popitem(last=False)
                 requester.reject(f"no backend had room within {self._seconds:g} s")
                 self._changed()
-        if deadlines := [next(iter(line.values())) for line in self._queues.values() if line]:
-            self._is_timed = True
+        deadlines = [next(iter(queue.values())) for queue in self._queues.values() if queue]
+        if deadlines:
+            self._is_expiry_scheduled = True
             self._loop.call_at(min(deadlines), self._expire)

@@ -1,4 +1,7 @@
-"""Decides by their networks which clients a listener lets in."""
+"""Tests whether a client's address is in a list of networks, for options such as `sourceRanges`.
+
+Worker processes run this test for each connection or request, so it compares plain integers.
+"""
 
 from __future__ import annotations
 
@@ -18,9 +21,9 @@ class SourceRanges:
         self._networks: list[tuple[int, int, int]] = []  # address length in bytes, host bits, network bits
         for network in networks:
             address, _, prefix = network.partition("/")
-            size, number = _number(address)
-            rest = size * 8 - int(prefix)
-            self._networks.append((size, rest, number >> rest))
+            size, number = _parse_address(address)
+            host_bits = size * 8 - int(prefix)
+            self._networks.append((size, host_bits, number >> host_bits))
 
     def __bool__(self) -> bool:
         return bool(self._networks)
@@ -33,13 +36,13 @@ class SourceRanges:
         if not self._networks:
             return True
         try:
-            size, number = _number(host)
+            size, number = _parse_address(host)
         except OSError:
             return False
-        return any(size == its and number >> rest == known for its, rest, known in self._networks)
+        return any(size == length and number >> host_bits == prefix for length, host_bits, prefix in self._networks)
 
 
-def _number(address: str) -> tuple[int, int]:
+def _parse_address(address: str) -> tuple[int, int]:
     """Return the length in bytes and the integer value of an address. An IPv4-mapped address counts as IPv4."""
     address = address.partition("%")[0]
     if "." in address:
