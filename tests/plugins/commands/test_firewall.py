@@ -18,9 +18,9 @@ from kubevip._config.options import Options
 from kubevip.cli import survey
 from kubevip_commands._doctor import diagnose
 from kubevip_commands._firewall import advice, closed
-from kubevip_commands._firewall.ruleset import Chain
 from kubevip_commands._preview import render_plan
 from kubevip_lab._network.sandbox import call
+from kubevip_netfilter.nftables_reader import Chain
 
 VIPS = ("10.77.0.100", "fd77::100")
 PORTS = (79, 80, 85, 90, 91, 443)

@@ -395,6 +395,16 @@ def test_firewall_that_drops_is_named_until_it_accepts(drop, accept, chain, monk
     assert play(act) == [[[*chain]], "a", []]
 
 
+def test_disabled_firewall_is_not_named() -> None:
+    async def act(scene: Scene, proxy: Proxy) -> list[Any]:
+        run("nft", "add table inet wall; add chain inet wall on { type filter hook forward priority 0; policy drop; }")
+        enabled = await anyio.to_thread.run_sync(find_dropping_chains, [4])
+        run("nft", "add table inet wall { flags dormant; }")
+        return [enabled, await anyio.to_thread.run_sync(find_dropping_chains, [4])]
+
+    assert play(act) == [[["inet", "wall", "on"]], []]
+
+
 def test_connections_end_with_their_backend_if_asked() -> None:
     """The backend still serves: only the port of its check is closed. It is given by name."""
 

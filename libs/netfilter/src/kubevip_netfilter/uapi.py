@@ -14,6 +14,9 @@ NFTA_LIST_ELEM = 1
 NFTA_HOOK_HOOKNUM = 1
 NFTA_HOOK_PRIORITY = 2
 
+# enum nft_table_flags
+NFT_TABLE_F_DORMANT = 1
+
 # enum nft_table_attributes
 NFTA_TABLE_NAME = 1
 NFTA_TABLE_FLAGS = 2
@@ -23,6 +26,7 @@ NFTA_TABLE_HANDLE = 4
 NFTA_CHAIN_TABLE = 1
 NFTA_CHAIN_NAME = 3
 NFTA_CHAIN_HOOK = 4
+NFTA_CHAIN_POLICY = 5
 NFTA_CHAIN_USE = 6
 NFTA_CHAIN_TYPE = 7
 
@@ -145,6 +149,9 @@ NFTA_META_DREG = 1
 NFTA_META_KEY = 2
 NFTA_META_SREG = 3
 
+# enum nft_ct_keys
+NFT_CT_STATUS = 2
+
 # enum nft_ct_attributes
 NFTA_CT_DREG = 1
 NFTA_CT_KEY = 2
@@ -200,8 +207,14 @@ NFTA_NG_TYPE = 3
 # enum nft_ng_types
 NFT_NG_RANDOM = 1
 
+# netfilter/nf_tables_compat.h: enum nft_match_attributes
+NFTA_MATCH_NAME = 1
+NFTA_MATCH_INFO = 3
+
 # enum nf_inet_hooks
 NF_INET_PRE_ROUTING = 0
+NF_INET_LOCAL_IN = 1
+NF_INET_FORWARD = 2
 NF_INET_LOCAL_OUT = 3
 
 # netfilter_arp.h

@@ -1,20 +1,25 @@
-"""Checks, for `kubevip doctor`, the settings that balancing in the kernel needs."""
+"""Checks, for `kubevip doctor`, the settings of this machine that load balancing in the kernel needs.
 
-# pyright: basic
+An `Outlook` has what the proxy would serve on this node: its load balancers and virtual IPs. A `Finding` is one line of
+the doctor's report. Load balancers with direct server return (DSR) need none of these settings.
+"""
 
 from __future__ import annotations
 
 import struct
 from contextlib import suppress
 from ipaddress import ip_address
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from anyio import to_thread
 from attrs import evolve
 
 from kubevip import Finding
 from kubevip_dataplane.examination import examine as examine_ports
-from kubevip_netfilter.nftables import DROP, INET
+from kubevip_netfilter import nftables_reader, uapi
+from kubevip_netfilter.netlink_socket import NetlinkSocket
+from kubevip_netfilter.nftables import DROP, INET, NETLINK_NETFILTER
+from kubevip_netfilter.nftables_reader import Expression, Hook, RulesetReader
 from kubevip_netfilter.reverse_path import strict_filter
 from kubevip_netfilter.translation import FAMILIES
 from kubevip_proxy_nft import _conditions
@@ -27,12 +32,10 @@ if TYPE_CHECKING:
     from kubevip import Outlook
 
 
-_FORWARD = 2  # NF_INET_FORWARD
+_DROPS_FORWARDED = Hook(uapi.NF_INET_FORWARD, DROP)
 #: `state_mask` in struct xt_conntrack_mtinfo3, and its bit for DNAT (linux/netfilter/xt_conntrack.h).
 _STATE_MASK = struct.Struct("=150xH")
 _STATE_DNAT = 0x80
-
-_FAMILY_NAMES = {INET: "inet", FAMILIES[4].protocol: "ip", FAMILIES[6].protocol: "ip6"}
 
 
 async def examine(outlook: Outlook) -> Sequence[Finding]:
@@ -66,7 +69,8 @@ def _versions(outlook: Outlook) -> Iterator[int]:
 def _strict_filters(outlook: Outlook) -> Iterator[Finding]:
     devices = [outlook.devices.get(vip.name, "") for vip in outlook.vips if vip.address.version == 4]
     for interface in dict.fromkeys(devices):
-        if (strict := strict_filter(interface, outlook.machine.default_device4)) is not None:
+        strict = strict_filter(interface, outlook.machine.default_device4)
+        if strict is not None:
             yield Finding(**strict._asdict())
 
 
@@ -76,42 +80,32 @@ def find_dropping_chains(versions: Collection[int]) -> list[tuple[str, str, str]
     Docker and ufw have such chains. An accept in one table does not overrule a drop in another, so kubevip's own table
     cannot help. Rules of iptables-legacy cannot be read here; the daemon notices their effect (`TrafficCounter.stuck`).
 
-    pyroute2 runs an event loop of its own, so call this in a thread.
-
-    :param versions: of IP.
+    :param versions: the IP versions whose chains matter.
     :raises OSError: when the kernel refuses, as without CAP_NET_ADMIN.
     """
-    from pyroute2 import NetlinkError
-    from pyroute2.nftables.main import NFTables
-
     found: list[tuple[str, str, str]] = []
-    for family in (INET, *(FAMILIES[version].protocol for version in versions)):
-        try:
-            with NFTables(nfgen_family=family) as tables:
-                dropping = [chain for chain in tables.get_chains() if _drops_forwarded(chain)]
-                rules = tables.get_rules() if dropping else ()
-                sparing = {rule.get_attr("NFTA_RULE_TABLE") for rule in rules if _matches_translated(rule)}
-        except NetlinkError as error:
-            raise OSError(*error.args) from error
-        names = ((chain.get_attr("NFTA_CHAIN_TABLE"), chain.get_attr("NFTA_CHAIN_NAME")) for chain in dropping)
-        found += [(_FAMILY_NAMES[family], table, name) for table, name in names if table not in sparing]
+    with NetlinkSocket(NETLINK_NETFILTER) as netlink:
+        reader = RulesetReader(netlink)
+        for family in (INET, *(FAMILIES[version].protocol for version in versions)):
+            for chain, hook in reader.read_chains(family).items():
+                if hook == _DROPS_FORWARDED and not _has_dnat_exception(reader, family, chain.table):
+                    found.append((nftables_reader.FAMILIES[family], chain.table, chain.name))
     return found
 
 
-def _drops_forwarded(chain: Any) -> bool:
-    hook = chain.get_nested("NFTA_CHAIN_HOOK", "NFTA_HOOK_HOOKNUM")
-    return bool(hook == _FORWARD and chain.get_attr("NFTA_CHAIN_POLICY") == DROP)
+def _has_dnat_exception(reader: RulesetReader, family: int, table: str) -> bool:
+    return any(_tests_for_dnat(expression) for rule in reader.read_rules(family, table) for expression in rule)
 
 
-def _matches_translated(rule: Any) -> bool:
-    """Whether a rule has `ct status`, or iptables' `--ctstate DNAT`."""
-    for expression in rule.get_attr("NFTA_RULE_EXPRESSIONS") or ():
-        kind = expression.get_attr("NFTA_EXPR_NAME")
-        data = expression.get_attr("NFTA_EXPR_DATA")
-        if kind == "ct" and data.get_attr("NFTA_CT_KEY") == "NFT_CT_STATUS":
-            return True
-        if kind == "match" and data.get_attr("NFTA_MATCH_NAME") == "conntrack":
-            info = bytes.fromhex(data.get_attr("NFTA_MATCH_INFO").replace(":", ""))
-            if len(info) >= _STATE_MASK.size and _STATE_MASK.unpack_from(info)[0] & _STATE_DNAT:
-                return True
-    return False
+def _tests_for_dnat(expression: Expression) -> bool:
+    """Return whether an expression is nft's `ct status`, or iptables' `--ctstate DNAT`."""
+    if expression.name == "ct":
+        return expression.number(uapi.NFTA_CT_KEY) == uapi.NFT_CT_STATUS
+    if expression.name != "match" or expression.text(uapi.NFTA_MATCH_NAME) != "conntrack":
+        return False
+
+    info = expression.fields.get(uapi.NFTA_MATCH_INFO, b"")
+    if len(info) < _STATE_MASK.size:
+        return False
+    (states,) = _STATE_MASK.unpack_from(info)
+    return bool(states & _STATE_DNAT)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from kubevip import Finding
 from kubevip.status import list_some
 from kubevip_commands._firewall.closed import PROTOCOLS, openings_of, try_openings
-from kubevip_commands._firewall.ruleset import FAMILIES
+from kubevip_netfilter.nftables_reader import FAMILIES
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence

@@ -1,4 +1,8 @@
-"""Tests whether the firewall blocks any `Opening`, which is a port or protocol that a provider needs."""
+"""Tests whether the firewall blocks any `Opening`, which is a port or protocol that a plugin needs.
+
+`kubevip doctor` and `kubevip plan` call `try_openings`. Their `Survey` has the resolved configuration, the machine's
+interfaces, and the openings of each provider (an election, a proxy or another part of a plugin) that is configured.
+"""
 
 from __future__ import annotations
 
@@ -9,9 +13,10 @@ from ipaddress import ip_address
 from typing import TYPE_CHECKING, NamedTuple
 
 from kubevip_commands._firewall.expressions import TCP, UDP, Packet
-from kubevip_commands._firewall.ruleset import Chain, Ruleset
+from kubevip_commands._firewall.ruleset import Ruleset
 from kubevip_netfilter.netlink_socket import NetlinkSocket
 from kubevip_netfilter.nftables import NETLINK_NETFILTER
+from kubevip_netfilter.nftables_reader import Chain, RulesetReader
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -71,7 +76,7 @@ def try_openings(survey: Survey) -> Trial:
         for destination in opening.destinations or [None]
     ]
     with NetlinkSocket(NETLINK_NETFILTER) as netlink:
-        trier = _Trier(Ruleset(netlink), survey)
+        trier = _Trier(Ruleset(RulesetReader(netlink)), survey)
         closed: list[Closed] = []
         for done, (opening, source, destination) in enumerate(wanted):
             if time.monotonic() > give_up_at:
@@ -81,6 +86,8 @@ def try_openings(survey: Survey) -> Trial:
 
 
 class _Trier:
+    """Makes up packets for an opening, and finds the chains that drop them."""
+
     def __init__(self, ruleset: Ruleset, survey: Survey) -> None:
         self._ruleset = ruleset
         self._machine = survey.machine
@@ -94,7 +101,8 @@ class _Trier:
         for packet in self._make_packets(opening, source, destination):
             entries = self._ruleset.entries_for(packet)
             self.has_rules |= bool(entries)
-            if not (dropping := [entry for entry in entries if self._drops(entry, packet)]):
+            dropping = [entry for entry in entries if self._drops(entry, packet)]
+            if not dropping:
                 return []
             version = packet.destination.version
             closed += [Closed(opening, source, destination, version, it, *self._name(it, packet)) for it in dropping]

@@ -15,11 +15,13 @@ import struct
 from typing import TYPE_CHECKING, NamedTuple
 
 from kubevip_netfilter.netlink import attributes_of
+from kubevip_netfilter.nftables_reader import read_name
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Sequence
 
     from kubevip import IPAddress
+    from kubevip_netfilter.nftables_reader import Expression
 
 TCP = 6
 UDP = 17
@@ -72,30 +74,6 @@ class Verdict(NamedTuple):
 
     code: int
     chain: str = ""
-
-
-class Expression(NamedTuple):
-    """One expression of a rule, such as "cmp". `fields` has its netlink attributes, by attribute number."""
-
-    name: str
-    fields: Mapping[int, bytes]
-
-    def number(self, field: int) -> int:
-        """Return a field as a number; 0 if it is missing."""
-        return int.from_bytes(self.fields.get(field, b""), "big")
-
-    def value(self, field: int) -> bytes:
-        """Return the bytes in a field of the type nft_data."""
-        return attributes_of(self.fields.get(field, b""), 0).get(1, b"")
-
-    def text(self, field: int) -> str:
-        """Return a field as a string."""
-        return read_name(self.fields.get(field, b""))
-
-
-def read_name(data: bytes) -> str:
-    """Decode a null-terminated string."""
-    return data.partition(b"\0")[0].decode(errors="surrogateescape")
 
 
 def read_verdict(data: bytes) -> Verdict:
@@ -247,9 +225,11 @@ def _compare(found: Bytes, operation: int, wanted: bytes) -> Match:
     return bool(_COMPARISONS[operation](0, 0))
 
 
-def _is_between(found: Bytes, least: bytes, most: bytes) -> Match:
-    results = (_compare(found, _AT_LEAST, least), _compare(found, _AT_MOST, most))
-    return False if False in results else None if None in results else True
+def _is_between(found: Bytes, minimum: bytes, maximum: bytes) -> Match:
+    results = (_compare(found, _AT_LEAST, minimum), _compare(found, _AT_MOST, maximum))
+    if False in results:
+        return False
+    return None if None in results else True
 
 
 def _match_of_iptables(name: str, revision: int, info: bytes, packet: Packet) -> Match:
@@ -270,11 +250,13 @@ def _match_of_iptables(name: str, revision: int, info: bytes, packet: Packet) ->
             marks = info[32:47]
             ranges = [(ports[at], ports[at + bool(marks[at])]) for at in range(count)]
             own = ((_CLIENT_PORT,), (packet.port,), (_CLIENT_PORT, packet.port))[side]
-            return _negate(any(least <= port <= most for port in own for least, most in ranges), info[47])
+            return _negate(any(minimum <= port <= maximum for port in own for minimum, maximum in ranges), info[47])
         case "conntrack" if revision >= 2:  # struct xt_conntrack_mtinfo2 and 3
             tested, negated, states = struct.unpack_from("=146x3H", info)
             is_met = bool(states & (_NEW | (_XT_STATE_DNAT if packet.is_translated else 0))) != bool(negated & 1)
-            return False if tested & 1 and not is_met else True if tested == 1 else None
+            if tested & 1 and not is_met:
+                return False
+            return True if tested == 1 else None  # the other tests of this match are not implemented
         case "state":
             return bool(struct.unpack_from("=I", info)[0] & _NEW)
         case _:
