@@ -71,9 +71,9 @@ def configure_command(parser: argparse.ArgumentParser) -> None:
     from kubevip_election_raft._commands import keys, members
 
     verbs = parser.add_subparsers(dest="raft_command", required=True, metavar="COMMAND")
-    keys.configure(verbs)
+    key_verbs = keys.configure(verbs)
     members.configure(verbs)
-    for verb in verbs.choices.values():  # as people write it: `kubevip raft list --instance blue`
+    for verb in (*verbs.choices.values(), *key_verbs):  # as people write it: `kubevip raft list --instance blue`
         for option in ("--instance", "--state-dir"):
             verb.add_argument(option, default=SUPPRESS, help=SUPPRESS)
 

@@ -25,8 +25,8 @@ _AFTER_STEP = {
 }
 
 
-def configure(verbs: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add the parser of `keys`."""
+def configure(verbs: argparse._SubParsersAction[argparse.ArgumentParser]) -> list[argparse.ArgumentParser]:
+    """Add the parser of `keys`; return the parsers of its subcommands."""
     keys = verbs.add_parser("keys", help="make, renew and show the keys of members")
     actions = keys.add_subparsers(dest="keys_command", required=True, metavar="COMMAND")
 
@@ -55,6 +55,7 @@ def configure(verbs: argparse._SubParsersAction[argparse.ArgumentParser]) -> Non
     show = actions.add_parser("show", help="show the keys in a directory, and what is wrong with them")
     show.add_argument("directory", nargs="?", metavar="DIR", default=str(DEFAULT_PKI), help=f"default: {DEFAULT_PKI}")
     show.set_defaults(carry_out_verb=_show)
+    return list(actions.choices.values())
 
 
 def _init(args: argparse.Namespace, client: Client) -> int:
