@@ -278,7 +278,7 @@ def _add_plugin_options(run: argparse.ArgumentParser) -> None:
 def _add_plugin_commands(parser: _Parser, wanted: str = "") -> None:
     """Add the commands of the plugin that is known to have the command `wanted`, else the commands of all plugins.
 
-    So `kubevip check --plugins NAMES` imports no plugin that it was not exit_options to.
+    So `kubevip check --plugins NAMES` imports no plugin that it was not asked to.
     """
     from kubevip._plugins.plugin import installed
     from kubevip._plugins.registry import PluginRegistry, extra_with
