@@ -19,6 +19,7 @@ from tests.integration import looking
 from tests.integration.looking import eventually
 
 from kubevip.control import Client
+from kubevip_commands._history.file import FILE_NAME, read_records
 from kubevip_keeper._protocol import HANDOVER_VARIABLE
 from kubevip_lab._network import sandbox
 from kubevip_lab._network.lab import Lab, open_lab
@@ -125,6 +126,8 @@ def test_no_client_notices_an_upgrade_of_the_holder(tmp_path: Path) -> None:
                 silences = [
                     longest_silence(watch.probers[it].since(0), began, ended).seconds for it in ("icmp", "http")
                 ]
+            history = [record.message for record in read_records(subject.state[holder] / FILE_NAME)]
+            seen["upgrades in the history"] = sum("ran `kubevip reload --upgrade`" in line for line in history)
             needed, lost = (node for node in lab.nodes if node != holder)
             subject.daemons[lost].kill()
             eventually(lambda: status(subject, needed)["elections"][0]["quorum"] == "2/3", "a silent member")
@@ -142,6 +145,7 @@ def test_no_client_notices_an_upgrade_of_the_holder(tmp_path: Path) -> None:
         "exit": [0, "", 0, ""],
         "status": ["upgraded", False],
         "is needed": True,
+        "upgrades in the history": 2,
         "versions": ["1.0.0", "1.1.0", "1.0.0"],
         "processes": True,
         "refused": 0,
