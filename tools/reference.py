@@ -32,7 +32,13 @@ from kubevip_source_file._native.shape import (
     NativeLoadBalancer,
     NativeVirtualIP,
 )
-from kubevip_source_file._original.shape import OriginalAddress, OriginalFile, OriginalPeer
+from kubevip_source_file._original.shape import (
+    OriginalAddress,
+    OriginalBackend,
+    OriginalFile,
+    OriginalLoadBalancer,
+    OriginalPeer,
+)
 from kubevip_source_file.plugin import FileConfig
 
 ROOT = Path(__file__).parents[1]
@@ -84,7 +90,7 @@ PROVIDER_PAGES = {
 }
 HOW_TO_READ = (
     "[Configuration](index.md) explains how to write values. You can edit a key without downtime, unless its\n"
-    'entry says "an edit interrupts". [Hot reload](../hot-reload.md#keys-that-interrupt) has the details.'
+    'entry says "an edit interrupts traffic". [Hot reload](../hot-reload.md#keys-that-interrupt) has the details.'
 )
 
 
@@ -109,8 +115,13 @@ def original_page() -> Iterator[str]:
     yield "# Keys of the original format"
     yield "[The original format](original.md) has an example, and the environment variables that override these keys."
     yield from describe_class(OriginalFile, "")
-    yield "## Keys of a peer"
-    yield from describe_class(OriginalPeer, "")
+    for title, cls in (
+        ("Keys of a peer", OriginalPeer),
+        ("Keys of a load balancer", OriginalLoadBalancer),
+        ("Keys of a backend", OriginalBackend),
+    ):
+        yield f"## {title}"
+        yield from describe_class(cls, "")
 
 
 def providers_page(kind: Kind) -> Iterator[str]:
@@ -147,7 +158,7 @@ def describe_class(cls: Any, owner: str) -> Iterator[str]:
         facts = [show_type(field.type), show_default(field)]
         path = key.replace("[]", "") + "."
         if any(not it or path.startswith(f"{it}.") for it in interrupting):
-            facts.append("an edit interrupts")
+            facts.append("an edit interrupts traffic")
         if "old_key" in field.metadata:
             facts.append(f"also spelled `{field.metadata['old_key']}`")
         entries.append(f"- **`{key}`** ({'; '.join(filter(None, facts))}). {plain(' '.join(meaning.split()))}")

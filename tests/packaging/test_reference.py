@@ -28,7 +28,7 @@ def test_keys_show_default_extra_and_interruption():
     page = (DOCS / "reference/configuration/elections.md").read_text()
     raft = page.partition("## raft\n")[2].partition("\n## ")[0]
     assert "[extra](../extras.md) `raft`" in raft
-    assert "**`maxVoters`** (whole number; default `5`; an edit interrupts; also spelled `mostVoters`)" in raft
+    assert "**`maxVoters`** (whole number; default `5`; an edit interrupts traffic; also spelled `mostVoters`)" in raft
     assert "**`members[].witness`** (`true` or `false`; default `false`)" in raft
 
 
