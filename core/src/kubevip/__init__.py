@@ -15,21 +15,21 @@ if TYPE_CHECKING:
     from kubevip._config.structuring.structure import structure as structure
     from kubevip._contract.backend_check import BackendCheck as BackendCheck
     from kubevip._contract.backend_check import CheckStep as CheckStep
-    from kubevip._contract.calls import CheckResult as CheckResult
-    from kubevip._contract.calls import Description as Description
-    from kubevip._contract.calls import Event as Event
-    from kubevip._contract.calls import Feed as Feed
-    from kubevip._contract.calls import Finding as Finding
-    from kubevip._contract.calls import Handover as Handover
-    from kubevip._contract.calls import Host as Host
-    from kubevip._contract.calls import Listener as Listener
-    from kubevip._contract.calls import Opening as Opening
-    from kubevip._contract.calls import Outlook as Outlook
-    from kubevip._contract.calls import Serving as Serving
-    from kubevip._contract.calls import Socket as Socket
-    from kubevip._contract.calls import Standby as Standby
-    from kubevip._contract.calls import Target as Target
-    from kubevip._contract.calls import Will as Will
+    from kubevip._contract.calls.descriptions import Description as Description
+    from kubevip._contract.calls.descriptions import Finding as Finding
+    from kubevip._contract.calls.descriptions import Opening as Opening
+    from kubevip._contract.calls.descriptions import Outlook as Outlook
+    from kubevip._contract.calls.descriptions import Socket as Socket
+    from kubevip._contract.calls.events import Event as Event
+    from kubevip._contract.calls.feed import Feed as Feed
+    from kubevip._contract.calls.host import Handover as Handover
+    from kubevip._contract.calls.host import Host as Host
+    from kubevip._contract.calls.host import Will as Will
+    from kubevip._contract.calls.listeners import Listener as Listener
+    from kubevip._contract.calls.listeners import Serving as Serving
+    from kubevip._contract.calls.listeners import Standby as Standby
+    from kubevip._contract.calls.probes import CheckResult as CheckResult
+    from kubevip._contract.calls.probes import Target as Target
     from kubevip._contract.desired import AgentItem as AgentItem
     from kubevip._contract.desired import Backend as Backend
     from kubevip._contract.desired import Desired as Desired
@@ -107,10 +107,12 @@ _HOMES = {
     name: module
     for module, names in {
         "kubevip._config.structuring.structure": "structure",
-        "kubevip._contract.calls": (
-            "CheckResult Description Event Feed Finding Handover Host Listener Opening Outlook Serving Socket Standby"
-            " Target Will"
-        ),
+        "kubevip._contract.calls.descriptions": "Description Finding Opening Outlook Socket",
+        "kubevip._contract.calls.events": "Event",
+        "kubevip._contract.calls.feed": "Feed",
+        "kubevip._contract.calls.host": "Handover Host Will",
+        "kubevip._contract.calls.listeners": "Listener Serving Standby",
+        "kubevip._contract.calls.probes": "CheckResult Target",
         "kubevip._contract.backend_check": "BackendCheck CheckStep",
         "kubevip._contract.roles": (
             "CaFile CertificateSource ClientCertificateFile CommandLine GroupName MemberName NodeName OutputFile"

@@ -31,21 +31,12 @@ if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
     from pathlib import Path
 
-    from kubevip._contract.calls import (
-        CheckResult,
-        Description,
-        Event,
-        Feed,
-        Finding,
-        Handover,
-        Host,
-        Listener,
-        Outlook,
-        Serving,
-        Socket,
-        Standby,
-        Target,
-    )
+    from kubevip._contract.calls.descriptions import Description, Finding, Outlook, Socket
+    from kubevip._contract.calls.events import Event
+    from kubevip._contract.calls.feed import Feed
+    from kubevip._contract.calls.host import Handover, Host
+    from kubevip._contract.calls.listeners import Listener, Serving, Standby
+    from kubevip._contract.calls.probes import CheckResult, Target
     from kubevip._contract.desired import Desired, LoadBalancer, Section, VirtualIP
     from kubevip._contract.election import Candidacy
     from kubevip._contract.health import Health, ListenerHealth

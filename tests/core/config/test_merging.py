@@ -12,7 +12,7 @@ from tests.waiting import until
 
 from kubevip import Desired, Feed, Instance, Kind, Latest, Section, Snapshot
 from kubevip._config import parts as resolution
-from kubevip._config.resolve import resolve_frame
+from kubevip._config.resolve import resolve_shared
 from kubevip._config.sources import Sources
 from kubevip._plugins.plugin import built_in, load_plugin
 from kubevip._plugins.registry import PluginRegistry
@@ -20,7 +20,7 @@ from kubevip._plugins.registry import PluginRegistry
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator
 
-    from kubevip._config.resolve import Frame
+    from kubevip._config.resolve import SharedSettings
 
 pytestmark = pytest.mark.anyio
 
@@ -33,11 +33,11 @@ class Slow:
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.began = threading.Event()
         self.may_go_on = threading.Event()
-        self._resolve = resolve_frame
-        monkeypatch.setattr(resolution, "resolve_frame", self)
+        self._resolve = resolve_shared
+        monkeypatch.setattr(resolution, "resolve_shared", self)
         monkeypatch.setattr(resolution, "PER_TURN", -1)  # every snapshot counts as large
 
-    def __call__(self, *args: object) -> Frame:
+    def __call__(self, *args: object) -> SharedSettings:
         self.began.set()
         assert self.may_go_on.wait(5), "the event loop stood still meanwhile"
         return self._resolve(*args)

@@ -16,7 +16,7 @@ from tests.core.config.test_resolve import TCP, provider
 from kubevip import Desired, Group, Instance, Kind, LoadBalancer, Member, Section, VirtualIP
 from kubevip._config import parts as resolution
 from kubevip._config.parts import Resolution
-from kubevip._config.resolve import resolve, resolve_frame, resolve_part
+from kubevip._config.resolve import resolve, resolve_part, resolve_shared
 from kubevip._contract.toolbox.persistent_map import PersistentMap
 from kubevip._contract.toolbox.turns import PER_TURN
 from kubevip._plugins.plugin import Origin, Plugin
@@ -193,15 +193,15 @@ async def test_change_costs_the_same_however_many_parts_there_are(count: int, mo
     desired = many(count)
     running(units, await kept.update({"k8s": desired}))
     of_parts = Counting(resolve_part)
-    of_frames = Counting(resolve_frame)
+    of_shared = Counting(resolve_shared)
     monkeypatch.setattr(resolution, "resolve_part", of_parts)
-    monkeypatch.setattr(resolution, "resolve_frame", of_frames)
+    monkeypatch.setattr(resolution, "resolve_shared", of_shared)
     for number in (3, 7):
         desired = evolve(desired, parts=desired.parts.with_item(f"p{number}", part(number, port=81)))
         keys = list(units.apply_resolved(await kept.update({"k8s": desired})))
         assert ("vip", f"vip{number}") in keys
         assert len(keys) == 5  # with the instances and the group that it shares with all
-    assert (of_parts.calls, of_frames.calls) == (2, 0)
+    assert (of_parts.calls, of_shared.calls) == (2, 0)
 
 
 async def test_resolution_returns_the_same_object_when_nothing_changed() -> None:

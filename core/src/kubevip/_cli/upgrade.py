@@ -1,8 +1,10 @@
 """The client side of `kubevip reload --upgrade`, which upgrades the running daemon without downtime.
 
 The command asks the daemon to replace itself with the installed version. The daemon does that by execve(2), which
-closes the connection, so the command then polls until the new version holds the addresses. The daemon's "incarnation"
-counts its starts: an upgrade keeps the number, and a restart after a crash raises it.
+closes the connection, so the command then polls until the new version holds the addresses.
+
+The daemon's incarnation is a number that grows each time a new daemon process is started. An upgrade keeps the process,
+and so the number. A changed number therefore tells this command that the new version crashed and was restarted.
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ from kubevip._contract.desired import Desired
 if TYPE_CHECKING:
     from collections.abc import Hashable, Iterable, Mapping, Sequence
 
-    from kubevip._contract.calls import Socket
+    from kubevip._contract.calls.descriptions import Socket
     from kubevip._contract.desired import Instance, LoadBalancer, Member, VirtualIP
     from kubevip._contract.places import Places, Problem
     from kubevip._contract.scalars import IPAddress

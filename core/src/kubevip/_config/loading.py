@@ -10,7 +10,7 @@ from anyio.from_thread import start_blocking_portal
 from attrs import evolve, frozen
 
 from kubevip._config.structuring.structure import structure
-from kubevip._contract.calls import Host
+from kubevip._contract.calls.host import Host
 from kubevip._contract.desired import Desired, Instance, Kind, Section
 from kubevip._contract.names import BASE_PLUGIN, FILE_SOURCE
 from kubevip._contract.places import Place, Places, Problem

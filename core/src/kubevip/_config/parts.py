@@ -1,14 +1,16 @@
 """Resolves the configuration incrementally, so that one changed Kubernetes Service among thousands costs little.
 
 To resolve is to look up all names and validate all items (`resolve.py`). `Sources` calls `Resolution.update` whenever a
-source of configuration publishes a new snapshot. This module uses four terms:
-- A *part* is an independent piece of a snapshot (`Desired.parts`), such as one Service. Each part is resolved
-  separately, and only when it has changed.
-- The *frame* is everything outside the parts, such as elections and groups, to which parts may refer. It is resolved as
-  a whole. When its result changes, all parts are resolved again.
-- A *claim* is a name, an address or a port that only one part may use.
-- The *pool* is the set of parts that cannot be resolved alone, mostly because they share a claim with another part or
-  with the frame. The pool is resolved together with the frame, which settles those conflicts.
+source of configuration, such as the file or the Kubernetes API, publishes a new snapshot.
+
+The Kubernetes source puts the virtual IPs and load balancers of each Service into a small snapshot of their own, called
+a part (`Desired.parts`). The settings outside the parts, such as the elections, are shared by all parts. There are
+three cases:
+- One Service changes its port. Only its part is resolved again.
+- The file changes an election. The shared settings are resolved again, and then all parts, because any may use it.
+- Two Services ask for the same address. Resolved separately, both would look valid. This module therefore indexes the
+  names and addresses that each part uses (its "claims"). Parts with a common claim are resolved jointly, in one call
+  with the shared settings, which keeps the first and reports the second.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from anyio import CapacityLimiter
 from attrs import evolve
 
 from kubevip._config.conflicts import transport_of
-from kubevip._config.resolve import resolve_frame, resolve_part
+from kubevip._config.resolve import resolve_part, resolve_shared
 from kubevip._config.structuring.structure import in_file_order
 from kubevip._contract.desired import Desired
 from kubevip._contract.toolbox.background import in_background
@@ -31,7 +33,7 @@ from kubevip._contract.toolbox.turns import in_turns
 if TYPE_CHECKING:
     from collections.abc import Hashable, Iterator, Mapping
 
-    from kubevip._config.resolve import Frame
+    from kubevip._config.resolve import SharedSettings
     from kubevip._config.resolved import PartName, Resolved
     from kubevip._contract.desired import LoadBalancer
     from kubevip._plugins.registry import PluginRegistry
@@ -47,16 +49,17 @@ class Resolution:
 
     def _reset(self) -> None:
         self._snapshots: Mapping[str, Desired] = {}
-        self._frame: Frame | None = None
+        self._shared: SharedSettings | None = None
         self._resolved: Resolved | None = None  # the last result; None when it has to be merged again
         self._parts: PersistentMap[PartName, Resolved] = PersistentMap()
         self._with_problems: dict[PartName, Resolved] = {}
         """The parts that have a problem."""
-        self._pool: frozenset[PartName] = frozenset()
+        self._joint_parts: frozenset[PartName] = frozenset()
+        """The parts that cannot be resolved alone, and are resolved jointly with the shared settings."""
         self._claims: dict[Hashable, dict[PartName, None]] = {}
         """The parts that claim each name or address."""
-        self._taken: frozenset[Hashable] = frozenset()
-        """The claims of the frame."""
+        self._claimed_by_shared: frozenset[Hashable] = frozenset()
+        """The claims of the items outside all parts."""
 
     async def update(self, snapshots: Mapping[str, Desired]) -> Resolved:
         """Return the resolved configuration of `snapshots`, which are by source; the first wins.
@@ -80,26 +83,28 @@ class Resolution:
         touched = dict(changed)
         async for name in in_turns(changed):
             touched |= self._claim(name, _part(before, name), _part(snapshots, name))
-        has_frame_changed = self._frame is None or _without_parts(before) != _without_parts(snapshots)
-        if has_frame_changed:
-            self._taken = frozenset(claim for desired in snapshots.values() for claim in _claims_of_frame(desired))
+        has_shared_changed = self._shared is None or _without_parts(before) != _without_parts(snapshots)
+        if has_shared_changed:
+            self._claimed_by_shared = frozenset(
+                claim for desired in snapshots.values() for claim in _shared_claims(desired)
+            )
             touched |= dict.fromkeys(_names(snapshots))
 
-        # Decide which parts are in the pool now.
-        pool = set(self._pool.difference(touched))
+        # Decide which parts have to be resolved jointly now.
+        joint_parts = set(self._joint_parts.difference(touched))
         async for name in in_turns(touched):
-            if self._clashes(name):
-                pool.add(name)
+            if self._needs_joint_resolution(name):
+                joint_parts.add(name)
 
-        # Resolve the frame and the pool again, if either has changed.
-        entered_or_left = self._pool.symmetric_difference(pool)
-        if has_frame_changed or entered_or_left or not pool.isdisjoint(changed):
+        # Resolve the shared settings and the joint parts again, if either has changed.
+        entered_or_left = self._joint_parts.symmetric_difference(joint_parts)
+        if has_shared_changed or entered_or_left or not joint_parts.isdisjoint(changed):
             changed |= dict.fromkeys(entered_or_left)
-            self._pool = frozenset(pool)
-            frame = await self._resolve_frame()
-            if frame != self._frame:
+            self._joint_parts = frozenset(joint_parts)
+            shared = await self._resolve_shared()
+            if shared != self._shared:
                 changed |= dict.fromkeys(_names(snapshots))
-            self._frame = frame
+            self._shared = shared
             self._resolved = None
         async for name in in_turns(changed):
             self._resolve_part(name)
@@ -124,8 +129,8 @@ class Resolution:
             claimants[name] = None
         return touched
 
-    def _clashes(self, name: PartName) -> bool:
-        """Return whether a part shares a name, an address or a port with another part or with the frame."""
+    def _needs_joint_resolution(self, name: PartName) -> bool:
+        """Return whether a part refers to other items, or has a name, an address or a port in common with them."""
         part = _part(self._snapshots, name)
         if part is None:
             return False
@@ -133,34 +138,37 @@ class Resolution:
             return True
         ports = {_port(it) for it in part.load_balancers}
         claims = set(_claims(part))
-        return not self._taken.isdisjoint(claims | ports) or any(len(self._claims[claim]) > 1 for claim in claims)
+        return not self._claimed_by_shared.isdisjoint(claims | ports) or any(
+            len(self._claims[claim]) > 1 for claim in claims
+        )
 
     # Resolving
 
-    async def _resolve_frame(self) -> Frame:
-        """Resolve the frame together with the pool; in a thread, if they are large."""
-        pooled = dict[str, PersistentMap[str, Desired]]()
-        for source, name in self._pool:
+    async def _resolve_shared(self) -> SharedSettings:
+        """Resolve the shared settings together with the joint parts; in a thread, if they are large."""
+        joint_by_source = dict[str, PersistentMap[str, Desired]]()
+        for source, name in self._joint_parts:
             part = self._snapshots[source].parts[name]
-            pooled[source] = pooled.get(source, PersistentMap()).with_item(name, part)
+            joint_by_source[source] = joint_by_source.get(source, PersistentMap()).with_item(name, part)
         snapshots = [
-            evolve(desired, parts=pooled.get(source, PersistentMap())) for source, desired in self._snapshots.items()
+            evolve(desired, parts=joint_by_source.get(source, PersistentMap()))
+            for source, desired in self._snapshots.items()
         ]
-        make = partial(resolve_frame, snapshots, self._registry)
-        if sum(len(it.vips) + len(it.load_balancers) for it in snapshots) + len(self._pool) <= PER_TURN:
+        make = partial(resolve_shared, snapshots, self._registry)
+        if sum(len(it.vips) + len(it.load_balancers) for it in snapshots) + len(self._joint_parts) <= PER_TURN:
             return make()
         return await in_background(make, self._limiter)  # so that leases are renewed meanwhile
 
     def _resolve_part(self, name: PartName) -> None:
-        """Resolve one part alone, or drop its result if the part is gone or in the pool."""
-        assert self._frame is not None  # the frame is resolved first
+        """Resolve one part alone, or drop its result if the part is gone or is resolved jointly."""
+        assert self._shared is not None  # `_update` has set it
         part = _part(self._snapshots, name)
         had_problems = self._with_problems.pop(name, None) is not None
-        if part is None or name in self._pool:
+        if part is None or name in self._joint_parts:
             self._parts = self._parts.without(name)
             has_problems = False
         else:
-            resolved = resolve_part(part, self._frame)
+            resolved = resolve_part(part, self._shared)
             if resolved != self._parts.get(name):
                 self._parts = self._parts.with_item(name, resolved)
             has_problems = bool(resolved.problems)
@@ -170,17 +178,17 @@ class Resolution:
             self._resolved = None
 
     def _merge_all(self) -> Resolved:
-        """Merge the resolved frame with the resolved parts."""
-        assert self._frame is not None  # the frame is resolved first
-        frame = self._frame.resolved
+        """Merge the resolved shared settings with the resolved parts."""
+        assert self._shared is not None  # `_update` has set it
+        base = self._shared.resolved
         faulty = self._with_problems.values()
         if self._resolved is not None:  # only the parts have changed
             return evolve(self._resolved, parts=self._parts)
         return evolve(
-            frame,
+            base,
             parts=self._parts,
-            problems=tuple(in_file_order((*frame.problems, *(problem for it in faulty for problem in it.problems)))),
-            causes=tuple(in_file_order((*frame.causes, *(problem for it in faulty for problem in it.causes)))),
+            problems=tuple(in_file_order((*base.problems, *(problem for it in faulty for problem in it.problems)))),
+            causes=tuple(in_file_order((*base.causes, *(problem for it in faulty for problem in it.causes)))),
         )
 
 
@@ -207,7 +215,7 @@ def _without_parts(snapshots: Mapping[str, Desired]) -> list[tuple[str, Desired]
 
 
 def _is_self_contained(part: Desired) -> bool:
-    """Return whether a part can be resolved alone, with only the groups and plugin settings of the frame."""
+    """Return whether a part can be resolved alone, with only the groups and plugin settings that all parts share."""
     if part.instances or part.agents or part.members or part.parts:
         return False
     own = {vip.name for vip in part.vips}
@@ -225,8 +233,8 @@ def _claims(desired: Desired) -> Iterator[Hashable]:
         yield "load balancer", balancer.name
 
 
-def _claims_of_frame(desired: Desired) -> Iterator[Hashable]:
-    """Yield the names, addresses and ports that the frame has or refers to, and that no part may have."""
+def _shared_claims(desired: Desired) -> Iterator[Hashable]:
+    """Yield the names, addresses and ports that the items outside the parts use, and that no part may have."""
     yield from _claims(desired)
     yield from (("group", vip.group) for vip in desired.vips)
     yield from (("group", agent.group) for agent in desired.agents)

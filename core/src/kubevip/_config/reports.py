@@ -2,6 +2,9 @@
 
 Each source of configuration (such as the file, or the Kubernetes API) publishes snapshots. `Sources` tells this module
 whether a snapshot was refused or is in effect, and which of its items have problems.
+
+A snapshot of a file has two hashes. `digest` covers only the settings on which all nodes have to agree, so that nodes
+can compare it. `text_digest` covers the whole text. Adding a comment therefore changes only `text_digest`.
 """
 
 from __future__ import annotations
@@ -37,7 +40,7 @@ class Refusal:
 class ConfigReports:
     """Reports which snapshots were refused, which are in effect, and what is wrong with those.
 
-    :param report: `report(problems, digest)` is called when the problems, the digest or `refusals` change.
+    :param report: `report(problems, digest)` is called when the problems, `Desired.digest` or `refusals` change.
     :param notify: sends an event to the observers.
     """
 
@@ -73,10 +76,10 @@ class ConfigReports:
 
     def note_in_effect(self, source: str, desired: Desired) -> None:
         """Report that a new snapshot of `source` is in effect."""
-        if not desired.digest:  # only files have one; the objects of a cluster change too often for the log
+        if not desired.digest:  # only files have a digest; the objects of a cluster change too often for the log
             logger.debug("configuration in effect source=%s", source)
             return
-        digest = desired.text_digest or desired.digest  # as `status` shows it
+        digest = desired.text_digest or desired.digest  # the hash of the whole file, as `kubevip status` shows it
         logger.info("configuration in effect source=%s digest=%s", source, digest)
         self._notify("configuration", f"a changed configuration is in effect: {source} {digest}")
         self.since = time.time()  # noqa: TID251 -- shown to people, decides nothing

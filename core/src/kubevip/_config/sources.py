@@ -22,7 +22,8 @@ from kubevip._config.parts import Resolution
 from kubevip._config.reports import ConfigReports
 from kubevip._config.resolve import resolve
 from kubevip._config.validation import errors_of, validate
-from kubevip._contract.calls import Feed, ignore_event
+from kubevip._contract.calls.events import ignore_event
+from kubevip._contract.calls.feed import Feed
 from kubevip._contract.desired import Desired, Kind
 from kubevip._contract.names import FILE_SOURCE
 from kubevip._contract.places import Place, Problem

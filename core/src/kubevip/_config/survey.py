@@ -22,7 +22,7 @@ from kubevip._config.review.files import ConfiguredFile, list_files
 from kubevip._config.review.unused import find_unused
 from kubevip._config.structuring.structure import in_file_order
 from kubevip._config.validation import errors_of, validate
-from kubevip._contract.calls import Description, Outlook
+from kubevip._contract.calls.descriptions import Description, Outlook
 from kubevip._contract.desired import Desired, Kind
 from kubevip._contract.places import Severity
 from kubevip._plugins.machine import read_machine

@@ -245,10 +245,10 @@ class Desired:
     parts: PersistentMap[str, Desired] = field(factory=PersistentMap[str, "Desired"])
     """More desired items, in independent parts (one for each Kubernetes Service), for sources that have thousands.
 
-    A part lists items that refer only to one another and to the items above; its load balancers are bound. A
-    snapshot that has parts in common with the one before, as the same objects under the same names, costs time only for
-    the parts that differ. If two parts share a name or an address by mistake, the items above come first, then the
-    parts in the order of their names.
+    A part lists items that refer only to one another and to the items above; each of its load balancers is bound to a
+    virtual IP. When one Service changes, a source should publish the same objects for all other parts, because the core
+    then processes only the changed part. If a name or an address is used twice by mistake, the items above take
+    precedence, then the parts in the order of their names.
     """
     backends: Mapping[str, tuple[Backend, ...]] = field(factory=dict[str, tuple[Backend, ...]])
     """Backends for the load balancers of the file that name this source, by the names of those load balancers."""
@@ -257,9 +257,9 @@ class Desired:
     form: str = field(default="", eq=False)
     """The source's name for the form of the text ("native"), for people."""
     digest: str = ""
-    """Eight hexadecimal digits that name the settings on which all nodes have to agree; other settings do not count."""
+    """A hash (eight hexadecimal digits) of only those settings on which all nodes have to agree."""
     text_digest: str = ""
-    """A digest of the text behind this snapshot, by which its source recognizes the text; "" where there is none."""
+    """A hash of the whole text of this snapshot, by which its source detects any edit; "" if there is no text."""
     text: bytes = field(default=b"", eq=False, repr=False)
     """The text of the configuration file: the node keeps a copy of the last good text."""
     problems: tuple[Problem, ...] = field(default=(), eq=False)

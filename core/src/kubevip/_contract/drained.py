@@ -28,9 +28,11 @@ WRITE_SECONDS = 0.5
 class DrainedBackends:
     """Counts how often `kubevip backend` has drained or enabled each backend; an odd count means drained.
 
-    The higher of two counts is the newer, so nodes agree without a leader or a clock. An election sends `text` to its
-    other nodes, passes their texts to `merge`, and sets `is_shared`. An election with a shared store calls `keep_in`
-    instead.
+    The higher of two counts is the newer, so nodes agree without a leader or a clock. For example, n1 drains a backend
+    (count 1), and n2 later enables it (count 2). Whichever message n3 receives first, it ends with 2: enabled.
+
+    An election sends `text` to its other nodes, passes their texts to `merge`, and sets `is_shared`. An election with a
+    shared store calls `keep_in` instead.
     """
 
     def __init__(self) -> None:
@@ -61,7 +63,11 @@ class DrainedBackends:
         """
         self.is_shared = True
         changed = Event()
-        stops = [cell.follow(lambda _: changed.set()) for cell in (stored, self.text)]
+
+        def wake(_: object) -> None:
+            changed.set()  # the loop's current event: an anyio event cannot be cleared, so each round makes a new one
+
+        stops = [cell.follow(wake) for cell in (stored, self.text)]
         try:
             while True:
                 changed = Event()

@@ -2,6 +2,9 @@
 
 Each function returns the reason why a value cannot work, or "" if it can. Configuration sources and the core put that
 reason into their error messages.
+
+The checks of load balancers reject only values that could crash a proxy's worker. They are therefore wider than the
+ranges that the configuration file allows, and that the messages recommend.
 """
 
 from __future__ import annotations
@@ -41,7 +44,7 @@ def why_unservable(balancer: LoadBalancer) -> str:
 
     A plugin's source makes these values itself, and one bad value would crash a worker that serves other listeners.
     """
-    if not _is_integer(balancer.port, 0, 65535):
+    if not _is_integer(balancer.port, 0, 65535):  # port 0 is harmless: the kernel chooses a free port
         return f"expected a port of 1-65535, got {balancer.port!r:.60}"
     if not _is_duration(balancer.drain_seconds):
         return f"expected a drain of 0 seconds or more, got {balancer.drain_seconds!r:.60}"
@@ -55,7 +58,7 @@ def why_unusable_backends(backends: Iterable[Backend]) -> str:
             return f"expected a backend's address or host name as text, got {backend.address!r:.60}"
         if not _is_integer(backend.port, 1, 65535):
             return f"backend {backend.address}: expected a port of 1-65535, got {backend.port!r:.60}"
-        if not _is_integer(backend.weight, 0, 65535):
+        if not _is_integer(backend.weight, 0, 65535):  # 256 is the limit of the file, and not of the proxies
             return f"backend {backend}: expected a weight of 0-256, got {backend.weight!r:.60}"
     return ""
 

@@ -30,7 +30,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, cast
 
 from anyio import current_time, fail_after, run_process, sleep
 
-from kubevip._contract.calls import Handover
+from kubevip._contract.calls.host import Handover
 from kubevip._contract.desired import Kind
 from kubevip.abc import SupportsHandover
 from kubevip.errors import ControlError

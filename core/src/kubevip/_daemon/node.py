@@ -30,7 +30,7 @@ from kubevip._config.last_good import LastGood
 from kubevip._config.loading import load, load_plugins, node_name
 from kubevip._config.survey import ChangeValidator
 from kubevip._config.validation import validate
-from kubevip._contract.calls import Host
+from kubevip._contract.calls.host import Host
 from kubevip._contract.health import Health
 from kubevip._contract.names import FILE_SOURCE
 from kubevip._contract.places import Place, Problem

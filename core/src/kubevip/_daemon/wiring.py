@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
     from kubevip._config.resolved import Resolved
     from kubevip._config.sources import TextValidator
-    from kubevip._contract.calls import Handover, Host
+    from kubevip._contract.calls.host import Handover, Host
     from kubevip._contract.desired import Desired
     from kubevip._contract.snapshot import Snapshot
     from kubevip._plugins.registry import PluginRegistry

@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING
 from anyio import current_time, sleep
 from attrs import field, frozen
 
-from kubevip._contract.calls import Description, Handover
+from kubevip._contract.calls.descriptions import Description
+from kubevip._contract.calls.host import Handover
 from kubevip._contract.desired import Desired
 from kubevip._contract.election import Leading
 from kubevip.abc import Provider
@@ -23,7 +24,9 @@ from kubevip.hookspecs import hookimpl
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Iterable
 
-    from kubevip._contract.calls import Feed, Host, Outlook
+    from kubevip._contract.calls.descriptions import Outlook
+    from kubevip._contract.calls.feed import Feed
+    from kubevip._contract.calls.host import Host
     from kubevip._contract.election import Candidacy
     from kubevip._contract.places import Problem
     from kubevip.abc import ConfigSource, Election, ElectionProvider, SourceProvider

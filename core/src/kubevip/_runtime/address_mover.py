@@ -2,7 +2,7 @@
 
 A group's `Campaign` calls `begin` and `end` for each tenure (one unbroken period in which this node holds the group).
 Announcers do the work: they are the plugins that make the network send a virtual IP's traffic to this node. To silence
-an address is to stop it from answering, even if it is still on its interface.
+an address is to stop it from answering, for example with a firewall rule, even if it is still on its interface.
 
 When a tenure begins, the address's listeners start listening, each announcer assigns the batch
 (`kubevip.abc.SupportsBatches`), and the listeners start relaying. Then the work queue wakes each address's own task
@@ -11,8 +11,8 @@ When a tenure begins, the address's listeners start listening, each announcer as
 When a tenure ends, the announcers silence the batch, so that the election may release the lease. Then the work queue
 wakes each address's task, which closes its listeners and leaves `announce`.
 
-Batches exist because each task needs half a millisecond. With a thousand addresses, clients would otherwise wait for
-the last task.
+Batches exist because each task needs half a millisecond. With a thousand addresses, clients would otherwise wait half a
+second for the last task. The work queue (`work_queue.py`) postpones all work that clients do not wait for.
 """
 
 from __future__ import annotations
@@ -196,10 +196,14 @@ class AddressMover:
                 self._queue.pause_deferred(math.inf)
 
     async def _run_assignments(self, tasks: TaskGroup) -> None:
-        """Assign each queued batch, until cancelled. Addresses that an announcer left out get a second attempt."""
+        """Assign each queued batch, until cancelled.
 
-        async def assign_slow(slow: Sequence[_Assignment]) -> None:
-            left_out = await self._assign(slow, len(slow))  # together, as all of them wait for probes
+        An announcer may skip an address that it cannot assign at once. Skipped addresses get a second attempt in the
+        background, so that they do not delay the next batch. If that fails too, each address's own task assigns it.
+        """
+
+        async def retry(skipped: Sequence[_Assignment]) -> None:
+            left_out = await self._assign(skipped, len(skipped))  # together, as all of them wait for probes
             self._queue.call_now_or_soon(partial(self._start_holding, *each) for each in left_out)
 
         while True:
@@ -208,9 +212,9 @@ class AddressMover:
             # An election reports all groups of one decision in the same event loop iteration, so they form one batch.
             assignments = list(self._to_assign.items())
             self._to_assign = {}
-            slow = await self._assign(assignments, sizes.BATCH)
-            if slow:
-                tasks.start_soon(assign_slow, slow)
+            skipped = await self._assign(assignments, sizes.BATCH)
+            if skipped:
+                tasks.start_soon(retry, skipped)
             if not self._assignment_queued.is_set():
                 self._is_assigning = False
                 next_batch_seconds = sizes.BETWEEN_PARTS_SECONDS if self._queue.has_backlog else 0.0
@@ -294,16 +298,16 @@ class AddressMover:
             tenures = self._to_silence
             self._to_silence = []
             failed = await self._silence(tenures)
-            slow: list[tuple[Tenure, Sequence[ReadyAddress]]] = []
+            to_withdraw: list[tuple[Tenure, Sequence[ReadyAddress]]] = []
             for tenure in tenures:
                 addresses = tuple(self._ready.get(tenure.group, ()))
                 self._queue.call_later(partial(self._stop_holding, it, tenure, tasks) for it in addresses)
                 unsilenced = [it for it in addresses if failed & {*it.announcers, *self._adopting}] if failed else []
                 if unsilenced:
-                    slow.append((tenure, unsilenced))
+                    to_withdraw.append((tenure, unsilenced))
                 else:
                     self._note_silent(tenure)
-            self._queue.call_now_or_soon(partial(tasks.start_soon, self._withdraw, *each) for each in slow)
+            self._queue.call_now_or_soon(partial(tasks.start_soon, self._withdraw, *each) for each in to_withdraw)
 
     async def _silence(self, tenures: Sequence[Tenure]) -> set[SupportsBatches]:
         """Silence the addresses of these tenures; return the announcers that could not guarantee silence."""
@@ -321,7 +325,8 @@ class AddressMover:
         if not failed:
             self._report(BatchMoved(len(addresses), began, is_taking=False))
 
-        # Stay idle while the next holder assigns the addresses, unless only a few were lost by an expired lease.
+        # Postpone this node's cleanup while the next holder assigns the addresses. That is not needed if the
+        # leases have already expired and only a few addresses are affected.
         if len(addresses) > sizes.FEW or any(it.valid_until > began for it in tenures):
             needed = sizes.REST_SECONDS_PER_ADDRESS * len(addresses) + sizes.REST_SECONDS_PER_GROUP * len(tenures)
             self._idle_until = max(self._idle_until, began + sizes.REST_SECONDS + needed)

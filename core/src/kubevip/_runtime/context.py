@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from anyio import sleep_forever
 from attrs import field, frozen
 
-from kubevip._contract.calls import Event
+from kubevip._contract.calls.events import Event
 from kubevip._runtime.leadership.stalls import StallWatch
 from kubevip._runtime.reports.interruptions import Interruptions
 from kubevip._runtime.work_queue import WorkQueue
@@ -22,7 +22,7 @@ from kubevip.abc import SupportsHistory
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from kubevip._contract.calls import Handover
+    from kubevip._contract.calls.host import Handover
     from kubevip._runtime.reports.moves import MoveEvent, MoveObserver
     from kubevip._runtime.status_store import StatusStore
     from kubevip.abc import Observer, SupportsBatches

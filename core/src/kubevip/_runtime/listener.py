@@ -33,7 +33,7 @@ from anyio import CancelScope, Event, current_time
 from attrs import evolve
 
 from kubevip._contract.backend_check import BackendCheck
-from kubevip._contract.calls import Listener
+from kubevip._contract.calls.listeners import Listener
 from kubevip._contract.health import Health, ListenerHealth
 from kubevip._contract.toolbox.latest import Latest
 from kubevip._plugins.abilities import supports
@@ -46,7 +46,7 @@ from kubevip.errors import ProxyError
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from kubevip._contract.calls import Serving, Standby
+    from kubevip._contract.calls.listeners import Serving, Standby
     from kubevip._contract.desired import Backend, LoadBalancer
     from kubevip._contract.scalars import IPAddress
     from kubevip._contract.tenure import Tenure

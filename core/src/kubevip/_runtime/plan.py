@@ -7,8 +7,8 @@ The reconciler calls this module after each change of the configuration. A unit 
 - the listener of a load balancer that is bound to no virtual IP;
 - an agent: a plugin's background task.
 
-Units find each other through slots that outlive them (`slot.py`). When a unit restarts, the units that depend on it
-therefore do not restart: they cancel their work and wait until it is back.
+A unit that restarts does not restart the units that depend on it. For example, while the announcer "arp" restarts, the
+virtual IPs that use it cancel their work and wait until it is back (`slot.py`).
 
 A large configuration is split into parts (`Desired.parts`), such as one for each Kubernetes Service. Several parts may
 need the same service or group, and such a unit runs while any part needs it. A change of the configuration costs time
@@ -39,7 +39,8 @@ Key = tuple[str, ...]
 class GroupUnit:
     """The candidacy for a group. It begins when its `announcers` (plugins that make addresses reachable) are open.
 
-    The group's node check is a unit of its own, so that a changed interval costs no node an address.
+    The group's node check is a unit of its own, so that editing the check does not restart the candidacy, which would
+    move the group to another node.
     """
 
     group: Group
@@ -184,7 +185,11 @@ def start_stage(key: Key) -> int:
 
 
 class Units:
-    """Tracks the units that should run, in `wanted`. It counts how many parts need each unit."""
+    """Tracks the units that should run, in `wanted`, with a reference count for each unit.
+
+    For example, two Kubernetes Services (two parts) both need the announcer "arp". Deleting one Service lowers the
+    count to 1, and the announcer keeps running. Deleting the other Service removes the announcer from `wanted`.
+    """
 
     def __init__(self) -> None:
         self.wanted: dict[Key, Unit] = {}

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from kubevip._config.resolved import ResolvedInstance
-    from kubevip._contract.calls import Host
+    from kubevip._contract.calls.host import Host
     from kubevip._contract.desired import AgentItem
     from kubevip._runtime.context import Context
     from kubevip._runtime.leadership.campaign import Campaign

@@ -36,7 +36,7 @@ from kubevip._runtime.virtual_ip import VirtualIPTask
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
 
-    from kubevip._contract.calls import Host
+    from kubevip._contract.calls.host import Host
     from kubevip._runtime.context import Context
     from kubevip._runtime.plan import Unit
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from anyio import CancelScope, Event, current_time, sleep
 from anyio.lowlevel import checkpoint
 
-from kubevip._contract.calls import Host
+from kubevip._contract.calls.host import Host
 from kubevip._contract.election import Following, Leading
 from kubevip._contract.tenure import Tenure
 from kubevip.errors import AnnounceError
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Sequence
     from pathlib import Path
 
-    from kubevip._contract.calls import Listener, Serving, Standby
+    from kubevip._contract.calls.listeners import Listener, Serving, Standby
     from kubevip._contract.desired import Backend, VirtualIP
     from kubevip._contract.election import Candidacy
     from kubevip._contract.health import Health, ListenerHealth

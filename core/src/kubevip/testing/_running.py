@@ -29,7 +29,8 @@ if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
     from pathlib import Path
 
-    from kubevip._contract.calls import Feed, Host
+    from kubevip._contract.calls.feed import Feed
+    from kubevip._contract.calls.host import Host
     from kubevip._contract.snapshot import Snapshot
     from kubevip.abc import (
         AgentProvider,

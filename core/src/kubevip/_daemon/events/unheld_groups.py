@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from anyio import Event, current_time, move_on_at, sleep
 from attrs import define, frozen
 
-from kubevip._contract.calls import ignore_event
+from kubevip._contract.calls.events import ignore_event
 from kubevip._runtime.reports.moves import CandidacyEnded, HolderChanged, MoveEvent
 from kubevip.status import list_some
 

@@ -4,8 +4,9 @@ The reconciler runs one `GroupTask` for each group. The task waits until the gro
 its addresses reachable) and its election are open, and then runs the `Campaign`. It logs each change of leadership.
 
 The task also steps down while this node is unfit, which means that its fitness (0 to 100: how much of the group it can
-serve) is 0. An unfit node still holds the group if no other node can. With `whenUnfit: withdraw` it does not: a node
-that fails a health check is then "barred" from holding the group.
+serve) is 0. Suppose that a health check fails on the holder. The holder leaves the election for two seconds, so that
+another node can take over. If the check fails on all nodes, one of them still holds the group. With
+`whenUnfit: withdraw` no node does, because a node whose check fails must not hold the group at all.
 
 A tenure is one unbroken period in which this node leads the group. Observers are the plugins that receive events. A
 `Slot` holds a plugin's service while it is open, and cancels the work that uses the service when it closes.
@@ -56,7 +57,7 @@ STEP_DOWN_SECONDS = 2.0
 HOLD_SECONDS = 60.0
 
 #: A node that was elected but may not hold the group stays out of the election this long, or until its checks pass.
-BARRED_SECONDS = 5.0
+WITHDRAWN_SECONDS = 5.0
 
 #: A group with many holders waits this long for the first answers of its checks. An upgrade keeps its routes for
 #: longer.
@@ -69,7 +70,7 @@ _WITHDRAWN = "; so this node holds none of the group (whenUnfit: withdraw)"
 
 
 class GroupState:
-    """A group's campaign and this node's fitness for it; both outlive every restart around the group."""
+    """A group's campaign and this node's fitness for it; both survive a restart of its task or its election."""
 
     def __init__(self, name: str, mover: AddressMover | None = None) -> None:
         self.campaign = Campaign(name, mover)
@@ -100,8 +101,8 @@ class GroupStates(dict[str, GroupState]):
         if health != Health():
             self._unhealthy[part] = health
             self._unhealthy_since[part] = since
-        # A long fault may have affected all nodes, so the recovery from it is delayed like any other recovery. The end
-        # of a drain applies at once.
+        # A long fault may have affected all nodes, so the recovery from it is reported, which delays it like any other
+        # recovery. After a short fault, or at the end of a drain, the component is forgotten, which applies at once.
         was_long_fault = 0 < before.settle_seconds < current_time() - since
         is_counted = part in self._unhealthy or was_long_fault
         for group_state in self.values():
@@ -134,7 +135,7 @@ class GroupTask:
         self._vips = vips
         self._stalls = context.stalls
         self._problem = ""
-        self._following = ExitStack()  # unsubscribes from the announcers that an edit has added
+        self._subscriptions = ExitStack()  # unsubscribes from the announcers that an edit has added
         self.is_stopping = False
         """Set by the reconciler before it cancels this: the end of the leadership is not logged then."""
         self._reported: Leadership = Following()  # the last leadership that was logged
@@ -162,15 +163,7 @@ class GroupTask:
                 stop_reporting_fitness = fitness.value.follow(self._report_fitness)
                 stop_reporting_weights = fitness.weights.follow(lambda _: self._report_fitness(fitness.value.value))
                 try:
-                    for announcer in self._announcers:  # each has removed the leftovers of an earlier process
-                        if announcer.content.value is None:
-                            await announcer.content.wait_until(lambda service: service is not None)
-                    if not self._group.has_many_holders:
-                        self._report_holder(None)
-                    is_strict = self._group.has_many_holders or self._group.withdraws_when_unfit
-                    if is_strict and fitness.pending_checks.value:  # clients would come to a node that may be unfit
-                        with move_on_after(FIRST_ANSWER_SECONDS):
-                            await fitness.pending_checks.wait_until(lambda pending: not pending)
+                    await self._wait_until_ready()
                     await supervise(
                         f"group {self._group.name}",
                         lambda: self._election.while_filled(self._run_candidacy),
@@ -184,18 +177,32 @@ class GroupTask:
                     stop_reporting_weights()
                     tg.cancel_scope.cancel()
         finally:
-            self._following.close()
+            self._subscriptions.close()
             self._report_changes()
             self._observers.report_move(CandidacyEnded(self._group.name))
             self._store.groups.pop(self._group.name, None)
             self._store.touch()
 
+    async def _wait_until_ready(self) -> None:
+        """Wait until the announcers are open and, if the group needs that, until its health checks have a result."""
+        for announcer in self._announcers:  # an open announcer has removed the leftovers of an earlier process
+            if announcer.content.value is None:
+                await announcer.content.wait_until(lambda service: service is not None)
+        if not self._group.has_many_holders:
+            self._report_holder(None)
+
+        fitness = self._state.fitness
+        needs_results = self._group.has_many_holders or self._group.withdraws_when_unfit
+        if needs_results and fitness.pending_checks.value:  # else clients would come to a node that may be unfit
+            with move_on_after(FIRST_ANSWER_SECONDS):
+                await fitness.pending_checks.wait_until(lambda pending: not pending)
+
     def add_announcers(self, announcers: Iterable[Slot[Announcer]]) -> None:
-        """Also reserve time for the announcers that an edit has given to the group's virtual IPs."""
+        """Add announcers after an edit of the configuration, so that `_min_failover_seconds` includes them."""
         added = [announcer for announcer in announcers if announcer not in self._announcers]
         self._announcers += tuple(added)
         for announcer in added:
-            self._following.callback(announcer.content.follow(self._republish_fitness))
+            self._subscriptions.callback(announcer.content.follow(self._republish_fitness))
             self._republish_fitness(announcer.content.value)
 
     def _republish_fitness(self, announcer: Announcer | None) -> None:
@@ -205,7 +212,7 @@ class GroupTask:
             offered.set(offered.value)
 
     @property
-    def _is_barred(self) -> bool:
+    def _must_withdraw(self) -> bool:
         """Whether this node may not hold the group now, even if no other node can."""
         return self._group.withdraws_when_unfit and not self._state.fitness.passes_checks.value
 
@@ -228,7 +235,7 @@ class GroupTask:
             is_second_choice=fitness.is_second_choice,
             fitness_without_checks=fitness.without_checks,
             weights=fitness.weights,
-            may_lead=lambda: not self._is_barred,
+            may_lead=lambda: not self._must_withdraw,
             has_all_up=fitness.has_all_up,
         )
         if supports(election, SupportsFitness) and not self._group.withdraws_when_unfit:
@@ -238,14 +245,14 @@ class GroupTask:
         while True:
             candidacy = CancelScope()
             async with create_task_group() as tg:
-                tg.start_soon(self._leave_when_barred, candidacy)
+                tg.start_soon(self._withdraw_when_unfit, candidacy)
                 if not supports(election, SupportsFitness):
                     tg.start_soon(self._step_down_when_unfit, candidacy, hold_seconds)
                 with candidacy:
                     await campaign(accept=partial(self._accept, candidacy))
                 tg.cancel_scope.cancel()
-            if self._is_barred:  # rejoin after a while anyway, because only a candidate learns who the holder is
-                with move_on_after(BARRED_SECONDS):
+            if self._must_withdraw:  # rejoin after a while anyway, because only a candidate learns who the holder is
+                with move_on_after(WITHDRAWN_SECONDS):
                     await fitness.passes_checks.wait_until(bool)
                 continue
             hold_seconds = HOLD_SECONDS
@@ -256,11 +263,11 @@ class GroupTask:
 
     def _accept(self, candidacy: CancelScope) -> bool:
         """Return whether this node may lead; if not, end the candidacy, so that the election releases."""
-        if self._is_barred:
+        if self._must_withdraw:
             candidacy.cancel()
-        return not self._is_barred
+        return not self._must_withdraw
 
-    async def _leave_when_barred(self, candidacy: CancelScope) -> None:
+    async def _withdraw_when_unfit(self, candidacy: CancelScope) -> None:
         """End the candidacy if a health check fails while this node leads, and the group withdraws when unfit."""
         while self._state.campaign.tenure.value is None or self._accept(candidacy):
             await self._state.fitness.passes_checks.wait_for_change(self._state.fitness.passes_checks.value)
@@ -367,7 +374,11 @@ class GroupTask:
         self._observers.report_move(event)
 
     async def _confirm_holders(self) -> None:
-        """Report another node as the holder when it has kept the group for a while, until cancelled."""
+        """Report another node as the holder when it has kept the group for a while, until cancelled.
+
+        With `whenUnfit: withdraw`, the election may choose n2, and n2 may refuse at once because its check fails.
+        Reporting n2 immediately would log a failover that never happened.
+        """
         leadership = self._state.campaign.leadership
         while True:
             now = leadership.value
@@ -401,7 +412,7 @@ class GroupTask:
         fitness = self._state.fitness
         is_held_elsewhere = isinstance(now, Following) and now.leader not in (None, self._store.node)
         reason = fitness.unexpected_reason if is_held_elsewhere or self._group.has_many_holders else fitness.reason
-        if self._is_barred and reason:
+        if self._must_withdraw and reason:
             reason += _WITHDRAWN
         return GroupStatus(
             name=self._group.name,

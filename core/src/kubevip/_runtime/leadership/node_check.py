@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from anyio import current_time, move_on_after, move_on_at, sleep, sleep_forever
 
-from kubevip._contract.calls import CheckResult, Target
+from kubevip._contract.calls.probes import CheckResult, Target
 from kubevip._runtime.supervise import describe_error, supervise
 
 if TYPE_CHECKING:

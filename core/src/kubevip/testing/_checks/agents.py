@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import anyio.lowlevel
 from anyio import CancelScope, Event, create_task_group, current_time, sleep
 
-from kubevip._contract import calls
+from kubevip._contract.calls.events import Event as ObserverEvent
 from kubevip._contract.health import Health
 from kubevip.testing._duty import SLACK_SECONDS, plain_failures, require
 
@@ -104,7 +104,7 @@ async def check_observer(
     with plain_failures():
         async with make() as observer:
             for name, fields in EVENTS.items():
-                event = calls.Event(name=name, message=f"{name}, by the check", fields=fields)
+                event = ObserverEvent(name=name, message=f"{name}, by the check", fields=fields)
                 began = time.monotonic()
                 for _ in range(_BURSTS):
                     try:

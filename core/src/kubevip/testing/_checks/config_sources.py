@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from anyio import CancelScope, Event, create_task_group, current_time, move_on_after, sleep
 from attrs import frozen
 
-from kubevip._contract.calls import Feed
+from kubevip._contract.calls.feed import Feed
 from kubevip._contract.desired import Desired
 from kubevip._contract.places import Problem
 from kubevip._contract.snapshot import Snapshot

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from anyio import CancelScope, Event, create_task_group, current_time, fail_after
 
-from kubevip._contract.calls import CheckResult
+from kubevip._contract.calls.probes import CheckResult
 from kubevip._runtime.leadership.node_check import THIS_NODE
 from kubevip.testing._duty import SLACK_SECONDS, plain_failures, require
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
     from contextlib import AbstractAsyncContextManager
 
-    from kubevip._contract.calls import Target
+    from kubevip._contract.calls.probes import Target
     from kubevip.abc import Check
 
 PROBE = "Check.probe (says whether the target is healthy; never raises because of the target)"

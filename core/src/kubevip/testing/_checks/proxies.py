@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 from anyio import Event, create_task_group, current_time, move_on_after, sleep
 from attrs import evolve, frozen
 
-from kubevip._contract.calls import Listener
+from kubevip._contract.calls.listeners import Listener
 from kubevip.abc import SupportsStandby
 from kubevip.errors import ProxyError
 from kubevip.testing._checks.exchange import ask, connected, echo_backend, slow_request
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
     from anyio.abc import TaskStatus
 
-    from kubevip._contract.calls import Serving
+    from kubevip._contract.calls.listeners import Serving
     from kubevip._contract.desired import Backend
     from kubevip._contract.health import ListenerHealth
     from kubevip._contract.scalars import IPAddress
