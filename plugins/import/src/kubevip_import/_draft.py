@@ -2,6 +2,9 @@
 
 The readers add their results to a `Draft`. For each input line (a `Statement`) that they cannot convert exactly, they
 add a `Remark`, which becomes a comment in the output. So no line is dropped silently.
+
+The kind of a remark tells the user how much it matters. LOST: behaviour changes, as when an access rule cannot be
+converted. CHANGED: kubevip does the same in another way. LEFT_OUT: the line is not needed, as with `log global`.
 """
 
 from __future__ import annotations
@@ -82,16 +85,16 @@ class Draft:
         text = _SECRET.sub(r"\1 ...", text[:_MAX_SHOWN_LENGTH])
         self.remarks.append(Remark(kind=kind, reason=reason, file=statement.file, line=statement.line, text=text))
 
-    def drop(self, kind: RemarkKind, block: Statement, reason: str) -> None:
-        """Record why a line and all lines of its block are not kept."""
+    def remark_block(self, kind: RemarkKind, block: Statement, reason: str) -> None:
+        """Call `remark` for a line and for every line of its block."""
         for statement in block.walk():
             self.remark(kind, statement, reason)
 
-    def lose(self, block: Statement, reason: str) -> None:
-        """Drop a line and its block, and mark them as lost, because clients, backends or scripts would notice."""
-        self.drop(RemarkKind.LOST, block, reason)
+    def remark_lost(self, block: Statement, reason: str) -> None:
+        """Report a line and its block as LOST: they cannot be converted, and clients or scripts would notice."""
+        self.remark_block(RemarkKind.LOST, block, reason)
 
-    def drop_the_rest(self, block: Statement, harmless: Mapping[str, Sequence[str]]) -> None:
+    def remark_unhandled(self, block: Statement, harmless: Mapping[str, Sequence[str]]) -> None:
         """Add a remark for every line inside a block that no reader has handled.
 
         :param harmless: maps each reason to the first words of lines that can safely be left out. All other lines are
@@ -99,11 +102,11 @@ class Draft:
         """
         for statement in block.children:
             if statement.is_handled:
-                self.drop_the_rest(statement, harmless)
+                self.remark_unhandled(statement, harmless)
             elif reason := next((why for why, phrases in harmless.items() if statement.begins(*phrases)), ""):
-                self.drop(RemarkKind.LEFT_OUT, statement, reason)
+                self.remark_block(RemarkKind.LEFT_OUT, statement, reason)
             else:
-                self.lose(statement, "kubevip has nothing like it, or does not know the word")
+                self.remark_lost(statement, "kubevip has nothing like it, or does not know the word")
 
     def read_number(self, statement: Statement | None, low: float, high: float, *, at: int = -1) -> float | None:
         """Return a word of a line as a number; None if the line is missing, or with a remark if the word is invalid."""

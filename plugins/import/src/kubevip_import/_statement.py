@@ -16,7 +16,11 @@ if TYPE_CHECKING:
 
 @define(eq=False)
 class Statement:
-    """One line of a file, split into words. `children` are the lines of its block. A phrase is one or more words."""
+    """One line of a file, split into words. `children` are the lines of its block. A phrase is one or more words.
+
+    For example, the line `timeout connect 5s` begins with the phrase "timeout connect". On the enclosing block,
+    `value("timeout connect")` returns "5s".
+    """
 
     words: tuple[str, ...]
     file: str = ""

@@ -53,38 +53,41 @@ class Pool:
 
 
 def read_pool(backend: Proxy, frontend: Proxy, port: int, settings: Statement, draft: Draft) -> Pool:
-    """Return the servers of a backend, for clients that come to `port`. `settings` has the lines of `global`."""
+    """Return the servers of a backend, for clients that come to `port`. `settings` has the lines of `global`.
+
+    Each server comes from a line such as `server web1 10.0.0.5:8080 check weight 2`.
+    """
     is_http = frontend.is_http or backend.is_http
     resolvers = settings.take("resolvers")
     servers: dict[str, Section] = {}
-    first: Section = {}
-    check: Section | None = None
-    unchecked: list[str] = []
+    first: Section = {}  # the settings of the first server, which all servers get
+    check: Section | None = None  # the first health check of any server
+    unchecked: list[str] = []  # the servers without `check`
     cookies: list[str] = []
     for server in _list_servers(backend, settings, draft):
         endpoint = _read_endpoint(server, port)
         if endpoint is None or (server.last("ssl") and not is_http):
-            _lose(server, "only HTTP is encrypted to servers" if endpoint else "expected a host and a port", draft)
+            _remark_on_server(
+                server, "only HTTP is encrypted to servers" if endpoint else "expected a host and a port", draft
+            )
             continue
         host, own_port = endpoint
         if parse_address(host) is None and _needs_own_resolvers(server, resolvers):
-            _lose(server, "kubevip asks this machine's name servers; see that they know this name", draft)
+            _remark_on_server(server, "kubevip asks this machine's name servers; see that they know this name", draft)
         keys = _read_server_keys(backend.settings, server, own_port, draft, is_http=is_http)
         own_check = keys.pop("healthCheck")
         check = check or own_check
         if not servers:
             first = keys
         if keys != first or own_check not in (None, check):
-            _lose(server, "all servers get the check and the limits of the first one", draft)
+            _remark_on_server(server, "all servers get the check and the limits of the first one", draft)
 
         name = f"[{host}]:{own_port}" if ":" in host else f"{host}:{own_port}"
         weight = 0 if server.last("disabled") else draft.read_integer(server.last("weight"), 0, 256)
-        location = {"url": f"https://{name}"} if server.last("ssl") else {"address": host, "port": own_port}
         if name in servers:
-            _lose(server, "an earlier server has this address; give that one more weight", draft)
+            _remark_on_server(server, "an earlier server has this address; give that one more weight", draft)
             continue
-        is_backup = server.last("backup") is not None
-        servers[name] = without_empty({**location, "weight": None if weight == 1 else weight, "backup": is_backup})
+        servers[name] = _write_server(server, name, endpoint, weight)
         cookies.append(server.value("cookie"))
         if not own_check:
             unchecked.append(name)
@@ -94,6 +97,7 @@ def read_pool(backend: Proxy, frontend: Proxy, port: int, settings: Statement, d
     if check:
         for name in unchecked:
             servers[name]["check"] = False
+
     keys = first | _read_balance(backend.settings, draft) | _read_limits(frontend, backend, draft)
     keys["healthCheck"] = check
     if sum("backup" in it for it in servers.values()) > 1:
@@ -106,8 +110,19 @@ def read_pool(backend: Proxy, frontend: Proxy, port: int, settings: Statement, d
     return Pool(servers=servers, keys=without_empty(keys) | reuse)
 
 
+def _write_server(server: Statement, name: str, endpoint: tuple[str, int], weight: int | None) -> Section:
+    """Return the entry of `backends` for a `server` line. `name` is its HOST:PORT."""
+    host, port = endpoint
+    location = {"url": f"https://{name}"} if server.last("ssl") else {"address": host, "port": port}
+    is_backup = server.last("backup") is not None
+    return without_empty({**location, "weight": None if weight == 1 else weight, "backup": is_backup})
+
+
 def read_connection_mode(proxy: Statement) -> str:
-    """Return a proxy's HTTP connection mode, such as "http-keep-alive". The last option wins."""
+    """Return a proxy's HTTP connection mode, such as "http-keep-alive". The last option wins.
+
+    The lines are such as `option http-server-close` and `no option httpclose`.
+    """
     mode = "http-keep-alive"
     for line in proxy.take(*(f"{start} {it}" for start in ("option", "no option") for it in _MODES)):
         if line.begins("option"):
@@ -118,6 +133,7 @@ def read_connection_mode(proxy: Statement) -> str:
 
 
 def _reuses_connections(frontend: Proxy, backend: Proxy, draft: Draft) -> bool:
+    """Return whether connections to servers are reused. `http-reuse never` or `option httpclose` prevents that."""
     modes = {read_connection_mode(it.settings) for it in (frontend, backend)}
     line = backend.settings.last("http-reuse")
     if line and line.word(1) == "never":
@@ -127,16 +143,23 @@ def _reuses_connections(frontend: Proxy, backend: Proxy, draft: Draft) -> bool:
 
 
 def _read_tls_defaults(settings: Statement, draft: Draft) -> None:
-    """Remark on the lines of `global` that apply to a server that is reached by TLS."""
+    """Remark on the lines of `global` that apply to a server that is reached by TLS.
+
+    An example is `ssl-default-server-options no-sslv3`.
+    """
     for line in settings.take("ssl-default-server-ciphers", "ssl-default-server-ciphersuites"):
         draft.remark(RemarkKind.CHANGED, line, "servers are offered Python's ciphers, which all have forward secrecy")
     for line in settings.take("ssl-default-server-options"):
         if not _USUAL_TLS.issuperset(line.words[1:]):
-            draft.lose(line, "kubevip speaks TLS 1.2 and 1.3 with servers, and has no options for that")
+            draft.remark_lost(line, "kubevip speaks TLS 1.2 and 1.3 with servers, and has no options for that")
 
 
 def _list_servers(backend: Proxy, settings: Statement, draft: Draft) -> Iterator[Statement]:
-    """Yield each `server` line, with its options as children. The options of `default-server` come first."""
+    """Yield each `server` line, with its options as children. The options of `default-server` come first.
+
+    For example, after `default-server inter 5s`, the line `server web1 10.0.0.5:80 check` gets the children `inter 5s`
+    and `check`.
+    """
     defaults = [Statement(("verify", "none"))] if settings.value("ssl-server-verify") == "none" else []
     base = settings.value("ca-base")
     for line in backend.servers:
@@ -158,65 +181,87 @@ def _list_servers(backend: Proxy, settings: Statement, draft: Draft) -> Iterator
 
 
 def _needs_own_resolvers(server: Statement, resolvers: Sequence[Statement]) -> bool:
-    """Return whether the machine's name servers may not know a server. Without `init-addr` HAProxy needs them, too."""
+    """Return whether a server's host name may be known only to HAProxy's own name servers.
+
+    An example is `server app app.internal:80 resolvers dns init-addr none`. With the default `init-addr`, HAProxy
+    resolves the name through the system at startup, so kubevip can resolve it too.
+    """
     own = [line for it in resolvers if it.word(1) == server.value("resolvers") for line in it.children]
     addresses = {it.word(2).removesuffix(":53") for it in own if it.begins("nameserver")}
     methods = set(server.value("init-addr").split(","))
     return not addresses <= _LOCAL_RESOLVERS and not methods <= {"", "last", "libc"}
 
 
-def _lose(server: Statement, reason: str, draft: Draft) -> None:
-    draft.remark(RemarkKind.LOST, server, reason)  # not `lose`, because the options are on the same line
+def _remark_on_server(server: Statement, reason: str, draft: Draft) -> None:
+    """Report a `server` line as lost, once. Its children are options on the same line, and need no remarks."""
+    draft.remark(RemarkKind.LOST, server, reason)
 
 
 def _read_endpoint(server: Statement, port: int) -> tuple[str, int] | None:
-    """Return a server's host and port. A missing port or an offset is relative to the client's port."""
+    """Return a server's host and port. A missing port or an offset is relative to the client's port.
+
+    For clients of port 80, `server a 10.0.0.5` gives port 80, `server a 10.0.0.5:+1` gives 81, and `server a
+    10.0.0.5:8080` gives 8080. Return None if the host or the port is invalid.
+    """
     found = re.fullmatch(r"(?:ipv[46]@)?(.+?)(?::([-+]?)([0-9]{1,5}))?", server.word(2))
     if found is None:
         return None
-    host = found[1]
-    address = parse_address(found[1])
-    port = (port if found[2] != "" else 0) + int(f"{found[2] or ''}{found[3] or 0}")
+    host, sign, digits = found.groups()
+    if sign:
+        port += int(sign + digits)
+    elif digits:
+        port = int(digits)
+
+    address = parse_address(host)
     is_host = _HOST_NAME.fullmatch(host) if address is None else not (address.is_unspecified or address.is_multicast)
     return (str(address or host), port) if is_host and 1 <= port <= 65535 else None
 
 
 def _read_server_keys(backend: Statement, server: Statement, port: int, draft: Draft, *, is_http: bool) -> Section:
-    """Return the settings that HAProxy has for each server, but kubevip has once for all backends."""
+    """Return the settings that HAProxy has for each server, but kubevip has once for all backends.
+
+    They come from options such as `check maxconn 100 slowstart 30s send-proxy`.
+    """
     check = read_check(backend, server, draft)
     keys: Section = {"healthCheck": check}
     if check and check.get("port") == port:
         del check["port"]
         if server.last("send-proxy", "send-proxy-v2") or (server.last("ssl") and check["type"] in ("tcp", "http")):
-            _lose(server, "a check of the server's own port connects as clients do", draft)
+            _remark_on_server(server, "a check of the server's own port connects as clients do", draft)
     connections = draft.read_integer(server.last("maxconn"), 0, 10**6)
     if connections:
         waiting = draft.read_integer(server.last("maxqueue"), 0, 10**6) or 10**6
         timeout = write_duration(read_timeout(backend, ("queue", "connect"), draft))
         keys["backendLimit"] = {"connections": connections, "waiting": waiting, "timeout": timeout}
     if server.value("minconn") not in ("", "0", server.value("maxconn")):
-        _lose(server, "kubevip has no minconn, so the server may get `maxconn` connections at any load", draft)
+        _remark_on_server(
+            server, "kubevip has no minconn, so the server may get `maxconn` connections at any load", draft
+        )
     seconds = read_seconds(server.last("slowstart"), draft)
     if seconds:
         keys["slowStart"] = write_duration(seconds)
     header = server.last("send-proxy", "send-proxy-v2")
     if header and is_http:
-        _lose(server, "only TCP sends a PROXY header; HTTP sends X-Forwarded-For", draft)
+        _remark_on_server(server, "only TCP sends a PROXY header; HTTP sends X-Forwarded-For", draft)
     elif header:
         keys["proxyProtocol"] = "v2" if header.begins("send-proxy-v2") else "v1"
-    if server.last("ssl") and server.value("verify") == "none":
-        keys["backendTls"] = {"verify": False}
-    elif server.last("ssl"):
-        keys["backendTls"] = without_empty(
-            {"caFile": server.value("ca-file"), "serverName": server.value("verifyhost")}
-        )
-        if not server.value("verifyhost"):
-            _lose(server, "kubevip also verifies the name in a certificate; see `backendTls.serverName`", draft)
+    if server.last("ssl"):
+        keys["backendTls"] = _read_server_tls(server, draft)
     return keys
 
 
+def _read_server_tls(server: Statement, draft: Draft) -> Section:
+    """Return the key `backendTls`, from options such as `ssl verify required ca-file ca.pem verifyhost app`."""
+    if server.value("verify") == "none":
+        return {"verify": False}
+    server_name = server.value("verifyhost")
+    if not server_name:
+        _remark_on_server(server, "kubevip also verifies the name in a certificate; see `backendTls.serverName`", draft)
+    return without_empty({"caFile": server.value("ca-file"), "serverName": server_name})
+
+
 def _read_limits(frontend: Proxy, backend: Proxy, draft: Draft) -> Section:
-    """Return the timeouts, and the number of connection attempts."""
+    """Return the timeouts and the number of attempts, from lines such as `timeout server 30s` and `retries 3`."""
     client = read_timeout(frontend.settings, ["client"], draft)
     server = read_timeout(backend.settings, ["server"], draft)
     tunnel = read_seconds(backend.settings.last("timeout tunnel"), draft) or min(client, server)
@@ -229,7 +274,10 @@ def _read_limits(frontend: Proxy, backend: Proxy, draft: Draft) -> Section:
 
 
 def _read_balance(backend: Statement, draft: Draft) -> Section:
-    """Return the keys for the balancing algorithm, and for sticky sessions by source address."""
+    """Return the keys for the balancing algorithm, and for sticky sessions by source address.
+
+    The lines are such as `balance leastconn` and `stick on src`.
+    """
     balance = backend.last("balance")
     algorithm = (balance and balance.word(1)) or "roundrobin"
     if balance and (algorithm == "random" or algorithm not in BALANCES):
@@ -249,7 +297,10 @@ def _read_balance(backend: Statement, draft: Draft) -> Section:
 
 
 def _read_cookie(backend: Statement, values: list[str], draft: Draft) -> str:
-    """Return the name of the sticky-session cookie, or "" if there is none. `values` has each server's value."""
+    """Return the name of the sticky-session cookie, or "" if there is none. `values` has each server's value.
+
+    The line is such as `cookie SERVERID insert indirect`, and a server's value is its option `cookie web1`.
+    """
     line = backend.last("cookie")
     if line is None:
         return ""
@@ -264,5 +315,5 @@ def _read_cookie(backend: Statement, values: list[str], draft: Draft) -> str:
             RemarkKind.CHANGED, line, "one server needs no cookie; clients of a changed cookie may have to sign in"
         )
     else:
-        draft.lose(line, "kubevip only inserts a cookie of its own, for one host; see `cookieAffinity`")
+        draft.remark_lost(line, "kubevip only inserts a cookie of its own, for one host; see `cookieAffinity`")
     return ""

@@ -83,7 +83,7 @@ class Balancer:
         elif self._type == "tcp":
             keys["routes"] = self._write_tcp_routes(routes, pools, own)
         else:
-            keys |= self._write_http(routes, pools, own, has_sources=bool(rejected))
+            keys |= self._write_http(routes, pools, own, uses_client_address=bool(rejected))
         balancer = {"type": self._type, "port": self._bind.port, "bindTo": self._bind.bind_to}
         balancer |= {"backends": self._list_servers(pools), "healthCheck": keys.pop("healthCheck", None)}
         return without_empty(balancer | {self._type: _write_keys(keys)})
@@ -110,6 +110,7 @@ class Balancer:
         return chosen
 
     def _read_pool(self, backend: Proxy) -> Pool:
+        """Return a backend's servers and settings; for HTTP, also its changes to headers."""
         pool = read_pool(backend, self._frontend, self._bind.port, self._settings, self._draft)
         if self._type == "tcp":
             return pool
@@ -124,9 +125,7 @@ class Balancer:
         """Return the sources that the whole port rejects. Remove from `routes` the routes that this makes redundant."""
         rejected = self._rules.read_rejected(self._frontend)
         if self._type == "http":
-            while (
-                routes[1:] and routes[0].answer == {"status": 403} and {it.of for it in routes[0].tests} == {"source"}
-            ):
+            while len(routes) > 1 and _denies_by_source(routes[0]):
                 rejected.append(routes.pop(0).tests)
             return rejected
         own = [self._rules.read_rejected(it) for it in backends]
@@ -137,12 +136,17 @@ class Balancer:
         return rejected + [tests for it in own for tests in it]
 
     def _read_max_connections(self) -> int | None:
+        """Return the lower limit of the `maxconn 2000` lines of the frontend and of `global`, if any."""
         lines = [it.last("maxconn") for it in (self._frontend.settings, self._settings)]
         limits = [limit for it in lines if (limit := self._draft.read_integer(it, 0, 10**9))]
         return min(*limits, 10**6) if limits else None
 
     def _share_keys(self, pools: Mapping[Proxy, Pool]) -> tuple[Section, dict[Proxy, Section]]:
-        """Return the keys that all backends share, and for each backend the keys in which it differs."""
+        """Return the keys that all backends share, and for each backend the keys in which it differs.
+
+        For example, two HTTP backends with different `balance` lines each keep their own on their routes. A route
+        cannot have its own `tries`, so the last backend's value applies to all, with a remark.
+        """
         shared: Section = {}
         own: dict[Proxy, Section] = {backend: {} for backend in pools}
         for key in dict.fromkeys(key for pool in pools.values() for key in pool.keys):
@@ -174,9 +178,14 @@ class Balancer:
         return [server for server, _, _ in servers.values()]
 
     def _write_http(
-        self, routes: list[Route], pools: Mapping[Proxy, Pool], own: Mapping[Proxy, Section], *, has_sources: bool
+        self,
+        routes: list[Route],
+        pools: Mapping[Proxy, Pool],
+        own: Mapping[Proxy, Section],
+        *,
+        uses_client_address: bool,
     ) -> Section:
-        """Return the options of the proxy `http`. `has_sources` says whether the port filters by source address."""
+        """Return the options of the proxy `http`. `uses_client_address` is true if the port filters by source."""
         frontend = self._frontend
         draft = self._draft
         written = [
@@ -190,21 +199,22 @@ class Balancer:
             written.append({"name": "no backend", "answer": LocalResponses([frontend], draft).read_error(503)})
         elif routes[-1].backend and not routes[-1].rewrites and all(it.answer for it in routes[:-1]):
             written.pop()  # requests that take no route go to the backends that no route names
-        has_sources |= any(it.keys.get("clientAffinity") for it in pools.values())
-        has_sources |= any(it.of == "source" for route in routes for it in route.tests)
+        uses_client_address |= any(it.keys.get("clientAffinity") for it in pools.values())
+        uses_client_address |= any(it.of == "source" for route in routes for it in route.tests)
         buffer_bytes = draft.read_integer(self._settings.last("tune.bufsize"), 0, 10**9) or 0
         return {
             "headerTimeout": write_duration(read_timeout(frontend.settings, ("http-request", "client"), draft)),
             "requestTimeout": write_duration(read_timeout(frontend.settings, ("client",), draft)),
             "keepAliveTimeout": self._read_keep_alive(),
             "maxHeaderBytes": min(buffer_bytes, 1 << 20) if buffer_bytes > 32768 else None,
-            "trustedProxies": self._read_trusted([frontend, *pools], has_sources=has_sources),
+            "trustedProxies": self._read_trusted([frontend, *pools], uses_client_address=uses_client_address),
             "errorPages": answers.read_pages(),
             "routeOrder": written and "written",
             "routes": [_write_keys(it) for it in written],
         }
 
     def _read_keep_alive(self) -> str | None:
+        """Return `keepAliveTimeout`, from `timeout http-keep-alive 10s` or `option httpclose`."""
         settings = self._frontend.settings
         draft = self._draft
         client = read_timeout(settings, ("client",), draft)
@@ -213,17 +223,19 @@ class Balancer:
             return "0s"
         return write_duration(seconds) if seconds < client else None
 
-    def _read_trusted(self, proxies: list[Proxy], *, has_sources: bool) -> list[str]:
+    def _read_trusted(self, proxies: list[Proxy], *, uses_client_address: bool) -> list[str]:
         """Return `trustedProxies`. HAProxy forwards any client's X-Forwarded headers, but never acts on them."""
-        if proxies[1:] and (has_sources or self._needs_client_headers):
+        has_backends = len(proxies) > 1  # the first is the frontend
+        if has_backends and (uses_client_address or self._needs_client_headers):
             reason = "kubevip replaces the X-Forwarded headers of clients; name proxies before it in `trustedProxies`"
             self._draft.remark(RemarkKind.CHANGED, self._bind.line, reason)
             return []
-        return ["0.0.0.0/0", "::/0"] if proxies[1:] else []
+        return ["0.0.0.0/0", "::/0"] if has_backends else []
 
     def _write_tcp_routes(
         self, routes: list[Route], pools: Mapping[Proxy, Pool], own: Mapping[Proxy, Section]
     ) -> list[Section]:
+        """Return a route for each TLS server name. The default backend needs no route."""
         written: list[Section] = []
         default = routes[-1].backend if not routes[-1].tests else None
         for route in routes:
@@ -238,7 +250,10 @@ class Balancer:
         return written
 
     def _list_names(self, route: Route) -> list[str]:
-        """Return the TLS server names that select a TCP route, or [] if kubevip cannot express its condition."""
+        """Return the TLS server names that select a TCP route, or [] if kubevip cannot express its condition.
+
+        For example, `use_backend app if { req.ssl_sni -m end .example.com }` gives `["*.example.com"]`.
+        """
         test = route.tests[0]
         settings = self._frontend.settings
         names = [
@@ -260,6 +275,11 @@ class Balancer:
         return names
 
 
+def _denies_by_source(route: Route) -> bool:
+    """Return whether a route comes from a rule such as `http-request deny if { src 10.0.0.0/8 }`."""
+    return route.answer == {"status": 403} and {test.of for test in route.tests} == {"source"}
+
+
 def _exempt_unchecked(pools: Mapping[Proxy, Pool]) -> dict[Proxy, Pool]:
     """Return the pools with `check: false` for the servers of those that have no check, if another pool has one."""
     has_checks = any("healthCheck" in it.keys for it in pools.values())
@@ -271,7 +291,7 @@ def _exempt_unchecked(pools: Mapping[Proxy, Pool]) -> dict[Proxy, Pool]:
 
 
 def _write_keys(keys: Section) -> Section:
-    """Return the keys that have a value. Among the switches only `reuseConnections` is true by default."""
+    """Return the keys that have a value. Keep `reuseConnections: false`, because that key defaults to true."""
     return without_empty(keys) | ({"reuseConnections": False} if keys.get("reuseConnections") is False else {})
 
 

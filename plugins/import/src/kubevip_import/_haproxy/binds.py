@@ -34,8 +34,8 @@ BIND_OPTIONS = {
     **dict.fromkeys(("crt", "ca-file", "verify", "alpn", "ciphers", "ciphersuites", "ssl-min-ver", "name"), 1),
     **dict.fromkeys(("process", "thread"), 1),
 }
-_EVERY_IPV4 = "0.0.0.0"
-_EVERY_IPV6 = "::"
+_WILDCARD_IPV4 = "0.0.0.0"
+_WILDCARD_IPV6 = "::"
 _MAX_PORTS = 1000  # of a range
 
 
@@ -50,7 +50,10 @@ class Bind:
 
 
 def read_binds(frontend: Proxy, settings: Statement, draft: Draft, *, is_http: bool) -> list[Bind]:
-    """Return one bind for each combination of port and TLS settings. `settings` has the lines of `global`."""
+    """Return one bind for each combination of port and TLS settings. `settings` has the lines of `global`.
+
+    A line is such as `bind 10.0.0.1:443,10.0.0.2:443 ssl crt /etc/ssl/site.pem`.
+    """
     section = frontend.section
     lines = frontend.settings.take("bind")
     if ":" in section.word(2):  # before HAProxy 1.6 the address could follow the name
@@ -82,20 +85,28 @@ def _list_bind_targets(addresses: list[IPAddress], draft: Draft) -> list[str | l
 
 
 def _read_ports(bind: Statement, text: str, draft: Draft) -> Iterator[tuple[int, IPAddress]]:
-    """Yield each port with each address. `*` means IPv4 alone, and `::` both families unless the line says `v6only`."""
+    """Yield each port with each address. `*` means IPv4 alone, and `::` both families unless the line says `v6only`.
+
+    `text` is one address of a `bind` line, such as `*:80`, `:::443` or `10.0.0.1:8000-8010`.
+    """
     found = re.fullmatch(r"(ipv[46]@)?(.*):([0-9]{1,5})(?:-([0-9]{1,5}))?", text)
-    ports = range(int(found[3]), int(found[4] or found[3]) + 1) if found else range(0)
-    every = _EVERY_IPV6 if text.startswith("ipv6@") else _EVERY_IPV4
-    address = parse_address(every if found is None or found[2] in ("", "*") else found[2])
+    _, host, first_port, last_port = found.groups() if found else ("", "", "", "")
+    ports = range(int(first_port), int(last_port or first_port) + 1) if found else range(0)
+    wildcard = _WILDCARD_IPV6 if text.startswith("ipv6@") else _WILDCARD_IPV4
+    address = parse_address(wildcard if host in ("", "*") else host)
     if address is None or not ports or len(ports) > _MAX_PORTS or not 1 <= ports[0] <= ports[-1] <= 65535:
         draft.remark(RemarkKind.LOST, bind, f"expected an IP address and a port, or up to {_MAX_PORTS} ports")
         return
-    is_dual = str(address) == _EVERY_IPV6 and (bind.last("v4v6") or not bind.last("v6only"))
-    yield from itertools.product(ports, [address, IPv4Address(_EVERY_IPV4)] if is_dual else [address])
+    is_dual = str(address) == _WILDCARD_IPV6 and (bind.last("v4v6") or not bind.last("v6only"))
+    yield from itertools.product(ports, [address, IPv4Address(_WILDCARD_IPV4)] if is_dual else [address])
 
 
 def _read_tls(bind: Statement, settings: Statement, draft: Draft, *, is_http: bool) -> Section | None:
-    """Return the key `tls`, or None if the port must be dropped because an option cannot be converted."""
+    """Return the key `tls`, or None if the port must be dropped because an option cannot be converted.
+
+    The options are such as `ssl crt /etc/ssl/site.pem verify required ca-file /etc/ssl/ca.pem`. Return {} for a port
+    without `ssl`.
+    """
     line = Statement(bind.words, bind.file, bind.line)
     is_tls = bind.last("ssl") is not None
     if is_tls:
@@ -103,14 +114,16 @@ def _read_tls(bind: Statement, settings: Statement, draft: Draft, *, is_http: bo
         bind.children[:0] = [option for it in defaults for option in it.children]
     unknown = next((it.word(0) for it in bind.children if it.word(0) not in BIND_OPTIONS), "")
     if unknown:
-        draft.lose(line, f"this port is left out for its option {unknown}; see `tls` and `proxyProtocolFrom`")
+        draft.remark_lost(line, f"this port is left out for its option {unknown}; see `tls` and `proxyProtocolFrom`")
         return None
     if not is_tls:
         return {}
     paths = [posixpath.join(settings.value("crt-base"), it.word(1)) for it in bind.take("crt")]
     directories = [it for it in paths if it.endswith("/") or os.path.isdir(it) or not _may_be_file(it)]
     if not paths or not all(it.startswith("/") for it in paths) or directories not in ([], paths[-1:]):
-        draft.lose(line, "this port is left out: kubevip takes certificate files and then one directory, by full paths")
+        draft.remark_lost(
+            line, "this port is left out: kubevip takes certificate files and then one directory, by full paths"
+        )
         return None
     tls: Section = {"certificates": [_read_certificate(it) for it in paths if it not in directories]}
     tls["certificateDirectory"] = directories and directories[0]
@@ -127,17 +140,21 @@ def _may_be_file(path: str) -> bool:
 
 
 def _read_certificate(path: str) -> Section:
+    """Return the entry for `crt PATH`. Like HAProxy, take the key from `PATH.key` if that file exists."""
     return {"certFile": path, **({"keyFile": f"{path}.key"} if os.path.exists(f"{path}.key") else {})}
 
 
 def _read_protocol(bind: Statement, line: Statement, settings: Statement, draft: Draft, *, is_http: bool) -> Section:
-    """Return the keys for the version of TLS and for the ciphers."""
+    """Return the keys for the version of TLS and for the ciphers.
+
+    The options are such as `ssl-min-ver TLSv1.2 ciphers HIGH alpn http/1.1`.
+    """
     min_version = bind.value("ssl-min-ver")
     offered = bind.value("alpn")
     if min_version not in ("", "TLSv1.2", "TLSv1.3"):
-        draft.lose(line, "kubevip lets in no clients with less than TLS 1.2")
+        draft.remark_lost(line, "kubevip lets in no clients with less than TLS 1.2")
     if offered and not is_http:
-        draft.lose(line, "a load balancer of type tcp negotiates no protocol by ALPN")
+        draft.remark_lost(line, "a load balancer of type tcp negotiates no protocol by ALPN")
     elif offered and offered != "http/1.1":
         draft.remark(RemarkKind.CHANGED if "http/1.1" in offered else RemarkKind.LOST, line, "clients get HTTP/1.1")
     if bind.last("ciphersuites"):
@@ -148,5 +165,5 @@ def _read_protocol(bind: Statement, line: Statement, settings: Statement, draft:
     except (ssl.SSLError, ValueError):
         draft.remark(RemarkKind.CHANGED, line, "OpenSSL refuses its list of ciphers here, so clients get kubevip's")
         ciphers = ""
-    is_newest = min_version == "TLSv1.3" or (not min_version and bind.last("no-tlsv12", "force-tlsv13"))
-    return {"minVersion": "1.3"} if is_newest else {"ciphers": ciphers}
+    needs_tls_1_3 = min_version == "TLSv1.3" or (not min_version and bind.last("no-tlsv12", "force-tlsv13"))
+    return {"minVersion": "1.3"} if needs_tls_1_3 else {"ciphers": ciphers}

@@ -41,7 +41,8 @@ MATCHES = {
     "found": "begins",
     "reg": "matches",
 }
-#: The part of a request that kubevip tests, for each of HAProxy's fetches.
+#: The part of a request that kubevip tests, for each of HAProxy's fetches. "" marks a fetch whose result is the
+#: same for all clients of a port.
 FETCHES = {
     "path": "path",
     "url": "path",
@@ -66,6 +67,7 @@ PREDEFINED = {
     **{f"METH_{it}": f"method {it}" for it in ("DELETE", "HEAD", "OPTIONS", "POST", "PUT")},
     "METH_GET": "method GET HEAD",
 }
+#: The first word of an ACL, such as `path_beg` or `hdr_end(host),lower`.
 _CRITERION = re.compile(
     r"(?P<fetch>[\w.]+?)(?:_(?P<match>beg|end|sub|dom|reg))?(?:\((?P<field>[\w-]*)\))?(?P<lower>,lower)?"
 )
@@ -90,13 +92,16 @@ class Test:
 
 
 Condition = list[tuple[Test, ...]]
-ALWAYS: Condition = [()]
-NEVER: Condition = []
+ALWAYS: Condition = [()]  # one alternative, which has no test that could fail
+NEVER: Condition = []  # no alternative
 HELLO = Test(of="hello", match="is", values=("1",))
 
 
 def all_of(conditions: Iterable[Condition]) -> Condition:
-    """Return the condition that holds where all of these do.
+    """Return the logical AND of some conditions.
+
+    For example, `(a or b) and c` becomes the alternatives `a and c` and `b and c`. An alternative that contains both a
+    test and its negation is dropped.
 
     :raises UnsupportedError: when it has too many alternatives.
     """
@@ -132,7 +137,10 @@ def _negate(test: Test) -> Test:
 
 
 def split_rule(line: Statement) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """Return the words of a rule's action, and those of its condition with the `if` or `unless`."""
+    """Return the words of a rule's action, and those of its condition with the `if` or `unless`.
+
+    For example, `http-request deny if is_admin` is split into `http-request deny` and `if is_admin`.
+    """
     start = next((at for at, word in enumerate(line.words) if word in ("if", "unless")), len(line.words))
     return line.words[:start], line.words[start:]
 
@@ -150,6 +158,9 @@ class Conditions:
 
     def read(self, line: Statement) -> Condition:
         """Return the condition of a rule.
+
+        For example, `use_backend api if is_api !is_old or is_test` has two alternatives: `is_api` and not `is_old`; and
+        `is_test`.
 
         :raises UnsupportedError: when kubevip cannot test it.
         """
@@ -176,7 +187,10 @@ class Conditions:
         return ALWAYS if () in condition else condition
 
     def _read_term(self, name: str, rest: Iterable[str], line: Statement) -> Condition:
-        """Return the condition of a named ACL, or of an anonymous ACL in braces, whose words come from `rest`."""
+        """Return the condition of a named ACL, or of an anonymous ACL in braces, whose words come from `rest`.
+
+        Examples are `is_api` and `{ path_beg /api }`. Several `acl` lines with the same name are alternatives.
+        """
         if name == "{":
             return self._read_acl([*itertools.takewhile(lambda it: it != "}", rest)], line)
         if name not in self._acls:
@@ -189,25 +203,29 @@ class Conditions:
         return ALWAYS if () in condition else [(it,) for it in merge(itertools.chain(*condition), is_negated=False)]
 
     def _read_acl(self, words: Sequence[str], line: Statement) -> Condition:
-        """Return the condition of one ACL: a fetch such as `path_beg`, its flags, and its values."""
+        """Return the condition of one ACL: a fetch such as `path_beg`, its flags, and its values.
+
+        For the line `acl is_api path_beg -i /api /v1`, `words` is `path_beg -i /api /v1`.
+        """
         found = _CRITERION.fullmatch(words[0]) if words else None
         if found is None or found["fetch"] not in FETCHES:
             raise UnsupportedError("kubevip tests host, path, method, headers, the source, and the server name of TLS")
         fetch = found["fetch"]
         of = FETCHES[found["fetch"]]
         field = found["field"] or ""
-        match, ignores_case, values = self._read_patterns(list(words[1:]), found["match"] or "str", line)
+        match, ignores_case, values = self._read_flags_and_values(list(words[1:]), found["match"] or "str", line)
         if not of:
-            return ALWAYS if self._holds(fetch, match, values) else NEVER
+            return ALWAYS if self._evaluate_constant(fetch, match, values) else NEVER
         if of == "hello":
             return _read_hello(match, values)
         if of == "serverName" and (fetch == "ssl_fc_sni") != bool(self._bind.tls):
             return NEVER  # HAProxy sees the raw ClientHello only with TLS passthrough
-        for pattern in values if match == "reg" else ():
-            count_groups(pattern)
-            if found["lower"] and not ignores_case and pattern != pattern.lower():
-                raise UnsupportedError("kubevip cannot test this in this way")
-        if found["lower"] and not ignores_case:
+
+        # With `,lower` and without `-i`, HAProxy converts the request's text to lower case, but not the values.
+        needs_lower_case = bool(found["lower"]) and not ignores_case
+        if match == "reg":
+            _check_patterns(values, needs_lower_case=needs_lower_case)
+        if needs_lower_case:
             values = [it for it in values if it == it.lower()]
             ignores_case = True
         if match == "found":
@@ -225,8 +243,11 @@ class Conditions:
         test = Test(of=of, field=field, match=MATCHES[match], values=tuple(values), ignores_case=ignores_case)
         return [(test,)] if values else NEVER
 
-    def _read_patterns(self, words: list[str], match: str, line: Statement) -> tuple[str, bool, list[str]]:
-        """Return the way to match, whether case is ignored, and the values."""
+    def _read_flags_and_values(self, words: list[str], match: str, line: Statement) -> tuple[str, bool, list[str]]:
+        """Return an ACL's match method, whether it ignores case, and its values.
+
+        For example, `-i -m beg /api /v1` gives `("beg", True, ["/api", "/v1"])`.
+        """
         ignores_case = False
         values = list[str]()
         while words and words[0].startswith("-") and (flag := words.pop(0)) != "--":
@@ -241,6 +262,7 @@ class Conditions:
         return match, ignores_case, values + words
 
     def _read_list(self, path: str, line: Statement) -> list[str]:
+        """Return the values in the file that an ACL names with `-f /etc/haproxy/blocked.lst`."""
         try:
             text = read_file(Path(".", path).absolute()).text
         except ConfigError:
@@ -248,8 +270,8 @@ class Conditions:
         self._draft.remark(RemarkKind.CHANGED, line, "the values of this file are copied")
         return [it.lstrip() for it in text.split("\n") if it.strip() and not it.startswith("#")]
 
-    def _holds(self, fetch: str, match: str, values: list[str]) -> bool:
-        """Decide a test that has the same result for all clients of the port."""
+    def _evaluate_constant(self, fetch: str, match: str, values: list[str]) -> bool:
+        """Evaluate an ACL that has the same result for all clients of the port, such as `dst_port 80:89`."""
         ranges = [re.fullmatch(r"([0-9]{1,5})(?::([0-9]{1,5}))?", it) for it in values]
         if match != "str" or not all(ranges) or (fetch == "dst_port") != bool(values):
             raise UnsupportedError("kubevip cannot test this in this way")
@@ -258,6 +280,7 @@ class Conditions:
         return bool(self._bind.tls) if fetch == "ssl_fc" else fetch == "always_true"
 
     def _check_paths(self, values: list[str], line: Statement, *, is_exact: bool) -> None:
+        """Raise `UnsupportedError` for paths that kubevip would never see, because it normalizes a path first."""
         if not is_exact or any(re.search(r"[%?]|//|/\.\.?/", it) for it in values):
             raise UnsupportedError("kubevip tests the path without its query, and after `%61` and `..` are resolved")
         self._draft.remark(
@@ -265,13 +288,23 @@ class Conditions:
         )
 
 
+def _check_patterns(patterns: Sequence[str], *, needs_lower_case: bool) -> None:
+    """Raise `UnsupportedError` unless kubevip can use all of these regular expressions."""
+    for pattern in patterns:
+        count_groups(pattern)  # raises if Python cannot compile the pattern
+        if needs_lower_case and pattern != pattern.lower():
+            raise UnsupportedError("kubevip cannot test this in this way")
+
+
 def _read_hello(match: str, values: list[str]) -> Condition:
+    """Return the condition for `req.ssl_hello_type 1`, which tests for a TLS ClientHello."""
     if match != "str" or values not in (["1"], ["eq", "1"]):
         raise UnsupportedError("kubevip knows one type of hello: 1, that of a client")
     return [(HELLO,)]
 
 
 def _read_networks(values: list[str]) -> list[str]:
+    """Return the networks of an ACL such as `src 10.0.0.0/8 192.0.2.7`."""
     try:
         return [str(ip_network(it, strict=False)) for it in values]
     except ValueError:

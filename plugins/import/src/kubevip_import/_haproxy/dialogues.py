@@ -2,7 +2,7 @@
 
 kubevip has no built-in checks for protocols such as SMTP or MySQL, so this module spells out their bytes as steps of
 `send` and `expect`. A `Statement` is one line of haproxy.cfg, and a `Section` is a mapping of the YAML output.
-`draft.lose` reports a line that cannot be converted.
+`draft.remark_lost` reports a line that cannot be converted.
 """
 
 from __future__ import annotations
@@ -26,7 +26,11 @@ _EXPECT_KEYS = {"string": "expect", "binary": "expectHex", "rstring": "expectPat
 
 
 def read_request(option: Statement, steps: Sequence[Statement], draft: Draft) -> Section:
-    """Return the keys of a check by HTTP."""
+    """Return the keys of an HTTP health check.
+
+    `option` is a line such as `option httpchk GET /health`. `steps` are lines such as `http-check send hdr Host
+    example.com` and `http-check expect status 200`.
+    """
     words = option.words[2:]
     method, uri = words[:2] if len(words) > 1 else ("OPTIONS", words[0] if words else "/")
     header_text, _, body = option.word(4).partition("\r\n\r\n")
@@ -46,17 +50,18 @@ def read_request(option: Statement, steps: Sequence[Statement], draft: Draft) ->
         elif step.word(1) == "expect" and keys.keys() <= {"status"} and (expected := _read_expect(step)):
             keys |= expected
         else:
-            draft.lose(step, "a check sends one request, and expects one range of statuses and one text")
+            draft.remark_lost(step, "a check sends one request, and expects one range of statuses and one text")
     if keys:
         keys.setdefault("status", "200-599")
     if any("%" in value for _, value in headers) or not re.fullmatch(r"\S+ \S+", f"{method} {uri}"):
-        draft.lose(option, "a check sends a method, a URI, and headers of plain text")
+        draft.remark_lost(option, "a check sends a method, a URI, and headers of plain text")
         return keys
     is_1_0 = version in ("", "HTTP/1.0")
     return {"send": _write_request(method, uri, dict(headers), body, is_1_0=is_1_0), **keys}
 
 
 def _write_request(method: str, uri: str, given: Mapping[str, str], body: str, *, is_1_0: bool) -> str:
+    """Return the text of the HTTP request that HAProxy would send."""
     headers = {name.lower(): value.strip() for name, value in given.items() if value.strip()}
     is_keep_alive = headers.pop("connection", "").lower() == "keep-alive"
     for name in ("content-length", "transfer-encoding"):
@@ -78,24 +83,31 @@ def _list_arguments(step: Statement) -> tuple[str, ...]:
 
 
 def _read_status(words: Sequence[str]) -> int | str | None:
-    """Return the one status or the range that a check expects; None if it expects something else."""
+    """Return the one status or the range that a check expects; None if it expects something else.
+
+    For example, `status 200` gives 200, and `rstatus ^2` gives "200-299".
+    """
     found = re.fullmatch(r"(! ?)?(r?status) (\S{1,40})", " ".join(words))
     if found is None:
         return None
+    negation, keyword, value = found.groups()
     statuses = range(200, 600)
-    if found[2] == "status":
-        ranges = [re.fullmatch(r"([0-9]{3})(?:-([0-9]{3}))?", it) for it in found[3].split(",")]
+    if keyword == "status":
+        ranges = [re.fullmatch(r"([0-9]{3})(?:-([0-9]{3}))?", it) for it in value.split(",")]
         named = {status for it in ranges if it for status in range(int(it[1]), int(it[2] or it[1]) + 1)}
     else:
-        named = {it for it in statuses if re.search(found[3], str(it))} if _is_pattern(found[3]) else set[int]()
-    good = [it for it in statuses if named and (it in named) != bool(found[1])]
-    if not good or good[-1] - good[0] != len(good) - 1:
+        named = {it for it in statuses if re.search(value, str(it))} if _is_pattern(value) else set[int]()
+    accepted = [it for it in statuses if named and (it in named) != bool(negation)]
+    if not accepted or accepted[-1] - accepted[0] != len(accepted) - 1:  # kubevip accepts only a range without gaps
         return None
-    return good[0] if len(good) == 1 else f"{good[0]}-{good[-1]}"
+    return accepted[0] if len(accepted) == 1 else f"{accepted[0]}-{accepted[-1]}"
 
 
 def _read_expect(step: Statement) -> Section:
-    """Return the key for the text that a step expects; nothing if it expects something else."""
+    """Return the key for the text that a step expects; nothing if it expects something else.
+
+    For example, `tcp-check expect string +OK` gives `{"expect": "+OK"}`.
+    """
     words = _list_arguments(step)
     if len(words) != 2 or words[0] not in _EXPECT_KEYS or (words[0] == "rstring" and not _is_pattern(words[1])):
         return {}
@@ -117,24 +129,29 @@ def read_dialogue(option: Statement, lines: Sequence[Statement], draft: Draft) -
 
 
 def _read_steps(lines: Sequence[Statement], draft: Draft) -> list[Section]:
+    """Convert lines such as `tcp-check send PING` and `tcp-check expect string PONG`.
+
+    One step of kubevip sends and then expects, so these two lines become one step.
+    """
     steps: list[Section] = []
     for line in lines:
         words = _list_arguments(line)
-        is_open = bool(steps) and steps[-1].keys() <= {"send", "sendHex"}  # it expects nothing yet
+        last_step_only_sends = bool(steps) and steps[-1].keys() <= {"send", "sendHex"}
         if line.word(1) in ("send", "send-binary") and len(words) == 1:
             key = "send" if line.word(1) == "send" else "sendHex"
-            if is_open and key in steps[-1]:
+            if last_step_only_sends and key in steps[-1]:
                 steps[-1][key] += words[0]
             else:
                 steps.append({key: words[0]})
         elif line.word(1) == "expect" and (expected := _read_expect(line)):
-            steps.append(steps.pop() | expected if is_open else expected)
+            steps.append(steps.pop() | expected if last_step_only_sends else expected)
         else:
-            draft.lose(line, "a step sends text or bytes, or expects text, bytes or a pattern")
+            draft.remark_lost(line, "a step sends text or bytes, or expects text, bytes or a pattern")
     return steps
 
 
 def _list_protocol_steps(option: Statement, draft: Draft) -> list[Section]:
+    """Return the steps of a built-in check, such as `option redis-check` or `option pgsql-check user app`."""
     kind = option.word(1)
     user = option.word(3).encode() if option.word(2) == "user" else b""
     if kind == "ssl-hello-chk":  # any record of a handshake or of an alert will do
@@ -152,7 +169,7 @@ def _list_protocol_steps(option: Statement, draft: Draft) -> list[Section]:
     if kind == "mysql-check":
         return [_make_mysql_step(user, is_old=option.word(4) == "pre-41")]
     if not user:
-        draft.lose(option, "expected a user")
+        draft.remark_lost(option, "expected a user")
         return []
     login = b"\0\3\0\0user\0" + user + b"\0\0"  # PostgreSQL: begins to log in, and expects a request to authenticate
     request = r"(?s)^R\x00{3}.\x00{3}[\x00\x02-\x07\x09\x0a]"

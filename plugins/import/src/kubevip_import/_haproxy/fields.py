@@ -48,12 +48,15 @@ class HeaderChanges:
     _client_address: dict[str, str] = field(factory=dict[str, str])
 
     def apply(self, line: Statement, words: Sequence[str], draft: Draft) -> None:
-        """Apply the action of one rule on top of the earlier rules."""
+        """Apply the action of one rule on top of the earlier rules.
+
+        `words` is the rule without its condition, such as `http-request set-header X-Env prod`.
+        """
         action, name, value = (*words[1:], "", "")[:3]
         key = name.lower()
         value = str(self.port) if value in ("%[dst_port]", "%fp") else value
         if len(words) != (3 if action == "del-header" else 4):
-            draft.lose(line, "kubevip finds a header by its whole name")
+            draft.remark_lost(line, "kubevip finds a header by its whole name")
         elif words[0] == "http-request" and re.fullmatch(_FORWARDED.get(key, "(?!)"), value):
             self._forget(key)
             self.needs_client_headers = True
@@ -69,9 +72,11 @@ class HeaderChanges:
             if action == "del-header" or key != "connection" or value.lower() == "keep-alive":
                 draft.remark(RemarkKind.LEFT_OUT, line, "kubevip writes this header for each connection")
             else:
-                draft.lose(line, "kubevip writes this header itself; see `reuseConnections` and `keepAliveTimeout`")
+                draft.remark_lost(
+                    line, "kubevip writes this header itself; see `reuseConnections` and `keepAliveTimeout`"
+                )
         elif "%" in value and not line.written:
-            draft.lose(line, "kubevip sets headers to plain text, or to the client's address")
+            draft.remark_lost(line, "kubevip sets headers to plain text, or to the client's address")
         elif action == "del-header":
             self._forget(key)
             self._removed[key] = name
@@ -81,19 +86,19 @@ class HeaderChanges:
         elif key not in self._added:
             self._added[key] = name, value
         elif key == "set-cookie":
-            draft.lose(line, "kubevip adds one header of each name")
+            draft.remark_lost(line, "kubevip adds one header of each name")
         else:
             _, earlier = self._added[key]
             self._added[key] = name, f"{earlier}, {value}"
             draft.remark(RemarkKind.CHANGED, line, "headers of one name are joined by commas")
 
     def apply_forwardfor(self, line: Statement, draft: Draft) -> None:
-        """Do what `option forwardfor` does."""
+        """Apply a line such as `option forwardfor header X-Client`, which sends the client's address in a header."""
         name = dict(pairwise(line.words)).get("header", "x-forwarded-for")
         if name.lower() == "x-forwarded-for":
             draft.remark(RemarkKind.LEFT_OUT, line, "a load balancer of type http always sends X-Forwarded-For")
         elif "if-none" in line.words:
-            draft.lose(line, "kubevip sets this header in every request; see `requestHeaders.clientAddress`")
+            draft.remark_lost(line, "kubevip sets this header in every request; see `requestHeaders.clientAddress`")
         else:
             self._set_to_client(name)
             draft.remark(RemarkKind.CHANGED, line, "every request gets this header, and a client's own is replaced")
@@ -111,5 +116,6 @@ class HeaderChanges:
         )
 
     def _forget(self, key: str) -> None:
+        """Undo the changes that earlier rules made to a header."""
         for known in (self._removed, self._set, self._added, self._client_address):
             known.pop(key, None)

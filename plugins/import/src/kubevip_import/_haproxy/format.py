@@ -63,16 +63,16 @@ def convert(files: Sequence[File], draft: Draft) -> None:
 
     # Report everything that was not converted.
     for proxy in (it for it in unused if it not in used):
-        draft.drop(RemarkKind.LEFT_OUT, proxy.section, unused[proxy])
+        draft.remark_block(RemarkKind.LEFT_OUT, proxy.section, unused[proxy])
     for section in resolvers:
-        draft.drop(RemarkKind.CHANGED, section, "kubevip asks this machine's name servers")
+        draft.remark_block(RemarkKind.CHANGED, section, "kubevip asks this machine's name servers")
     for line in root.walk():
         if line.begins("mode") and line.word(1) not in ("tcp", "http"):
-            draft.lose(line, "kubevip has the modes tcp and http")
+            draft.remark_lost(line, "kubevip has the modes tcp and http")
         if line.is_handled and _VARIABLE.search(" ".join(line.words)) and not line.begins("log", "stats"):
             draft.remark(RemarkKind.LOST, line, "kubevip reads no variables of the environment; write the value")
-    draft.drop_the_rest(settings, GLOBAL_LEFT_OUT)
-    draft.drop_the_rest(root, LEFT_OUT)
+    draft.remark_unhandled(settings, GLOBAL_LEFT_OUT)
+    draft.remark_unhandled(root, LEFT_OUT)
 
 
 def _is_only_for_statistics(frontend: Proxy, backends: Iterable[Proxy]) -> bool:

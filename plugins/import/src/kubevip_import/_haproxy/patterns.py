@@ -23,7 +23,7 @@ REWRITE_ACTIONS = ("set-path", "replace-path", "replace-uri")
 _DIALECT = re.compile(r"\[[:=.]\^?\w+[:=.]\]|\{,|\\[vZ]|\[\[|--|&&|~~|\|\|")
 _ARGUMENT = r"""("[^"]*"|'[^']*'|[^,()"']*)"""
 _PATH = re.compile(rf"([^%\\]*)%\[path(?:,regsub\({_ARGUMENT},{_ARGUMENT}(?:,([gi]*))?\))?\]([^%\\]*)")
-_BEGINNING = re.compile(r"\^?(?:[\w/.-]|\\[/.-]|\[/\]\??|/\?)*\(\.\*\)\$?")
+_LITERAL_PREFIX = re.compile(r"\^?(?:[\w/.-]|\\[/.-]|\[/\]\??|/\?)*\(\.\*\)\$?")
 _NEW_PATH = re.compile(r"(?=[/\\])(?:\\[1-9]|(?![?#%\\])[!-~])+")
 
 
@@ -43,48 +43,53 @@ def count_groups(pattern: str) -> int:
 def read_rewrites(action: Sequence[str]) -> list[Section]:
     """Return the entries of `rewritePath` for the action of a rule.
 
+    An action is such as `http-request set-path /v2%[path]` or `http-request replace-path /old/(.*) /`.
+
     :raises UnsupportedError: when kubevip cannot make the same path.
     """
     kind, *arguments = action[1:]
     if kind == "set-path" and len(arguments) == 1:
         return _read_new_path(arguments[0])
     if kind == "replace-path" and len(arguments) == 2:
-        return [_write(*arguments)]
+        return [_write_rewrite(*arguments)]
     if kind == "replace-uri" and len(arguments) == 2 and _keeps_query(*arguments):
-        return [_write(*arguments)]
+        return [_write_rewrite(*arguments)]
     raise UnsupportedError("kubevip rewrites the path, and keeps the query as it is")
 
 
 def _keeps_query(pattern: str, to: str) -> bool:
     """Return whether a rewrite of the whole URI only replaces a literal prefix, and so keeps the query."""
-    return bool(_BEGINNING.fullmatch(pattern) and re.fullmatch(r"[^\\]*\\1", to))
+    return bool(_LITERAL_PREFIX.fullmatch(pattern) and re.fullmatch(r"[^\\]*\\1", to))
 
 
 def _read_new_path(text: str) -> list[Section]:
     """Return the rewrites for `set-path`, whose argument is a fixed path or contains `%[path]`."""
     found = _PATH.fullmatch(text)
     if found is None:
-        return [_write("^", text)]
+        return [_write_rewrite("^", text)]
     before, pattern, replacement, flags, after = found.groups()
     rewrites = [] if pattern is None else [_read_regsub(pattern.strip("\"'"), replacement.strip("\"'"), flags or "")]
     if before or after:
-        rewrites.append(_write("(.*)", rf"{before}\1{after}"))
+        rewrites.append(_write_rewrite("(.*)", rf"{before}\1{after}"))
     return rewrites
 
 
 def _read_regsub(pattern: str, replacement: str, flags: str) -> Section:
-    """Return the rewrite for `regsub`, which replaces only the match: further groups keep the text around it."""
+    """Return the rewrite for `regsub`, which replaces only the match: further groups keep the text around it.
+
+    An example is `http-request set-path %[path,regsub(^/old,/new)]`.
+    """
     groups = count_groups(pattern)
     mode = "(?i)" if "i" in flags else ""
     if pattern.startswith("^") and "|" not in pattern and groups < 9:
-        return _write(f"{mode}{pattern}(.*)", rf"{replacement}\{groups + 1}")
+        return _write_rewrite(f"{mode}{pattern}(.*)", rf"{replacement}\{groups + 1}")
     if "g" in flags or groups > 7 or re.search(r"\\[0-9]", pattern):
         raise UnsupportedError("kubevip replaces one match in a path")
     shifted = re.sub(r"\\([1-7])", lambda it: rf"\{int(it[1]) + 1}", replacement)
-    return _write(f"{mode}^(.*?)(?:{pattern})(.*)", rf"\1{shifted}\{groups + 2}")
+    return _write_rewrite(f"{mode}^(.*?)(?:{pattern})(.*)", rf"\1{shifted}\{groups + 2}")
 
 
-def _write(pattern: str, to: str) -> Section:
+def _write_rewrite(pattern: str, to: str) -> Section:
     groups = count_groups(pattern)
     if "%" in pattern or not _NEW_PATH.fullmatch(to) or any(int(it) > groups for it in re.findall(r"\\(.)", to)):
         raise UnsupportedError("kubevip makes a path of plain text and the groups of a pattern, without escapes")

@@ -62,7 +62,7 @@ def list_proxies(root: Statement, draft: Draft) -> tuple[list[Proxy], dict[str, 
         elif [it.words for it in first.section.walk()] == [it.words for it in section.walk()]:
             section.children = []  # an identical copy, from the file of another machine
         else:
-            draft.lose(section, "an earlier section has this name and other lines")
+            draft.remark_lost(section, "an earlier section has this name and other lines")
     frontends = [it for it in proxies.values() if not it.section.begins("backend")]
     return frontends, {it.name: it for it in proxies.values() if not it.section.begins("frontend")}
 

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 
 _HEADER_ACTIONS = ("set-header", "add-header", "del-header")
 _MAX_CONDITIONAL_REWRITES = 3  # of one proxy; each doubles the routes
-_PATH = ":path"  # among the names of changed headers
+_PATH = ":path"  # stands for the path in a set of header names; see `_list_changed`
 
 
 @frozen(kw_only=True)
@@ -68,26 +68,37 @@ class Rules:
         self._conditions = {frontend: Conditions(frontend, bind, draft)}
         self._header_rules: dict[Proxy, list[Statement]] = {}
         self._rewrites: dict[Proxy, list[tuple[Condition, list[Section]]]] = {}
-        self._own_routes: dict[Proxy, list[Route]] = {}
+        self._backend_routes: dict[Proxy, list[Route]] = {}
 
     def read_rejected(self, proxy: Proxy) -> Condition:
-        """Return the condition under which a proxy ends connections."""
+        """Return the condition under which a proxy ends connections.
+
+        The lines are such as `tcp-request connection reject if { src 10.0.0.0/8 }`.
+        """
         return read_rejected(proxy, self._conditions_of(proxy), self._draft, is_frontend=proxy is self._frontend)
 
     def list_routes(self, targets: Mapping[Statement, Proxy]) -> list[Route]:
-        """Return the routes up to the first catch-all route. `targets` maps each rule to its backend."""
+        """Return the routes up to the first catch-all route. `targets` maps each rule to its backend.
+
+        A rule is a line such as `use_backend api if { path_beg /api }` or `default_backend web`.
+        """
         routes = [*self._list_monitors(), *self._list_answers(self._frontend)] if self._is_http else []
         for line, backend in targets.items():
-            if backend not in self._own_routes:
-                self._own_routes[backend] = self._list_own_routes(backend, line)
+            if backend not in self._backend_routes:
+                self._backend_routes[backend] = self._list_backend_routes(backend, line)
             with self._report_unsupported(line):
-                condition = self._read(self._frontend, line) if line.begins("use_backend") else ALWAYS
-                routes += [route for tests in condition for route in self._lead_to(backend, tests, line)]
+                condition = self._read_condition(self._frontend, line) if line.begins("use_backend") else ALWAYS
+                routes += [route for tests in condition for route in self._list_routes_to(backend, tests, line)]
+
+        # A route without tests matches every request, so no request reaches the routes after it.
         end = next((at + 1 for at, it in enumerate(routes) if not it.tests), None)
         return routes[:end]
 
     def read_header_changes(self, backend: Proxy) -> tuple[HeaderChanges, HeaderChanges]:
-        """Return the header changes for the requests to a backend, and for its responses."""
+        """Return the header changes for the requests to a backend, and for its responses.
+
+        The lines are such as `http-request set-header X-Env prod` and `http-response del-header Server`.
+        """
         requests = HeaderChanges(self._bind.port)
         responses = HeaderChanges(self._bind.port)
         proxies = list(dict.fromkeys((self._frontend, backend)))
@@ -102,6 +113,7 @@ class Rules:
         return requests, responses
 
     def _list_monitors(self) -> Iterator[Route]:
+        """Yield the route that answers with status 200 for a line such as `monitor-uri /healthz`."""
         line = self._frontend.settings.last("monitor-uri")
         if line:
             test = Test(of="path", match="is", values=(line.word(1),))
@@ -112,9 +124,9 @@ class Rules:
                     line=line, tests=(test,), answer=LocalResponses([self._frontend], self._draft).read_error(200)
                 )
 
-    def _lead_to(self, backend: Proxy, tests: tuple[Test, ...], line: Statement) -> Iterator[Route]:
+    def _list_routes_to(self, backend: Proxy, tests: tuple[Test, ...], line: Statement) -> Iterator[Route]:
         """Yield the routes of requests that pass some tests and are then given to a backend."""
-        for own in self._own_routes[backend]:
+        for own in self._backend_routes[backend]:
             yield from (evolve(own, tests=it) for it in all_of([[tests], [own.tests]]))
         if backend.has_servers or not self._is_http:
             yield from self._add_rewrites(Route(line=line, tests=tests, backend=backend), backend)
@@ -137,20 +149,25 @@ class Rules:
                         routes.append(plain)
         return routes
 
-    def _note_rewrite(self, proxy: Proxy, action: Sequence[str], condition: Condition) -> None:
+    def _save_rewrite(self, proxy: Proxy, action: Sequence[str], condition: Condition) -> None:
+        """Save a rule such as `http-request set-path /v2%[path] if is_old` for `_add_rewrites`."""
         known = self._rewrites[proxy]
         if condition != ALWAYS and sum(it != ALWAYS for it, _ in known) >= _MAX_CONDITIONAL_REWRITES:
             raise UnsupportedError("too many rewrites have conditions; write a route with `rewritePath` for each")
         known.append((condition, read_rewrites(action)))
 
-    def _list_own_routes(self, backend: Proxy, line: Statement) -> list[Route]:
+    def _list_backend_routes(self, backend: Proxy, line: Statement) -> list[Route]:
+        """Return the routes for the requests that a backend's own rules deny or redirect."""
         if backend is self._frontend or not self._is_http:
             return []
         refusals = [Route(line=line, tests=it, answer={"status": 403}) for it in self.read_rejected(backend)]
         return refusals + self._list_answers(backend)
 
     def _list_answers(self, proxy: Proxy) -> list[Route]:
-        """Return the routes for a proxy's rules that respond locally. Save its header rules and rewrites for later."""
+        """Return the routes for a proxy's rules that respond locally. Save its header rules and rewrites for later.
+
+        Such rules are `http-request deny if is_admin` and `redirect scheme https if !{ ssl_fc }`.
+        """
         answers = LocalResponses([self._frontend, proxy], self._draft)
         routes = list[Route]()
         self._header_rules[proxy] = []
@@ -160,27 +177,35 @@ class Rules:
             for line in proxy.rules.take(stage):
                 with self._report_unsupported(line):
                     action, _ = split_rule(line)
-                    condition = all_of([undecided, self._read(proxy, line)])
+                    condition = all_of([undecided, self._read_condition(proxy, line)])
                     if action == ("http-request", "allow"):
-                        undecided = all_of([undecided, opposite(self._read(proxy, line))])
+                        undecided = all_of([undecided, opposite(self._read_condition(proxy, line))])
                     elif line.word(1) in _HEADER_ACTIONS:
                         if _is_applied(condition):
                             self._header_rules[proxy].append(line)
                     elif condition and line.word(1) in REWRITE_ACTIONS:
-                        self._note_rewrite(proxy, action, condition)
+                        self._save_rewrite(proxy, action, condition)
                     elif condition:
                         answer = answers.read_action(action)
-                        if "scheme" in answer and "host" in self._list_changed(proxy):
-                            raise UnsupportedError("kubevip redirects to the host that the client named")
-                        if answer.keys() & {"scheme", "keepPath"} and _PATH in self._list_changed(proxy):
-                            raise UnsupportedError("kubevip redirects to the path that the client named")
+                        self._check_redirect(proxy, answer)
                         routes += [Route(line=line, tests=it, answer=answer) for it in condition]
             if stage == "http-request":
                 routes += self._list_statistics(proxy)
         return routes
 
+    def _check_redirect(self, proxy: Proxy, answer: Section) -> None:
+        """Raise `UnsupportedError` if a redirect reuses a host or a path that an earlier rule has changed."""
+        changed = self._list_changed(proxy)
+        if "scheme" in answer and "host" in changed:
+            raise UnsupportedError("kubevip redirects to the host that the client named")
+        if answer.keys() & {"scheme", "keepPath"} and _PATH in changed:
+            raise UnsupportedError("kubevip redirects to the path that the client named")
+
     def _list_statistics(self, proxy: Proxy) -> list[Route]:
-        """Refuse requests for HAProxy's statistics page, because these requests never reached a backend before."""
+        """Refuse requests for HAProxy's statistics page, because these requests never reached a backend before.
+
+        The page is enabled by a line such as `stats uri /stats`.
+        """
         line = proxy.settings.last("stats uri") or proxy.settings.last("stats enable", "stats auth")
         if line is None:
             return []
@@ -201,7 +226,7 @@ class Rules:
         names = {it.word(2).lower() for own in proxies for it in self._header_rules.get(own, ())}
         return names | {_PATH for own in proxies if self._rewrites.get(own)}
 
-    def _read(self, proxy: Proxy, line: Statement) -> Condition:
+    def _read_condition(self, proxy: Proxy, line: Statement) -> Condition:
         """Return the condition of a rule, if kubevip can test it on the request as the client sent it."""
         condition = [_without_hello(tests) for tests in self._conditions_of(proxy).read(line)]
         changed = self._list_changed(proxy)
@@ -210,7 +235,7 @@ class Rules:
                 raise UnsupportedError("TCP is routed by the server name of TLS, HTTP by what the request says")
             if {"host": "host", "path": _PATH}.get(test.of, test.field.lower()) in changed:
                 raise UnsupportedError("kubevip tests a request as the client sent it, and an earlier rule changes it")
-            if _is_refused(test) and (test.is_negated or not line.begins("http-request deny")):
+            if _matches_connect_or_h2c(test) and (test.is_negated or not line.begins("http-request deny")):
                 raise UnsupportedError("kubevip passes on neither CONNECT nor an upgrade to h2c")
         return condition
 
@@ -229,14 +254,18 @@ class Rules:
 
 
 def list_targets(frontend: Proxy, backends: Mapping[str, Proxy], draft: Draft) -> dict[Statement, Proxy]:
-    """Return the backend of each `use_backend`, and last the default backend, if there is one."""
+    """Return the backend of each `use_backend`, and last the default backend, if there is one.
+
+    The lines are such as `use_backend api if is_api` and `default_backend web`. A `listen` section is its own default
+    backend.
+    """
     targets: dict[Statement, Proxy] = {}
     default = frontend.settings.last("default_backend")
     for line in (*frontend.rules.take("use_backend"), *([default] if default else [])):
         if line.word(1) in backends:
             targets[line] = backends[line.word(1)]
         else:
-            draft.lose(line, "no backend has this name")
+            draft.remark_lost(line, "no backend has this name")
     if default is None and frontend.section.begins("listen"):
         targets[frontend.section] = frontend
     return targets
@@ -248,8 +277,8 @@ def _without_hello(tests: tuple[Test, ...]) -> tuple[Test, ...]:
     return tuple(it for it in tests if it != HELLO) if has_name else tests
 
 
-def _is_refused(test: Test) -> bool:
-    """Return whether a test names requests that kubevip does not pass on as they are."""
+def _matches_connect_or_h2c(test: Test) -> bool:
+    """Return whether a test looks for CONNECT or for an upgrade to h2c, which kubevip does not forward."""
     values = {it.lower() for it in test.values}
     return (test.of == "method" and "connect" in values) or (test.field.lower() == "upgrade" and "h2c" in values)
 

@@ -32,7 +32,11 @@ if TYPE_CHECKING:
 
 
 def read_rejected(proxy: Proxy, conditions: Conditions, draft: Draft, *, is_frontend: bool) -> Condition:
-    """Return the condition under which a proxy ends a connection; it tests nothing but the source."""
+    """Return the condition under which a proxy ends a connection; it tests nothing but the source.
+
+    For example, `tcp-request connection accept if { src 10.0.0.0/8 }`, followed by `tcp-request connection reject`,
+    gives the condition "the source is not in 10.0.0.0/8".
+    """
     rejected: Condition = []
     stages = ["tcp-request connection", "tcp-request content"] if is_frontend else ["tcp-request content"]
     for stage in stages:
@@ -53,7 +57,7 @@ def read_rejected(proxy: Proxy, conditions: Conditions, draft: Draft, *, is_fron
                 else:
                     rejected += all_of([undecided, condition])
             except UnsupportedError as error:
-                draft.lose(line, str(error))
+                draft.remark_lost(line, str(error))
     singles = merge((tests[0] for tests in rejected if len(tests) == 1), is_negated=False)
     return [*((it,) for it in singles), *(tests for tests in rejected if len(tests) != 1)]
 

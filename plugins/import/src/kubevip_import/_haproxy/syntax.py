@@ -70,6 +70,8 @@ def read_sections(files: Iterable[File]) -> Statement:
 def read_options(line: Statement, start: int, arguments: Mapping[str, int]) -> Statement:
     """Return a copy of a line whose children are its options, beginning with the word at `start`.
 
+    For example, `server web1 10.0.0.5:80 check inter 2s` with `start` 3 gets the children `check` and `inter 2s`.
+
     :param arguments: the number of arguments of each option. An unknown option has none.
     """
     copy = Statement(line.words, line.file, line.line)
@@ -81,13 +83,16 @@ def read_options(line: Statement, start: int, arguments: Mapping[str, int]) -> S
 
 
 def read_timeout(proxy: Statement, names: Sequence[str], draft: Draft) -> float:
-    """Return the first of some timeouts that a proxy has, in seconds. Without any, HAProxy waits for ever."""
+    """Return the first of some timeouts that a proxy has, in seconds. Without any, HAProxy waits for ever.
+
+    For example, the names `("queue", "connect")` select `timeout queue 10s`, or else `timeout connect 5s`.
+    """
     times = [read_seconds(proxy.last(f"timeout {it}"), draft) for it in names]
     return next(filter(None, times), _MAX_TIMEOUT_SECONDS)
 
 
 def read_seconds(statement: Statement | None, draft: Draft) -> float | None:
-    """Return the time that ends a line, in seconds; None without the line, for 0, and for a bad time."""
+    """Return the time of a line such as `timeout client 30s`, in seconds; None if missing, 0 or invalid."""
     if statement is None:
         return None
     found = re.fullmatch(r"([0-9]{1,10})(?:(us|ms|s|m|h|d)[a-z]*)?", statement.words[-1])
@@ -98,7 +103,7 @@ def read_seconds(statement: Statement | None, draft: Draft) -> float | None:
 
 
 def _modernize(line: Statement) -> Statement:
-    """Translate a removed directive into the current syntax."""
+    """Translate a removed directive into the current syntax: `option forceclose` becomes `option httpclose`."""
     if line.begins("option forceclose"):
         return Statement(("option", "httpclose"), line.file, line.line, written=line.words)
     if line.begins("reqrep") and (found := _OLD_REWRITE.fullmatch("\n".join(line.words[1:3]))):

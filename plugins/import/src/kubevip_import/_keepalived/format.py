@@ -75,10 +75,10 @@ def _convert_machine(root: Statement, draft: Draft, group_names: dict[tuple[int,
         for block in (settings, *root.take("vrrp_instance")):
             for unused in block.take("lvs_sync_daemon", "lvs_sync_daemon_interface", "lvs_timeouts"):
                 draft.remark(RemarkKind.LEFT_OUT, unused, "there is no virtual server, so there are no connections")
-    draft.drop_the_rest(settings, GLOBAL_LEFT_OUT)
+    draft.remark_unhandled(settings, GLOBAL_LEFT_OUT)
     for block in root.take("global_defs"):
         block.children = []
-    draft.drop_the_rest(root, LEFT_OUT)
+    draft.remark_unhandled(root, LEFT_OUT)
     return sources
 
 

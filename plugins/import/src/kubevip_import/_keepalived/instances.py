@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 _INTERFACE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,14}")
 #: The options of an address that change nothing for its clients.
-_PLAIN_OPTIONS = re.compile(r"((dev|label|brd|broadcast) \S+ |scope (global|link) |no_track |-nodad )*")
+_HARMLESS_OPTIONS = re.compile(r"((dev|label|brd|broadcast) \S+ |scope (global|link) |no_track |-nodad )*")
 
 
 @frozen(kw_only=True)
@@ -99,8 +99,8 @@ def _read_shared(instances: Sequence[_Instance], draft: Draft) -> Section:
 def _list_routers(instances: Sequence[_Instance]) -> list[Section]:
     """Return the routers of a sync group. They list their addresses if the interfaces do not identify them."""
     interfaces = [it.router.get("interface") for it in instances]
-    is_clear = len(set(interfaces)) == len(interfaces) and len({it.ip_version for it in instances}) == 1
-    return [it.router | ({} if is_clear else {"addresses": _list_addresses(it.listed)}) for it in instances]
+    interfaces_suffice = len(set(interfaces)) == len(interfaces) and len({it.ip_version for it in instances}) == 1
+    return [it.router | ({} if interfaces_suffice else {"addresses": _list_addresses(it.listed)}) for it in instances]
 
 
 def _list_addresses(vips: Sequence[Section]) -> list[str]:
@@ -108,11 +108,16 @@ def _list_addresses(vips: Sequence[Section]) -> list[str]:
 
 
 def _list_groups(root: Statement, draft: Draft) -> Iterator[tuple[Statement, list[Statement]]]:
-    """Yield each sync group with its instances, and each other instance with itself."""
+    """Yield each sync group with its instances, and each other instance with itself.
+
+    A sync group is a block such as `vrrp_sync_group G1 { group { VI_1 VI_2 } }`.
+    """
     named: dict[str, Statement] = {}
     for block in root.take("vrrp_instance"):
         if named.setdefault(block.word(1), block) is not block:
-            draft.drop(RemarkKind.LEFT_OUT, block, "an earlier instance has this name, so keepalived skips this one")
+            draft.remark_block(
+                RemarkKind.LEFT_OUT, block, "an earlier instance has this name, so keepalived skips this one"
+            )
     alone = list(named.values())
     for sync in root.take("vrrp_sync_group"):
         blocks: list[Statement] = []
@@ -127,7 +132,11 @@ def _list_groups(root: Statement, draft: Draft) -> Iterator[tuple[Statement, lis
 
 
 def _read_instance(block: Statement, settings: Statement, draft: Draft) -> _Instance | None:
-    """Read a `vrrp_instance` block. Return None if it has no router ID or no address."""
+    """Read a `vrrp_instance` block. Return None if it has no router ID or no address.
+
+    An example is `vrrp_instance VI_1 { interface eth0; virtual_router_id 51; virtual_ipaddress { 10.0.0.9/24 } }`,
+    where `;` stands for a line break.
+    """
     router_id = draft.read_integer(block.last("virtual_router_id"), 1, 255)
     interface = _read_interface(block.last("interface"), 1, draft)
     virtual_mac = block.last("use_vmac", "use_ipvlan")
@@ -146,7 +155,7 @@ def _read_instance(block: Statement, settings: Statement, draft: Draft) -> _Inst
         for key in ("virtual_ipaddress", "virtual_ipaddress_excluded")
     )
     if router_id is None or not listed:
-        draft.lose(block, "an instance needs a virtual_router_id and a virtual_ipaddress")
+        draft.remark_lost(block, "an instance needs a virtual_router_id and a virtual_ipaddress")
         return None
 
     # An advertisement has addresses of only one family, which is that of the first address.
@@ -176,7 +185,10 @@ def _read_instance(block: Statement, settings: Statement, draft: Draft) -> _Inst
 
 
 def _read_protocol(block: Statement, settings: Statement, ip_version: int, draft: Draft) -> Section:
-    """Return the keys for advertisements and preemption, with keepalived's defaults and corrections."""
+    """Return the keys for advertisements and preemption, with keepalived's defaults and corrections.
+
+    The lines are such as `version 3`, `advert_int 1`, `priority 150` and `state MASTER`.
+    """
     named = [draft.read_integer(it, 2, 3) for it in (block.last("version"), settings.last("vrrp_version"))]
     version = 3 if ip_version == 6 else named[0] or named[1] or 2
     seconds = draft.read_number(block.last("advert_int"), 0, 255 if version == 2 else 40) or 1
@@ -184,24 +196,13 @@ def _read_protocol(block: Statement, settings: Statement, ip_version: int, draft
     named_priority = block.last("priority")
     is_owner = named_priority is None and block.value("state") == "MASTER"
     priority = draft.read_integer(named_priority, 1, 255) or (255 if is_owner else 100)
-    strict = block.last("strict_mode") or settings.last("vrrp_strict")
-    if strict and strict.word(1) in ("off", "false", "no"):
-        strict = None
-    elif strict:
-        draft.remark(
-            RemarkKind.CHANGED,
-            strict,
-            "advertisements have no password, as in strict mode; the addresses accept traffic",
-        )
-    checksum = "rfc9568" if block.last("v3_checksum_as_v2") or settings.last("v3_checksum_as_v2") else ""
-    old = block.last("old_unicast_checksum")
-    if old and old.word(1) != "never":
-        checksum = "keepalived-1.3"
+    is_strict = _read_strict_mode(block, settings, draft)
+    checksum = _read_checksum(block, settings)
     delay = draft.read_number(settings.last("vrrp_startup_delay"), 0, 3600)
     return {
         "version": version,
         "interval": write_duration(seconds),
-        "password": _read_password(block, draft, is_used=version == 2 and not strict),
+        "password": _read_password(block, draft, is_used=version == 2 and not is_strict),
         "checksum": checksum,
         "startupDelay": write_duration(delay) if delay else None,
         "priority": priority,
@@ -209,16 +210,36 @@ def _read_protocol(block: Statement, settings: Statement, ip_version: int, draft
     }
 
 
+def _read_strict_mode(block: Statement, settings: Statement, draft: Draft) -> bool:
+    """Return whether the instance has `strict_mode`, or inherits `vrrp_strict` from `global_defs`."""
+    line = block.last("strict_mode") or settings.last("vrrp_strict")
+    if line is None or line.word(1) in ("off", "false", "no"):
+        return False
+    reason = "advertisements have no password, as in strict mode; the addresses accept traffic"
+    draft.remark(RemarkKind.CHANGED, line, reason)
+    return True
+
+
+def _read_checksum(block: Statement, settings: Statement) -> str:
+    """Return the key `checksum` for the lines `v3_checksum_as_v2` and `old_unicast_checksum`; "" for the default."""
+    as_version_2 = block.last("v3_checksum_as_v2") or settings.last("v3_checksum_as_v2")
+    old = block.last("old_unicast_checksum")
+    if old and old.word(1) != "never":
+        return "keepalived-1.3"
+    return "rfc9568" if as_version_2 else ""
+
+
 def _read_password(block: Statement, draft: Draft, *, is_used: bool) -> str:
+    """Return the password of a block `authentication` with `auth_type PASS` and `auth_pass TEXT`, or ""."""
     authentication = block.last("authentication")
     if authentication is None:
         return ""
     kind = authentication.value("auth_type")
     password = authentication.last("auth_pass")
     if kind == "AH" and is_used:
-        draft.lose(authentication, "kubevip has no AH; change keepalived to PASS before both elect together")
+        draft.remark_lost(authentication, "kubevip has no AH; change keepalived to PASS before both elect together")
     elif kind != "PASS" or not is_used or password is None:
-        draft.drop(
+        draft.remark_block(
             RemarkKind.LEFT_OUT, authentication, "keepalived uses a password only with `auth_type PASS` and version 2"
         )
     else:
@@ -230,7 +251,10 @@ def _read_password(block: Statement, draft: Draft, *, is_used: bool) -> str:
 
 
 def _read_preemption(block: Statement, priority: int, draft: Draft) -> str:
-    """Return `failBack`: how long a node of higher priority waits before it preempts, or "never"."""
+    """Return `failBack`: how long a node of higher priority waits before it preempts, or "never".
+
+    For example, `preempt_delay 30` gives "30s", and `nopreempt` gives "never".
+    """
     state = block.last("state")
     switch = block.last("nopreempt", "preempt")
     delay = block.last("preempt_delay")
@@ -247,7 +271,10 @@ def _read_preemption(block: Statement, priority: int, draft: Draft) -> str:
 
 
 def _read_unicast(block: Statement, ip_version: int, draft: Draft) -> tuple[str, list[str]]:
-    """Return the unicast source address ("" if none is set), and all peers including that source."""
+    """Return the unicast source address ("" if none is set), and all peers including that source.
+
+    The lines are such as `unicast_src_ip 10.0.0.1` and `unicast_peer { 10.0.0.2 }`.
+    """
     source = block.last("unicast_src_ip")
     entries = block.entries("unicast_peer")
     if source and not entries:
@@ -258,7 +285,7 @@ def _read_unicast(block: Statement, ip_version: int, draft: Draft) -> tuple[str,
         position = 1 if entry is source else 0  # the source's line starts with a keyword
         address = parse_address(entry.word(position))
         if address is None or address.version != ip_version or why_unusable(address):
-            draft.lose(entry, f"expected the IPv{ip_version} address of a machine")
+            draft.remark_lost(entry, f"expected the IPv{ip_version} address of a machine")
             continue
         if entry.words[position + 1 :]:
             draft.remark(RemarkKind.CHANGED, entry, "only the first address of this line is kept")
@@ -267,6 +294,7 @@ def _read_unicast(block: Statement, ip_version: int, draft: Draft) -> tuple[str,
 
 
 def _read_interface(statement: Statement | None, at: int, draft: Draft) -> str:
+    """Return word number `at` of a line such as `interface eth0`; "" if it is not a valid interface name."""
     if statement is not None and not _INTERFACE.fullmatch(statement.word(at)):
         draft.remark(
             RemarkKind.LOST, statement, "expected the name of an interface; the one with the address's subnet is taken"
@@ -276,13 +304,13 @@ def _read_interface(statement: Statement | None, at: int, draft: Draft) -> str:
 
 
 def _read_vips(entry: Statement, interface: str, aliases: dict[str, str], draft: Draft) -> Iterator[Section]:
-    """Yield the virtual IP of a line; several where the line has nothing but addresses."""
+    """Yield the virtual IP of a line such as `10.0.0.9/24 dev eth1`, or each one of `10.0.0.9 10.0.0.10`."""
     found = [_parse_vip(word) for word in entry.words]
     options = () if all(found) else entry.words[1:]
     if "dev" in options:
         interface = _read_interface(entry, entry.words.index("dev") + 1, draft)
     if options and not (len(options) == 2 and options[0] == "dev"):
-        kind = RemarkKind.CHANGED if _PLAIN_OPTIONS.fullmatch(" ".join(options) + " ") else RemarkKind.LOST
+        kind = RemarkKind.CHANGED if _HARMLESS_OPTIONS.fullmatch(" ".join(options) + " ") else RemarkKind.LOST
         draft.remark(kind, entry, "of an address's options only `dev` is kept")
     for address in found[:1] if options else found:
         if address is None:

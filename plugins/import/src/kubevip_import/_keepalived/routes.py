@@ -1,7 +1,7 @@
 """Converts keepalived's `virtual_routes`, which use the syntax of `ip route`, for `kubevip import`.
 
-A `Statement` is one line of keepalived.conf, and a `Section` is a mapping of the YAML output. `draft.lose` reports a
-line that cannot be converted.
+A `Statement` is one line of keepalived.conf, and a `Section` is a mapping of the YAML output.
+`draft.remark_lost` reports a line that cannot be converted.
 """
 
 from __future__ import annotations
@@ -38,13 +38,15 @@ _TABLES = {"main": 254, "default": 253}
 def read_routes(block: Statement, aliases: Mapping[str, str], draft: Draft) -> Iterator[tuple[Section, bool]]:
     """Yield each route of an instance, and whether the instance tracks the route's interface.
 
+    Each route is a line of `virtual_routes`, such as `10.1.0.0/16 via 10.0.0.1 dev eth0`.
+
     :param aliases: maps each virtual interface (`use_vmac`) to its real interface.
     """
     for entry in block.entries("virtual_routes"):
         try:
             route = _read_route(_read_words(entry))
         except ValueError:
-            draft.lose(entry, "a route has a destination, and one via, dev, src, metric and table by its number")
+            draft.remark_lost(entry, "a route has a destination, and one via, dev, src, metric and table by its number")
             continue
         if route.get("interface") in aliases:
             route["interface"] = aliases[route["interface"]]
@@ -53,6 +55,8 @@ def read_routes(block: Statement, aliases: Mapping[str, str], draft: Draft) -> I
 
 def _read_words(entry: Statement) -> dict[str, str]:
     """Return the values of a line by kubevip's keys.
+
+    For example, `10.1.0.0/16 dev eth0` gives `{"to": "10.1.0.0/16", "interface": "eth0"}`.
 
     :raises ValueError: when the line has a key twice, or an unknown word, which looks like a second destination.
     """

@@ -25,8 +25,8 @@ _IS_RUNNING = re.compile(
     r"|(?:pgrep|pkill -0) (?P<part>\w[\w.-]*)"
     r"|systemctl (?:-q |--quiet )?(?:is-active|status) (?:-q |--quiet )?(?P<unit>haproxy)(?:\.service)?)"
 )
-_SILENCED = re.compile(r"(?: ?[12&]?> ?(?:/dev/null|&1))+$")
-_PLAIN_USERS = ("keepalived_script", "nobody")  # they own nothing that a script could need
+_OUTPUT_REDIRECTION = re.compile(r"(?: ?[12&]?> ?(?:/dev/null|&1))+$")
+_UNPRIVILEGED_USERS = ("keepalived_script", "nobody")  # they own nothing that a script could need
 _STATES = {
     "notify_master": "onMaster",
     "notify_backup": "onBackup",
@@ -46,20 +46,22 @@ class Scripts:
         self._used: set[Statement] = set()
 
     def convert_checks(
-        self, owners: Sequence[Statement], priority: int, interfaces: Collection[object]
+        self, blocks: Sequence[Statement], priority: int, interfaces: Collection[object]
     ) -> tuple[list[Section], int]:
         """Return a group's health checks with their weights, and its base priority.
 
-        :param owners: the group's instance, or its sync group followed by the instances.
+        They come from blocks such as `track_script { chk_nginx weight -20 }` and `track_interface { eth1 }`.
+
+        :param blocks: the group's instance, or its sync group followed by the instances.
         :param interfaces: the interfaces that the group already depends on.
         """
-        all_have_weights = len(owners) < 3 or owners[0].last("sync_group_tracking_weight", "global_tracking")
+        all_have_weights = len(blocks) < 3 or blocks[0].last("sync_group_tracking_weight", "global_tracking")
         checks: dict[tuple[str, str], Section] = {}
         for kind in ("track_script", "track_process", "track_interface"):
-            for owner, entry in ((block, it) for block in owners for it in block.entries(kind)):
+            for owner, entry in ((block, it) for block in blocks for it in block.entries(kind)):
                 # A sync group's own weights apply to all its instances.
-                has_weights = all_have_weights or owner is owners[0]
-                if (kind, entry.word(0)) in checks or (found := self._read(kind, entry, interfaces)) is None:
+                has_weights = all_have_weights or owner is blocks[0]
+                if (kind, entry.word(0)) in checks or (found := self._read_tracked(kind, entry, interfaces)) is None:
                     continue
                 check, weight = found
                 if weight and not has_weights and kind != "track_interface":
@@ -72,13 +74,18 @@ class Scripts:
                 if weight and priority == 255:
                     self._draft.remark(RemarkKind.CHANGED, entry, "priority 255 takes no weight, as with keepalived")
                 checks[kind, entry.word(0)] = check | ({"weight": weight} if weight and has_weights else {})
-        passing = sum(max(it.get("weight", 0), 0) for it in checks.values() if "type" not in it)  # replaced checks
+
+        # An entry without a type needs no check in kubevip. It counts as passing, so its weight joins the priority.
+        passing = sum(max(it.get("weight", 0), 0) for it in checks.values() if "type" not in it)
         return [it for it in checks.values() if "type" in it], min(priority + passing, max(priority, 254))
 
-    def convert_hooks(self, group: str, owners: Sequence[Statement]) -> None:
-        """Add an observer for the notify scripts of each of a group's blocks."""
+    def convert_hooks(self, group: str, blocks: Sequence[Statement]) -> None:
+        """Add an observer for the notify scripts of each of a group's blocks.
+
+        The lines are such as `notify_master /etc/keepalived/master.sh`.
+        """
         observers = self._draft.sections["observers"]
-        for owner in owners:
+        for owner in blocks:
             lines = {key: line for word, key in _STATES.items() if (line := owner.last(word))}
             hook: Section = {
                 key: found for key, line in lines.items() if (found := self._read_command(line, line.word(1)))
@@ -86,7 +93,7 @@ class Scripts:
             if not hook:
                 continue
             if "command" in hook:
-                hook["command"] = _take_arguments(hook["command"])
+                hook["command"] = _forward_arguments(hook["command"])
                 hook["arguments"] = "keepalived-group" if owner.begins("vrrp_sync_group") else "keepalived"
                 hook["calledAs"] = "" if owner.word(1) == group else owner.word(1)
             hook["privileged"] = any([self._is_root(line, line.word(2)) for line in lines.values()])
@@ -97,12 +104,15 @@ class Scripts:
         """Remark on the blocks that no instance tracks."""
         for block in self._blocks:
             if block not in self._used:
-                self._draft.drop(
+                self._draft.remark_block(
                     RemarkKind.LEFT_OUT, block, "no instance tracks it, so keepalived does not run it either"
                 )
 
-    def _read(self, kind: str, entry: Statement, interfaces: Collection[object]) -> tuple[Section, int] | None:
-        """Return the check and the weight of a tracked item; an empty check if kubevip watches the item anyway."""
+    def _read_tracked(self, kind: str, entry: Statement, interfaces: Collection[object]) -> tuple[Section, int] | None:
+        """Return the check and the weight of a tracked item; an empty check if kubevip watches the item anyway.
+
+        `entry` is a line such as `chk_nginx weight -20`, in a block of the given `kind`, such as `track_script`.
+        """
         name = entry.word(0)
         draft = self._draft
         weight = draft.read_integer(entry, -253, 253, at=2) if entry.word(1) == "weight" else None
@@ -121,28 +131,31 @@ class Scripts:
         self._used.add(block)
         own = block.last("weight")
         if "reverse" in (*entry.words, *(own.words if own else ())):
-            draft.lose(entry, "kubevip has no reversed weight")
-            draft.lose(block, "kubevip has no reversed weight")
+            draft.remark_lost(entry, "kubevip has no reversed weight")
+            draft.remark_lost(block, "kubevip has no reversed weight")
             return None
         weight = weight if weight is not None else draft.read_integer(own, -253, 253, at=1) or 0
         found = self._read_script(block) if kind == "track_script" else self._read_process(block)
         return None if found is None else (found, weight)
 
     def _read_script(self, block: Statement) -> Section | None:
-        """Return the check for a `vrrp_script`: {} if it is not needed, and None if it is invalid."""
+        """Return the check for a `vrrp_script`: {} if it is not needed, and None if it is invalid.
+
+        The block has lines such as `script "killall -0 nginx"`, `interval 2` and `fall 3`.
+        """
         draft = self._draft
         script = block.last("script")
         interval, timeout = (draft.read_number(block.last(key), 0, 86400) for key in ("interval", "timeout"))
         rise, fall = (draft.read_integer(block.last(key), 1, 100) or 1 for key in ("rise", "fall"))
         timing = write_check_timing(interval or 1, timeout, rise=rise, fall=fall)
         if script is None or not (command := self._read_command(script, " ".join(script.words[1:]))):
-            draft.lose(block, "a vrrp_script needs a script")
+            draft.remark_lost(block, "a vrrp_script needs a script")
             return None
         user = block.value("user")
         start = block.last("init_fail")
         if start and rise > 1:
             draft.remark(RemarkKind.CHANGED, start, "after a start the first result counts by itself")
-        running = _IS_RUNNING.fullmatch(_SILENCED.sub("", " ".join(script.words[1:])))
+        running = _IS_RUNNING.fullmatch(_OUTPUT_REDIRECTION.sub("", " ".join(script.words[1:])))
         if running:
             if self._is_replaced(script, running["name"] or running["part"] or running["unit"]):
                 return {}
@@ -156,9 +169,10 @@ class Scripts:
         return without_empty({"type": "exec", "command": command, "privileged": self._is_root(script, user), **timing})
 
     def _read_process(self, block: Statement) -> Section | None:
+        """Return the check for a block such as `vrrp_track_process web { process nginx }`; see `_read_script`."""
         process = block.last("process") or block
         if process.words[2:] or not process.word(1):
-            self._draft.lose(block, "kubevip finds a process by its name alone")
+            self._draft.remark_lost(block, "kubevip finds a process by its name alone")
             return None
         name = process.word(1).rpartition("/")[2]
         if self._is_replaced(process, name):
@@ -182,7 +196,9 @@ class Scripts:
             reason = "`privileged` gives it root's rights, as keepalived does; remove that key if it needs none"
         else:
             reason = "it runs as kubevip's user without capabilities, and not as the user that the file names"
-        self._draft.remark(RemarkKind.CHANGED if is_root or user in _PLAIN_USERS else RemarkKind.LOST, origin, reason)
+        self._draft.remark(
+            RemarkKind.CHANGED if is_root or user in _UNPRIVILEGED_USERS else RemarkKind.LOST, origin, reason
+        )
         return is_root
 
     def _read_command(self, origin: Statement, text: str) -> list[str]:
@@ -209,7 +225,7 @@ def _check_process(name: str, timing: Section) -> Section:
     return {"type": "process", "name": name, **({"immediate": False} if timing["fall"] > 1 else {}), **timing}
 
 
-def _take_arguments(command: list[str]) -> list[str]:
+def _forward_arguments(command: list[str]) -> list[str]:
     """Return a command that accepts extra arguments. keepalived appends them to the shell's command line."""
     if command[0] in ("sh", "bash") and len(command) == 3:
         shell, flag, script = command

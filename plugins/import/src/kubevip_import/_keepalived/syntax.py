@@ -58,7 +58,7 @@ class Reader:
     def _read_line(self, line: str, place: Statement, depth: int) -> None:
         self._budget -= max(len(line), _MIN_LINE_COST)
         if depth > _MAX_DEPTH or len(line) > _MAX_LINE_LENGTH or self._budget < 0:
-            self._draft.lose(place, "too long, or includes and parameters nest too deeply")
+            self._draft.remark_lost(place, "too long, or includes and parameters nest too deeply")
         elif condition := _CONDITION.fullmatch(line.partition("\n")[0]):
             self.machines[condition[2]] = None
             if (condition[2] == self._machine) != bool(condition[1]):
@@ -89,11 +89,11 @@ class Reader:
         for path in paths:
             try:
                 if path.resolve() in self._reading:
-                    self._draft.lose(place, "the file includes itself")
+                    self._draft.remark_lost(place, "the file includes itself")
                 elif path.is_file() and self._budget >= 0:
                     self.read(read_file(path), depth + 1)
             except ConfigError as error:
-                self._draft.lose(place, str(error))
+                self._draft.remark_lost(place, str(error))
 
     def _add_words(self, tokens: list[str], place: Statement) -> None:
         words: list[str] = []

@@ -22,18 +22,24 @@ _HASHED = "a client's address is hashed: it keeps its backend while that is up"
 
 
 def convert_virtual_servers(root: Statement, draft: Draft) -> None:
-    """Add a load balancer for each virtual server that has an address and a port."""
+    """Add a load balancer for each virtual server that has an address and a port.
+
+    An example is `virtual_server 10.0.0.9 80 { ... }`, with lines such as `lb_algo wrr` and `lb_kind NAT`, and a
+    `real_server` block for each backend.
+    """
     for block in root.take("virtual_server"):
         address, port = _read_endpoint(block)
         protocol = (block.value("protocol") or "TCP").lower()
         if not port or protocol not in ("tcp", "udp"):
-            draft.lose(block, "kubevip balances TCP or UDP for one address and port; no firewall marks, no groups")
+            draft.remark_lost(
+                block, "kubevip balances TCP or UDP for one address and port; no firewall marks, no groups"
+            )
             continue
         scheduler = block.last("lb_algo", "lvs_sched")
         algorithm = scheduler.word(1) if scheduler else "wlc"
         servers = [it for it in block.take("real_server", "sorry_server") if _is_server(it, draft)]
         if not servers:
-            draft.lose(block, "a virtual server needs a real_server")
+            draft.remark_lost(block, "a virtual server needs a real_server")
             continue
         vip = draft.find_vip(parse_address(address))
         if not vip:
@@ -51,10 +57,9 @@ def convert_virtual_servers(root: Statement, draft: Draft) -> None:
         for server, backend in zip(servers, backends, strict=True):
             if check and not server.take(*_CHECKS):
                 backend["check"] = False
-        if is_direct:  # IPVS ignores the port of a real server then, but keepalived checks it
-            if check and (checked := check.get("port", backends[0]["port"])) != port:
-                check["port"] = checked
-            backends = [it | {"port": port} for it in backends]
+        if is_direct:
+            backends = _use_virtual_port(backends, check, port)
+
         balancer = {
             "type": protocol,
             "proxy": "nft",
@@ -67,23 +72,38 @@ def convert_virtual_servers(root: Statement, draft: Draft) -> None:
         draft.add_balancer(f"{vip or address}-{protocol}-{port}", without_empty(balancer), block)
 
 
+def _use_virtual_port(backends: list[Section], check: Section | None, port: int) -> list[Section]:
+    """Return the backends with the virtual server's port, and make `check` keep the port of the first real server.
+
+    With direct server return, IPVS ignores the port of a real server, but keepalived still checks that port.
+    """
+    if check:
+        checked_port = check.get("port", backends[0]["port"])
+        if checked_port != port:
+            check["port"] = checked_port
+    return [backend | {"port": port} for backend in backends]
+
+
 def _read_endpoint(statement: Statement) -> tuple[str, int]:
-    """Return the address and the port of a server; the port is 0 unless both are good."""
+    """Return the address and the port of a line such as `real_server 10.0.0.5 80`; port 0 if either is invalid."""
     address = parse_address(statement.word(1))
     port = statement.word(2)
-    is_good = address is not None and port.isascii() and port.isdecimal() and len(port) <= 5 and int(port) <= 65535
-    return str(address), int(port) if is_good else 0
+    is_valid = address is not None and port.isascii() and port.isdecimal() and len(port) <= 5 and int(port) <= 65535
+    return str(address), int(port) if is_valid else 0
 
 
 def _is_server(server: Statement, draft: Draft) -> bool:
     _, port = _read_endpoint(server)
     if not port:
-        draft.lose(server, "expected an address and a port")
+        draft.remark_lost(server, "expected an address and a port")
     return bool(port)
 
 
 def _read_backends(block: Statement, servers: list[Statement], algorithm: str, draft: Draft) -> list[Section]:
-    """Return a backend for each server, with the weights scaled to kubevip's maximum."""
+    """Return a backend for each server, with the weights scaled to kubevip's maximum.
+
+    A server is a block such as `real_server 10.0.0.5 80 { weight 2 }`. A `sorry_server` becomes a backup.
+    """
     default = block.last("weight")
     found = [draft.read_integer(it.last("weight") or default, 0, 65535) for it in servers]
     weights = [1 if it is None else it for it in found]
@@ -100,7 +120,7 @@ def _read_backends(block: Statement, servers: list[Statement], algorithm: str, d
 
 
 def _read_affinity(block: Statement, algorithm: str, draft: Draft) -> bool:
-    """Return whether the virtual server uses sticky sessions."""
+    """Return whether the virtual server uses sticky sessions, as with `persistence_timeout 50` or `lb_algo sh`."""
     persistence = block.last("persistence_timeout")
     if persistence:
         draft.remark(RemarkKind.CHANGED, persistence, _HASHED)
@@ -118,11 +138,13 @@ def _read_dsr_options(block: Statement, scheduler: Statement, algorithm: str, dr
 
 
 def _read_nat_options(block: Statement, scheduler: Statement, algorithm: str, protocol: str, draft: Draft) -> Section:
-    """Return the options for any other virtual server."""
+    """Return the options for `lb_kind NAT`, which also replaces the methods that cannot be converted."""
     method = block.last("lb_kind", "lvs_method")
     is_nat = method is None or method.word(1) == "NAT"
     if method and not is_nat:
-        draft.lose(method, "kubevip translates addresses: servers see the holder, and have to listen on their own")
+        draft.remark_lost(
+            method, "kubevip translates addresses: servers see the holder, and have to listen on their own"
+        )
     if _read_affinity(block, algorithm, draft):
         return {"clientAffinity": True, "masquerade": not is_nat}
     if algorithm in ("lc", "wlc") and protocol == "tcp":
@@ -143,12 +165,15 @@ def _read_common_check(block: Statement, servers: list[Statement], draft: Draft)
     _, first = checks[0]
     for statement, check in checks:
         if check != first:
-            draft.lose(statement, "all backends get the same check: the first of this virtual server")
+            draft.remark_lost(statement, "all backends get the same check: the first of this virtual server")
     return first
 
 
 def _read_check(block: Statement, server: Statement, check: Statement, draft: Draft) -> Section:
-    """Convert one check block. A missing setting is inherited from the real server, or from the virtual server."""
+    """Convert one check block. A missing setting is inherited from the real server, or from the virtual server.
+
+    Examples are `TCP_CHECK { connect_timeout 3 }` and `HTTP_GET { url { path /health } }`.
+    """
 
     def inherit(*words: str) -> Statement | None:
         return next(filter(None, [it.last(*words) for it in (check, server, block)]), None)
@@ -161,7 +186,7 @@ def _read_check(block: Statement, server: Statement, check: Statement, draft: Dr
         found |= {"expectPattern": "^220", "then": [{"send": hello, "expectPattern": "^250"}, {"send": "QUIT\r\n"}]}
     if kind != "tcp" and (urls := check.take("url")):
         for other in urls[1:]:
-            draft.lose(other, "a check requests one path")
+            draft.remark_lost(other, "a check requests one path")
         host = urls[0].last("virtualhost") or inherit("virtualhost")
         found["send"] = _write_request(check, urls[0].value("path") or "/", host.word(1) if host else "${backend}")
         found["host"] = kind == "https" and check.last("enable_sni") and host and host.word(1)
@@ -185,10 +210,11 @@ def _write_request(check: Statement, path: str, host: str) -> str:
 
 
 def _read_status(line: Statement | None, draft: Draft) -> int | str:
+    """Return the expected status of a line such as `status_code 200` or `status_code 200-399`."""
     if line is None:
         return "200-299"
     found = re.fullmatch(r"[2-5][0-9][0-9](-[2-5][0-9][0-9])?", " ".join(line.words[1:]))
     if not found:
-        draft.lose(line, "a check expects one status or one range; it takes 200 to 299 now")
+        draft.remark_lost(line, "a check expects one status or one range; it takes 200 to 299 now")
         return "200-299"
     return found[0] if found[1] else int(found[0])
