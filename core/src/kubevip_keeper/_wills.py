@@ -5,8 +5,9 @@ Each will runs in a forked process with a timeout, so that it cannot harm the ke
 will is registered, because an import can take 10 ms and would lengthen the outage.
 
 A will's `order` decides its kind. Orders below 100 are cleanups on this machine, such as deleting the virtual IPs.
-Orders from 100 on are notices, which tell other nodes that they may take over. A notice is true only if all cleanups
-have worked, so the notices are left out if a cleanup failed or never reached the keeper.
+Orders from 100 on are notices, which tell other nodes that they may take over. If a virtual IP could not be
+deleted, such a notice would make two nodes answer for it. The notices are therefore skipped if a cleanup failed or
+never reached the keeper, and the other nodes wait until the lease expires.
 
 Both kinds may be generator functions, to save time. A cleanup that reaches its first `yield` has done its essential
 work, and finishes the rest while the peers are notified. A notice runs up to its first `yield` at the same time as the

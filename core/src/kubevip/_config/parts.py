@@ -7,7 +7,7 @@ The Kubernetes source puts the virtual IPs and load balancers of each Service in
 a part (`Desired.parts`). The settings outside the parts, such as the elections, are shared by all parts. There are
 three cases:
 - One Service changes its port. Only its part is resolved again.
-- The file changes an election. The shared settings are resolved again, and then all parts, because any may use it.
+- The file changes an election. The shared settings are resolved again, and then all parts, if the result differs.
 - Two Services ask for the same address. Resolved separately, both would look valid. This module therefore indexes the
   names and addresses that each part uses (its "claims"). Parts with a common claim are resolved jointly, in one call
   with the shared settings, which keeps the first and reports the second.
@@ -138,9 +138,9 @@ class Resolution:
             return True
         ports = {_port(it) for it in part.load_balancers}
         claims = set(_claims(part))
-        return not self._claimed_by_shared.isdisjoint(claims | ports) or any(
-            len(self._claims[claim]) > 1 for claim in claims
-        )
+        if not self._claimed_by_shared.isdisjoint(claims | ports):
+            return True
+        return any(len(self._claims[claim]) > 1 for claim in claims)
 
     # Resolving
 

@@ -70,7 +70,7 @@ class Survey:
     answers: tuple[Answer, ...]
     problems: tuple[Problem, ...]
     is_refused: bool = False
-    """Whether the text is wrong in itself, and not only for this machine."""
+    """Whether every machine would refuse the file, as for an unknown key; a missing interface does not set this."""
     awaited: Mapping[str, Sequence[VirtualIP]] = field(factory=dict[str, "Sequence[VirtualIP]"])
     """The virtual IPs whose addresses a source has yet to learn, by source. Their `address` is a placeholder.
 
@@ -111,16 +111,10 @@ def survey(options: Options, registry: PluginRegistry | None = None, *, is_about
     answers = _collect_descriptions(options, resolved, node, machine, "node", awaited_vips)
     if is_here:
         problems = [*_problems_of(answers), *_find_unusable_addresses(resolved.vips, node, machine)]
-    else:  # the nodes may have the interfaces and certificates that this machine lacks
-        insecure = options._replace(insecure=True)
-        without_certificates = _problems_of(
-            _collect_descriptions(insecure, resolved, node, machine, "elsewhere", awaited_vips)
-        )
-        errors = errors_of(_problems_of(answers))
-        # An error that disappears when certificates are not required is only a warning here.
-        problems = [it if it in without_certificates else evolve(it, severity=Severity.WARNING) for it in errors]
+    else:
+        problems = _find_problems_elsewhere(answers, options, resolved, node, machine, awaited_vips)
     problems += find_certificate_problems(resolved)
-    if not validation.errors:  # else the users of a section may be left out
+    if not validation.errors:  # after an error, a section may look unused only because its users are left out
         problems += find_unused(loaded.file, resolved)
     return Survey(
         file=loaded.origin,
@@ -137,6 +131,25 @@ def survey(options: Options, registry: PluginRegistry | None = None, *, is_about
     )
 
 
+def _find_problems_elsewhere(
+    answers: Sequence[Answer],
+    options: Options,
+    resolved: Resolved,
+    node: str,
+    machine: Machine,
+    awaited: Sequence[VirtualIP],
+) -> list[Problem]:
+    """Return the errors of `answers` for a machine that is not a node, such as a laptop that checks the file.
+
+    The nodes may have the interfaces and certificates that this machine lacks. The providers are therefore asked again
+    without those requirements, and an error that disappears then is only a warning.
+    """
+    insecure = options._replace(insecure=True)
+    remaining = _problems_of(_collect_descriptions(insecure, resolved, node, machine, "elsewhere", awaited))
+    errors = errors_of(_problems_of(answers))
+    return [it if it in remaining else evolve(it, severity=Severity.WARNING) for it in errors]
+
+
 def _add_awaited(
     known: Sequence[Desired], resolved: Resolved, registry: PluginRegistry
 ) -> tuple[Resolved, dict[str, list[VirtualIP]]]:
@@ -144,18 +157,18 @@ def _add_awaited(
 
     Such a source predicts the virtual IP, and marks it as incomplete.
     """
-    named: list[VirtualIP] = []
+    incomplete: list[VirtualIP] = []
     source_of: dict[str, str] = {}
-    fixed = {vip.name for vip in resolved.vips}
+    with_address = {vip.name for vip in resolved.vips}
     for source in resolved.of_kind(Kind.SOURCE):
         predicted: Desired = Desired() if source.provider.foresee is None else source.provider.foresee(source.config)
         for vip in predicted.vips:
-            if ("virtual IP", vip.name) in predicted.incomplete and vip.name not in fixed:
-                named.append(vip)
+            if ("virtual IP", vip.name) in predicted.incomplete and vip.name not in with_address:
+                incomplete.append(vip)
                 source_of[vip.name] = source.name
-    if not named:
+    if not incomplete:
         return resolved, {}
-    whole = resolve((*known, Desired(vips=tuple(named))), registry)
+    whole = resolve((*known, Desired(vips=tuple(incomplete))), registry)
     awaited = dict[str, list["VirtualIP"]]()
     for vip in whole.vips:
         if vip.name in source_of:
@@ -174,7 +187,8 @@ class ChangeValidator:
     def __call__(self, known: Sequence[Desired], desired: Desired, before: Desired | None) -> tuple[Problem, ...]:
         """Return the errors of `desired`, which comes after `known`; without errors, return its warnings.
 
-        `before` is the running snapshot. An error that it has on this machine, too, does not count against `desired`.
+        `before` is the running snapshot. An error that it also has on this machine is ignored. For example, a missing
+        interface of one virtual IP must not block an edit of another virtual IP.
         """
         validation = validate(known, desired, self.registry)
         if validation.errors:
@@ -212,6 +226,24 @@ def _find_unusable_addresses(vips: Iterable[VirtualIP], node: str, machine: Mach
             )
 
 
+def _make_outlook(
+    options: Options, resolved: Resolved, node: str, machine: Machine, caller: Literal["daemon", "node", "elsewhere"]
+) -> Outlook:
+    """Return the facts that all providers get: the machine as it would be without the virtual IPs that it holds now."""
+    machine = machine.without_held({vip.address for vip in resolved.vips})
+    interfaces = {vip.name: machine.device_for(vip.address, vip.interface) for vip in resolved.vips}
+    return Outlook(
+        node_name=node,
+        instance=options.instance,
+        machine=machine,
+        allow_insecure=options.insecure,
+        state_dir=options.state_dir,
+        asker=caller,
+        groups_with_many_holders=frozenset(it.name for it in resolved.groups if it.has_many_holders),
+        devices={name: interface for name, interface in interfaces.items() if interface},
+    )
+
+
 def _collect_descriptions(
     options: Options,
     resolved: Resolved,
@@ -228,18 +260,7 @@ def _collect_descriptions(
 
     :param awaited: virtual IPs without an address. Load balancers may name them, and no provider gets them.
     """
-    machine = machine.without_held({vip.address for vip in resolved.vips})
-    interfaces = {vip.name: machine.device_for(vip.address, vip.interface) for vip in resolved.vips}
-    base = Outlook(
-        node_name=node,
-        instance=options.instance,
-        machine=machine,
-        allow_insecure=options.insecure,
-        state_dir=options.state_dir,
-        asker=caller,
-        groups_with_many_holders=frozenset(it.name for it in resolved.groups if it.has_many_holders),
-        devices={name: interface for name, interface in interfaces.items() if interface},
-    )
+    base = _make_outlook(options, resolved, node, machine, caller)
     answers: list[Answer] = []
 
     def ask(kind: Kind, name: str, outlook: Outlook = base, group: str | None = None) -> None:

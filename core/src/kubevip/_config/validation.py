@@ -4,7 +4,8 @@ An error in the file itself, such as an unknown name, rejects the whole file, an
 configuration. If the machine currently lacks an interface or a port, only the item that needs it is left out.
 
 Besides the file, a configuration may have further sources, such as the command line and Kubernetes. Each publishes a
-snapshot (`Desired`), and a snapshot is validated together with the snapshots that come before it.
+snapshot (`Desired`), and a snapshot is validated together with the snapshots that come before it. For example, a
+Kubernetes Service may use an election that the file defines.
 """
 
 from __future__ import annotations

@@ -2,7 +2,10 @@
 
 A `Lease` is the time until which no other node may lead; the election renews it. A `Tenure` is one unbroken period in
 which this node leads one group. The core makes the tenure, and passes it to the plugins that assign the group's
-addresses and open its listeners. Many tenures may share one lease, and a renewal costs the same however many do.
+addresses and open its listeners. Many tenures may share one lease, so that one renewal extends all of them.
+
+For example, a node leads the groups "web" and "db" under one lease. `kubevip move` ends only the tenure of "web". If
+the node loses its network instead, the lease expires, and both tenures end.
 
 A "follower" in this module is a callback that is called on each change, not a member of a cluster.
 """
@@ -96,7 +99,7 @@ class Lease:
             return False
         self._move(valid_until)
         if self._timer is not None and self._timer.deadline - now < (valid_until - now) / 2:
-            self._timer.deadline = valid_until  # or it would fire early; not each time, as that costs a timer
+            self._timer.deadline = valid_until  # postpone the timer only when it is near, because that is costly
         return True
 
     def follow(self, moved: Callable[[float], None]) -> Callable[[], None]:
@@ -226,14 +229,14 @@ class Tenure:
 
     @property
     def ends_at(self) -> float:
-        """The tenure's end within its lease, in `anyio.current_time()`; infinite while the tenure follows the lease."""
+        """When the tenure ends although its shared lease continues, in `anyio.current_time()`; otherwise infinite."""
         return self._ends_at
 
     @property
     def valid_until(self) -> float:
         """The end as known now, in `anyio.current_time()`. May be read from any thread.
 
-        Once leadership has ended it moves no more: minus infinity, or the deadline for withdrawing its addresses.
+        After the leadership has ended, it is the deadline for withdrawing the addresses, or minus infinity.
         """
         return min(self._ends_at, self._lease.valid_until)
 

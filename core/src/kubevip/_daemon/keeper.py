@@ -99,7 +99,7 @@ class KeeperLink:
         """
         self._kept = kept
         self._lock_fd = lock_fd
-        self.incarnation = incarnation  # the number of this start of the daemon; it never repeats
+        self.incarnation = incarnation  # grows with each new daemon process; an upgrade keeps it
         self._read_fd = read_fd
         self._write_fd = write_fd
         self._owed_fds = owed_fds

@@ -19,7 +19,7 @@ from attrs import frozen
 from kubevip._runtime.listener import ListenerTask, socket_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping
 
     from anyio.abc import TaskGroup
 
@@ -67,7 +67,10 @@ class BoundListeners:
         self._is_running = Event()  # set when `run` has started the first tasks
         self._closing = Lock(fast_acquire=True)
         self.unattended_in: Tenure | None = None
-        """The tenure for which the listeners were opened, until the address's task takes care of them."""
+        """The tenure for which `AddressMover` has opened the listeners, until the address's own task calls `listen`.
+
+        If that tenure ends first, the task never closes the listeners, so `AddressMover` calls `close_unattended`.
+        """
 
     @property
     def has_any(self) -> bool:
@@ -188,6 +191,11 @@ class BoundListeners:
     def _apply(self, tg: TaskGroup, wanted: tuple[BoundListener, ...]) -> None:
         """Edit or stop the running listeners that differ from `wanted`, then start the missing listeners."""
         by_socket = {socket_of(bound.balancer): bound for bound in wanted}
+        self._edit_or_stop(by_socket, wanted)
+        self._start_missing(tg, by_socket)
+
+    def _edit_or_stop(self, by_socket: Mapping[str, BoundListener], wanted: tuple[BoundListener, ...]) -> None:
+        """Pass each edit to its running listener. Drain a listener that is unwanted, or that cannot take its edit."""
         by_name = {bound.balancer.name: bound for bound in wanted}
         for socket, (bound, task) in tuple(self._running.items()):
             edited = by_socket.get(socket)
@@ -201,6 +209,9 @@ class BoundListeners:
                 self._leaving[task] = Event()
                 task.leave()
                 self._report(task.name, None)
+
+    def _start_missing(self, tg: TaskGroup, by_socket: Mapping[str, BoundListener]) -> None:
+        """Start a task for each new listener. If this node holds the address, the listener listens at once."""
         for socket, bound in by_socket.items():
             if socket in self._running:
                 _, task = self._running[socket]

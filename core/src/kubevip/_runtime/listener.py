@@ -57,7 +57,7 @@ logger = logging.getLogger("kubevip.listener")
 
 
 def socket_of(balancer: LoadBalancer) -> str:
-    """Name a load balancer's socket on its address. An edit in place may change the name, but never this."""
+    """Return a key such as "80/tcp by tcp". A running listener keeps its key, even if its name is edited."""
     return f"{balancer.port}/{balancer.protocol} by {balancer.proxy}"
 
 

@@ -9,8 +9,8 @@ address before this task cleans up. The task has no state variable; its state is
 
     state      waits in           meaning
     ---------  -----------------  ------------------------------------------------------------------------------
-    PREPARING  `_with_announcers` an announcer is not open yet, or prepares the address: fence, frames
-    STANDBY    `ready.tenure`     batches may assign the address, so it may answer already; the status says "not held"
+    PREPARING  `_with_announcers` an announcer is not open yet, or prepares the address, e.g. its firewall rules
+    STANDBY    `ready.tenure`     a batch may have assigned the address already; the status says "not held"
     ENTERING   `_hold`            the listeners listen, then `announce` is entered; it assigns what the batch left out
     HOLDING    `_hold`            the status says "held"; the announcers report the address's health
     LEAVING    `_hold`, unwinding the listeners reset their connections, then `announce` is left, last first
@@ -19,7 +19,7 @@ address before this task cleans up. The task has no state variable; its state is
     from               to         who            when
     -----------------  ---------  -------------  ---------------------------------------------------------------
     PREPARING          STANDBY    this task      all announcers have prepared the address
-    STANDBY            ENTERING   `AddressMover` its batch is through, and the tenure is still valid
+    STANDBY            ENTERING   `AddressMover` its batch is assigned, and the tenure is still valid
     ENTERING           HOLDING    this task      all announcers are entered
     ENTERING, HOLDING  LEAVING    `AddressMover` the tenure has ended, and the announcers were told to silence it
     ENTERING           LEAVING    an announcer   it refuses the address because the tenure is over: no failure
@@ -133,7 +133,7 @@ class VirtualIPTask:
                     listening.cancel()
         finally:
             del self._context.stalls.addresses[self]
-            self._reports.close()  # else a queued `note_failed_announcer` would count against the group for ever
+            self._reports.close()  # else a queued `note_failed_announcer` would lower the group's fitness for ever
 
     def reconfigure(self, vip: VirtualIP) -> bool:
         """Offer edited options to their announcers; return whether the address continues without a restart."""
@@ -167,7 +167,10 @@ class VirtualIPTask:
             self._publish_health()
 
     def find_wait(self) -> Wait | None:
-        """Return what the address waits for; see `stalls.Watched`."""
+        """Return the announcer or listener that the address still waits for in this tenure; None if there is none.
+
+        `stalls.py` polls this, to detect a plugin that hangs without reporting a failure.
+        """
         tenure = self._campaign.tenure.value
         if tenure is None or self._reports.is_retired:
             return None
@@ -195,11 +198,11 @@ class VirtualIPTask:
         self._facts.stall = Finding(Health(level=Level.FAILED, reason=reason), Origin.STALLED) if reason else None
         self._publish_health()
 
-    async def _with_announcers(self, closed: tuple[Slot[Announcer], ...], opened: tuple[Announcer, ...]) -> None:
+    async def _with_announcers(self, remaining: tuple[Slot[Announcer], ...], opened: tuple[Announcer, ...]) -> None:
         """Let each announcer prepare the address, first to last; then hold the address in each tenure.
 
-        The method recurses once for each announcer, moving it from `closed` to `opened`. When an announcer closes, its
-        slot therefore cancels the work of all later announcers, too.
+        The method recurses once for each announcer, moving it from `remaining` to `opened`. When an announcer closes,
+        its slot therefore cancels the work of all later announcers, too.
         """
 
         async def with_next(announcer: Announcer) -> None:
@@ -208,10 +211,10 @@ class VirtualIPTask:
             ready = announcer.prepare(self._vip) if supports(announcer, SupportsPreparation) else nullcontext()
             async with ready as standby_health:
                 with self._following(len(opened), standby_health):
-                    await self._with_announcers(closed[1:], with_this)
+                    await self._with_announcers(remaining[1:], with_this)
 
-        if closed:
-            await closed[0].while_filled(with_next)  # never returns
+        if remaining:
+            await remaining[0].while_filled(with_next)  # never returns
         self._facts.is_prepared = True
         self._facts.failure = None
         self.prepared.set()
@@ -247,7 +250,12 @@ class VirtualIPTask:
             self._facts.standby[index] = Health()
 
     async def _hold(self, announcers: tuple[Announcer, ...], ready: ReadyAddress, tenure: Tenure) -> None:
-        """Hold the address until cancelled. Its announcers assign it now, if its batch has left it out."""
+        """Hold the address until cancelled. Its announcers assign it now, unless a batch has already done that.
+
+        At the end of the tenure, clients must get their TCP resets while the address can still send. The announcers
+        therefore run in a shielded scope. A helper task receives the cancellation, closes the listeners, and only then
+        cancels that scope.
+        """
         announcing = CancelScope(shield=True)
         is_over = False
 

@@ -49,7 +49,7 @@ class Campaign:
         self._group = group
         self.mover = mover or AddressMover(WorkQueue())
         self.flush_reports: Callable[[], None] = lambda: None
-        """Reports the queued changes of leadership now: the log shows a leadership before its addresses."""
+        """Logs the queued changes of leadership now, so that the log shows "leading" before the group's addresses."""
         self._tenures: Slot[Tenure] = Slot()
         self._stop_timer: Callable[[], None] | None = None
         self._tasks: TaskGroup | None = None  # while this node is a candidate
@@ -77,7 +77,8 @@ class Campaign:
     ) -> None:
         """Be a candidate until cancelled; then stop all guarded work, and let the election release the lease.
 
-        Only one call may run at a time.
+        The election runs in a shielded scope, which is cancelled last. Otherwise it could release the lease while an
+        address still answers here, and two nodes would answer at once. Only one call may run at a time.
 
         :param take_part: `Election.campaign`.
         :param accept: asked at each report of leadership; if it returns False, the report is ignored.

@@ -6,6 +6,9 @@ The fitness depends on the group's "parts": its addresses, listeners and health 
 part has a name such as "vip api", and exactly one task that reports its health, so no report overwrites another. This
 module delays each report (`delays.py`), stores it as a fact, and publishes the number that follows from the facts
 (`rating.py`). The results are `Latest` cells, which call their followers when they change.
+
+The delays prevent useless moves. For example, a dead backend affects all nodes, but the holder may notice it first. The
+holder therefore lowers its fitness only when the other nodes have had time to notice it too (`Health.settle_seconds`).
 """
 
 from __future__ import annotations
@@ -37,7 +40,8 @@ _SOURCE = "source"
 class Fitness:
     """This node's fitness for one group: the number is in `value`, and `reason` names the worst part.
 
-    Elections get `offered`. It equals `value`, except that it is 0 on a standby whose last probe has failed.
+    Elections get `offered`. It equals `value`, except that it is 0 on a standby whose last probe has failed. A check
+    may need several failed probes to fail, and the group should not move to that standby in the meantime.
     """
 
     def __init__(self, tenure: Latest[Tenure | None] | None = None) -> None:
@@ -110,9 +114,9 @@ class Fitness:
     def refuse(self, address: str, reason: str, *, is_known_in_advance: bool) -> None:
         """Record that this node cannot hold an address.
 
-        :param is_known_in_advance: whether the failure was known without an attempt. Other nodes know such failures of
-            their own, too. After a failed attempt another node may fail as well, so the group's other addresses stay
-            here.
+        :param is_known_in_advance: whether the failure was known without an attempt, as for a missing interface. A
+            standby node reports such failures too, so a node with a higher fitness really is better. A failed attempt
+            is different: another node might fail in the same way, so the group's other addresses stay here.
         """
         if is_known_in_advance:
             self._report(address, Condition(int(Level.FAILED), 0.0, reason))

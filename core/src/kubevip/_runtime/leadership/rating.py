@@ -7,6 +7,10 @@ A group has parts: addresses, their listeners, health checks, and node-wide comp
 `find_loss` computes how much service the group loses through one address with its listeners, or through one other part.
 `rate` turns these losses into the numbers that elections compare. `Facts` stores the arguments of both functions, so
 that a change recomputes only one address.
+
+For example, take a group with one address and two listeners. A healthy node has 100. If one listener serves nobody, the
+node has at most 46, so a healthy node takes over. If both serve nobody, it has at most 1. If a health check fails, it
+has 0. A "level" in this module is such an upper limit for the fitness.
 """
 
 from __future__ import annotations
@@ -85,7 +89,7 @@ class Loss(NamedTuple):
     serves_nobody: bool = False
     ports: int = 0
     """The ports that serve nobody, in thousandths. An address without listeners counts as one port."""
-    reach: int = 0
+    unreached_ports: int = 0
     """The share of ports that clients cannot reach, in thousandths, if only some clients reach the address."""
 
 
@@ -121,7 +125,7 @@ def find_loss(own: Condition, listeners: Collection[Condition], moves_group: boo
     lost = round(1000 * math.fsum(1 - it.served for it in unhealthy))
     if is_down:
         return Loss(level, is_address=True, is_down=True, serves_nobody=True, ports=max(unreached, lost))
-    return Loss(level, is_address=True, serves_nobody=lost >= 1000 * ports, ports=lost, reach=unreached)
+    return Loss(level, is_address=True, serves_nobody=lost >= 1000 * ports, ports=lost, unreached_ports=unreached)
 
 
 def _level_of(condition: Condition, moves_group: bool | None) -> int:
@@ -137,13 +141,15 @@ def rate(losses: Mapping[Loss, int], checks: Collection[Check], role: Role) -> R
     :param losses: how many parts have each loss. Thousands of addresses have only a few different ones.
     """
     level = min((it.level for it in losses), default=Level.GOOD)
-    # Routers choose among many holders, so a holder that only some of them reach need not give way.
-    lost = sum((it.ports + (0 if role.has_many_holders else it.reach)) * count for it, count in losses.items()) / 1000
+    thousandths = sum(it.ports * count for it, count in losses.items())
+    if not role.has_many_holders:  # with many holders, routers that cannot reach this node use another holder
+        thousandths += sum(it.unreached_ports * count for it, count in losses.items())
+    lost = thousandths / 1000
     if lost or role.is_second_choice:
         # The scale is logarithmic, so that one more fault is visible next to a few faults that all nodes share, and
         # thousands of faults still fit.
-        share = (SERVES_ALL - math.ceil(4 * math.log2(1 + lost))) // (1 + role.is_second_choice)
-        level = min(level, max(share, LAST_CHOICE))
+        limit = (SERVES_ALL - math.ceil(4 * math.log2(1 + lost))) // (1 + role.is_second_choice)
+        level = min(level, max(limit, LAST_CHOICE))
     addresses = [it for it in losses if it.is_address]
     if addresses and all(it.serves_nobody for it in addresses):
         level = min(level, SERVES_NONE)
@@ -154,7 +160,7 @@ def rate(losses: Mapping[Loss, int], checks: Collection[Check], role: Role) -> R
         value=value,
         offered=0 if not role.is_holder and any(it.last_probe_failed for it in checks) else value,
         without_checks=int(level),
-        # A check that an edit adds ends no tenure before its first answer.
+        # A check without a result passes on the holder, so that adding a check does not move the group.
         passes_checks=all(role.is_holder if it.passes is None else it.passes for it in checks),
         weights=sum(it.weight for it in checks),
     )
