@@ -200,12 +200,12 @@ def test_network_is_refused_outside_a_sandbox() -> None:
         pass
 
 
-@pytest.mark.parametrize(("is_filtered", "trailer"), [(False, b"after the packet"), (True, b"")])
-def test_br_netfilter_cuts_off_what_follows_a_packet(is_filtered: bool, trailer: bytes) -> None:
+@pytest.mark.parametrize(("uses_br_netfilter", "trailer"), [(False, b"after the packet"), (True, b"")])
+def test_br_netfilter_cuts_off_what_follows_a_packet(uses_br_netfilter: bool, trailer: bytes) -> None:
     packet = bytes.fromhex("6000000000003bff") + bytes(15) + b"\1" + bytes(15) + b"\2"  # IPv6 without a next header
 
     def body() -> str:
-        with open_network(is_filtered=is_filtered) as network:
+        with open_network(uses_br_netfilter=uses_br_netfilter) as network:
             source, target = (network.add_host(name, SUBNET[number]) for number, name in enumerate(("a", "b"), 11))
             with (
                 packet_socket(source, ETH_P_IPV6) as sending,

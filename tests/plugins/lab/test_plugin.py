@@ -12,7 +12,7 @@ from kubevip.errors import KubevipError
 from kubevip_lab import plugin
 from kubevip_lab._network.lab import plan
 from kubevip_lab._rounds.faults import FAULTS
-from kubevip_lab._rounds.many import DONE
+from kubevip_lab._rounds.many import FAULT_DESCRIPTIONS
 from kubevip_lab._rounds.round import HOLD_SECONDS
 from kubevip_lab._subjects.kubevip import native_file, original_file
 from kubevip_lab._subjects.peers import PEERS
@@ -27,7 +27,7 @@ def parser() -> argparse.ArgumentParser:
 
 def test_every_fault_is_an_option() -> None:
     assert set(plugin.FAULT_NAMES) == set(FAULTS)
-    assert set(plugin.MANY_FAULTS) == set(DONE)
+    assert set(plugin.MANY_FAULTS) == set(FAULT_DESCRIPTIONS)
 
 
 def test_every_peer_is_an_option() -> None:

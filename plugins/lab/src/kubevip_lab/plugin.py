@@ -54,16 +54,16 @@ def configure(parser: argparse.ArgumentParser) -> None:
     commands = parser.add_subparsers(dest="lab_command", required=True, metavar="COMMAND")
 
     demo = commands.add_parser(
-        "demo", help="show how an address survives: its node is stopped, killed, frozen and cut off"
+        "demo", help="show failovers: the node with the virtual IP is stopped, killed, frozen and disconnected"
     )
 
-    failover = commands.add_parser("failover", help="let the same fault happen again and again; measure the outages")
+    failover = commands.add_parser("failover", help="inject the same fault repeatedly, and measure the outages")
     failover.add_argument(
         "--fault",
         action="append",
         choices=FAULT_NAMES,
         required=True,
-        help="the fault that hits the node that holds the address; may be given more than once",
+        help="the fault to inject into the node that holds the address; may be given more than once",
     )
     failover.add_argument("--against", choices=PEER_NAMES, help="measure this product as well")
     failover.add_argument(
@@ -74,7 +74,11 @@ def configure(parser: argparse.ArgumentParser) -> None:
         help="time between two probes; default and minimum: 1ms",
     )
     failover.add_argument(
-        "--keep-open", type=_count(0, 10_000), default=0, metavar="N", help="open N connections before each fault"
+        "--keep-open",
+        type=_count(0, 10_000),
+        default=0,
+        metavar="N",
+        help="open N connections before each fault, and count how many are closed",
     )
     failover.add_argument(
         "--hold",
@@ -84,42 +88,58 @@ def configure(parser: argparse.ArgumentParser) -> None:
         help="repair the fault this long after the failover; default: 500ms",
     )
 
-    connections = commands.add_parser("connections", help="count the open connections that go on, end or hang")
+    connections = commands.add_parser(
+        "connections", help="count the open connections that survive, are closed or hang in a failover"
+    )
     connections.add_argument(
         "--fault",
         action="append",
         choices=CONNECTION_FAULTS,
-        help="as for failover; grow: a backend is added, and the address moves twice; default: each in turn",
+        help="the fault to inject, as in `lab failover`; grow adds a backend and moves the address twice;"
+        " default: each in turn",
     )
     connections.add_argument(
-        "--connections", type=_count(1, 2000), default=200, metavar="N", help="on each of five ways; default: 200"
+        "--connections",
+        type=_count(1, 2000),
+        default=200,
+        metavar="N",
+        help="number of connections on each of the five paths (tcp, http, nft, holder, direct); default: 200",
     )
     connections.add_argument("--nat", action="store_true", help="put the clients behind a router with NAT")
     connections.add_argument("--ipv6", action="store_true", help="connect over IPv6")
 
     many = commands.add_parser("many", help="measure how fast thousands of addresses move")
-    many.add_argument("--addresses", type=_count(1, 10_000), default=150, metavar="N", help="default: 150")
+    many.add_argument(
+        "--addresses", type=_count(1, 10_000), default=150, metavar="N", help="number of virtual IPs; default: 150"
+    )
     many.add_argument(
         "--fault",
         action="append",
         choices=MANY_FAULTS,
-        help="the control process is killed; or all processes, and the link cut; or SIGTERM; default: each in turn",
+        help="the fault to inject: kill kills the control process, crash kills all processes and cuts the link,"
+        " term sends SIGTERM; default: each in turn",
     )
     many.add_argument("--ipv6", action="store_true", help="use IPv6 addresses")
-    many.add_argument("--groups", choices=GROUPS, default="one", help="one for all, or each its own; default: one")
+    many.add_argument(
+        "--groups",
+        choices=GROUPS,
+        default="one",
+        help="one: all addresses are in one group; own: each address has its own group; default: one",
+    )
     many.add_argument(
         "--rest",
         type=_count(0, 3600),
         default=5,
         metavar="N",
-        help="measure the nodes at rest for N seconds; default: 5",
+        help="measure the CPU usage of the idle nodes for N seconds; default: 5",
     )
     many.add_argument(
         "--stress",
         type=_count(0, 86_400),
         default=0,
         metavar="N",
-        help="instead of the default faults: for N seconds change the files, read the status, keep all CPUs busy",
+        help="instead of injecting the default faults, edit the configuration, read the status"
+        " and keep all CPUs busy for N seconds",
     )
     many.add_argument(
         "--election",
@@ -132,22 +152,28 @@ def configure(parser: argparse.ArgumentParser) -> None:
     )
 
     chaos = commands.add_parser(
-        "chaos", help="let random faults and maintenance happen; fail if an address has two holders or none"
+        "chaos", help="run random faults and maintenance; fail if an address has two holders or none"
     )
-    chaos.add_argument("--seed", type=_count(0, 2**32 - 1), metavar="N", help="repeat the rounds of an earlier run")
+    chaos.add_argument(
+        "--seed",
+        type=_count(0, 2**32 - 1),
+        metavar="N",
+        help="repeat the rounds of the earlier run that printed this seed",
+    )
     chaos.add_argument(
         "--action",
         action="append",
         choices=ACTION_NAMES,
         metavar="NAME",
-        help=f"play only this action: {', '.join(ACTION_NAMES)}; may be given more than once; default: all that apply",
+        help=f"run only this action: {', '.join(ACTION_NAMES)}; may be given more than once; default: all that apply",
     )
-    chaos.add_argument("--rounds", type=_count(1, 100_000), metavar="N", help="play N rounds, regardless of --seconds")
+    chaos.add_argument("--rounds", type=_count(1, 100_000), metavar="N", help="run N rounds, regardless of --seconds")
     chaos.add_argument(
         "--upgrade-from",
         type=_program,
         metavar="PROGRAM",
-        help="`kubevip` of another installation: the nodes begin with it, are upgraded to this one, and rolled back",
+        help="the `kubevip` program of another installation; the nodes start with that version,"
+        " are upgraded to this version, and are rolled back",
     )
     chaos.add_argument(
         "--interval",
@@ -156,7 +182,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         metavar="TIME",
         help="time between two probes for split brain; default: 2ms",
     )
-    chaos.add_argument("--vips", type=_count(1, 9), default=3, metavar="N", help="virtual IP addresses; default: 3")
+    chaos.add_argument("--vips", type=_count(1, 9), default=3, metavar="N", help="number of virtual IPs; default: 3")
     chaos.add_argument(
         "--picture",
         default="kubevip-chaos.svg",
@@ -174,23 +200,43 @@ def configure(parser: argparse.ArgumentParser) -> None:
     )
     load = commands.add_parser("load", help="keep all CPUs busy; count elections and addresses that were lost")
 
-    soak = commands.add_parser("soak", help="move an address every few seconds for an hour; fail if anything grows")
-    soak.add_argument("--minutes", type=_count(1, 10_000), default=60, metavar="N", help="default: 60")
+    soak = commands.add_parser("soak", help="move an address every few seconds for an hour; fail if resources leak")
+    soak.add_argument(
+        "--minutes",
+        type=_count(1, 10_000),
+        default=60,
+        metavar="N",
+        help="duration of the test in minutes; default: 60",
+    )
     soak.add_argument(
         "--every", type=_seconds, default=10.0, metavar="TIME", help="time between two moves; default: 10s"
     )
 
     up = commands.add_parser("up", help="open a shell on a host of the lab, which runs until you leave it")
-    up.add_argument("--host", default="client", metavar="NAME", help="n1.., b1.., client or watch; default: client")
+    up.add_argument(
+        "--host",
+        default="client",
+        metavar="NAME",
+        help="the host for the shell: a node (n1, n2, ...), a backend (b1, b2, ...), client,"
+        " or watch (which sends ARP probes); default: client",
+    )
     up.add_argument("--config", metavar="FILE", help="give all nodes this configuration file")
 
     for command, rounds in ((failover, 10), (many, 1)):
         command.add_argument(
-            "--rounds", type=_count(1, 1000), default=rounds, metavar="N", help=f"of each fault; default: {rounds}"
+            "--rounds",
+            type=_count(1, 1000),
+            default=rounds,
+            metavar="N",
+            help=f"number of times to inject each fault; default: {rounds}",
         )
     for command, seconds in ((chaos, 120), (idle, 60), (load, 60)):
         command.add_argument(
-            "--seconds", type=_count(1, 86_400), default=seconds, metavar="N", help=f"default: {seconds}"
+            "--seconds",
+            type=_count(1, 86_400),
+            default=seconds,
+            metavar="N",
+            help=f"duration of the test in seconds; default: {seconds}",
         )
     for command, minimum, nodes in (
         (failover, 1, 3),
@@ -202,22 +248,24 @@ def configure(parser: argparse.ArgumentParser) -> None:
         (soak, 2, 3),
         (up, 1, 3),
     ):
-        command.add_argument("--nodes", type=_count(minimum, 9), default=nodes, metavar="N", help=f"default: {nodes}")
-    for command, seconds, what in (
+        command.add_argument(
+            "--nodes", type=_count(minimum, 9), default=nodes, metavar="N", help=f"number of nodes; default: {nodes}"
+        )
+    for command, seconds, condition in (
         (failover, 15, "another node took over"),
         (connections, 15, "another node took over"),
         (many, 60, "the nodes hold all addresses"),
         (chaos, 30, "each step has its result"),
-        (idle, 30, "all nodes take part"),
-        (load, 30, "all nodes take part"),
-        (soak, 300, "all nodes take part again"),
+        (idle, 30, "all nodes are ready"),
+        (load, 30, "all nodes are ready"),
+        (soak, 300, "all nodes are ready again"),
     ):
         command.add_argument(
             "--timeout",
             type=_seconds,
             default=float(seconds),
             metavar="TIME",
-            help=f"fail unless {what} within this time; default: {seconds}s",
+            help=f"fail unless {condition} within this time; default: {seconds}s",
         )
     for command in (failover, connections, many, chaos, idle, load, soak, up):
         command.add_argument(
@@ -228,13 +276,19 @@ def configure(parser: argparse.ArgumentParser) -> None:
             "--election",
             choices=ELECTIONS,
             default="raft",
-            help="k8s: by a Lease of a Kubernetes API; etcd: by an etcd; vrrp: by VRRP; default: raft",
+            help="how the nodes elect the holder: by raft, a Kubernetes Lease (k8s), etcd or VRRP; default: raft",
         )
     demo.add_argument(
-        "--election", choices=("raft", "vrrp"), default="raft", help="vrrp: two machines, not three; default: raft"
+        "--election",
+        choices=("raft", "vrrp"),
+        default="raft",
+        help="how the nodes elect the holder; raft runs three nodes, vrrp two; default: raft",
     )
     demo.add_argument(
-        "--announce", choices=("arp", "bgp"), default="arp", help="bgp: to a real router, BIRD; default: arp"
+        "--announce",
+        choices=("arp", "bgp"),
+        default="arp",
+        help="how the holder announces the address; bgp starts a BIRD router; default: arp",
     )
     for command in (demo, failover, idle, load, up):
         command.add_argument(
@@ -248,18 +302,16 @@ def configure(parser: argparse.ArgumentParser) -> None:
         command.add_argument(
             "--br-netfilter",
             action="store_true",
-            help="pass the hosts' frames through the packet filter, as under virtual machines beside Docker",
+            help="pass bridged frames through the packet filter, as on a hypervisor that also runs Docker",
         )
         command.add_argument(
             "--insecure",
             action="store_true",
-            help="let the nodes speak plain TCP; default: TLS with certificates made for this run",
+            help="connect the nodes without TLS; default: TLS with certificates made for this run",
         )
     for command in (demo, failover, connections, many, chaos, idle, load, soak):
         command.add_argument("--logs", metavar="DIR", help="copy the nodes' logs to this directory")
-        command.add_argument(
-            "--json", action="store_true", help="print the figures as one JSON object and nothing else"
-        )
+        command.add_argument("--json", action="store_true", help="print only the results, as one JSON object")
 
 
 def run(args: argparse.Namespace, client: Client) -> int:

@@ -34,12 +34,12 @@ if TYPE_CHECKING:
     from kubevip_lab._watch.talks import End
     from kubevip_lab._watch.watch import Watch
 
-#: The port of each way: three kinds of load balancer, a server on the holder, and DSR.
-PORTS = {"tcp": 81, "http": 82, "nft": 83, "holder": 84, "direct": 85}
+#: The port of each path from a client to a server: three kinds of load balancer, a server on the holder, and DSR.
+PORT_BY_PATH = {"tcp": 81, "http": 82, "nft": 83, "holder": 84, "direct": 85}
 #: Not a fault of `lab failover`: a backend is added, and then the address moves twice.
 GROW = "grow"
 
-_BACKEND_PORT = PORTS["direct"]
+_BACKEND_PORT = PORT_BY_PATH["direct"]
 _KEYS = {
     "tcp": "type: tcp",
     "http": "type: http",
@@ -55,7 +55,7 @@ _WIDTHS = (33, 6, 5, 5, 5, 9)
 
 @frozen(kw_only=True)
 class Outcome:
-    """What happened to the connections of one way after one fault.
+    """What happened to the connections of one path (`way`, such as "http") after one fault.
 
     `told` counts the clients that received FIN or RST, the last of them `told_ms` after the failover. `hung` counts the
     clients that neither got a reply nor were notified in time.
@@ -110,15 +110,19 @@ class Download:
         )
 
 
-def with_ways(plan: Plan, ways: Sequence[str], *, is_ipv6: bool = False) -> Plan:
-    """Add the load balancers of `ways` to a plan. The DSR load balancer starts without the last backend."""
+def add_balancers(plan: Plan, paths: Sequence[str], *, is_ipv6: bool = False) -> Plan:
+    """Return the plan with a load balancer for each of `paths`, which are keys of `PORT_BY_PATH`."""
     plan = evolve(plan, more_vips=(IPV6_VIP,) if is_ipv6 else (), is_one_group=True)
     lines: list[str] = []
-    for way in (it for it in ways if it in _KEYS):
-        addresses = [*plan.backends.values()][: -1 if way == "direct" else None]
+    for path in paths:
+        if path not in _KEYS:  # "holder" is a server on the node itself
+            continue
+        addresses = list(plan.backends.values())
+        if path == "direct":  # the fault "grow" adds the last backend later
+            addresses = addresses[:-1]
         backends = ", ".join(_write_backend(it, is_ipv6=is_ipv6) for it in addresses)
-        where = f"port: {PORTS[way]}, bindTo: [{group_name(1 if is_ipv6 else 0)}]"
-        lines.append(f"- {{name: {way}, {_KEYS[way]}, {where}, backends: [{backends}]}}")
+        where = f"port: {PORT_BY_PATH[path]}, bindTo: [{group_name(1 if is_ipv6 else 0)}]"
+        lines.append(f"- {{name: {path}, {_KEYS[path]}, {where}, backends: [{backends}]}}")
     return evolve(plan, more_balancers=tuple(lines), has_ipv6=is_ipv6)
 
 
@@ -146,10 +150,10 @@ class _Experiment:
         return self.watch.pump(seconds, tick)
 
     def open(self, client: str, ways: Sequence[str], kinds: Sequence[str]) -> list[End]:
-        """Open a connection of each kind on each way."""
+        """Open a connection of each kind on each path in `ways`."""
         host = self.lab.network.hosts[client]
         try:
-            ends = [self.talks.connect(host, self.vip, PORTS[way], way, kind) for way in ways for kind in kinds]
+            ends = [self.talks.connect(host, self.vip, PORT_BY_PATH[way], way, kind) for way in ways for kind in kinds]
         except OSError as error:
             raise KubevipError(f"a client could not connect to {self.vip}: {error}") from error
         if not self.wait(self.timeout, lambda: all(it.heard_at for it in ends)):
@@ -190,7 +194,7 @@ def _open_experiment(lab: Lab, vip: IPv4Address | IPv6Address, timeout: float) -
             talks.serve(lab.network.hosts[name], _BACKEND_PORT)
         for name in lab.nodes:
             lab.network.forward(name)
-            talks.serve(lab.network.hosts[name], PORTS["holder"])
+            talks.serve(lab.network.hosts[name], PORT_BY_PATH["holder"])
         with watch.reading(talks.fileno(), talks.read):
             yield _Experiment(lab, watch, talks, vip, timeout)
 
@@ -198,7 +202,7 @@ def _open_experiment(lab: Lab, vip: IPv4Address | IPv6Address, timeout: float) -
 def measure_connections(
     lab: Lab, show: Show, *, faults: Sequence[str], count: int, timeout: float, is_ipv6: bool, has_nat: bool
 ) -> Connections:
-    """For each fault, open `count` connections on each way, inject the fault, and count the outcomes.
+    """For each fault, open `count` connections on each path, inject the fault, and count the outcomes.
 
     :raises KubevipError: when the nodes are not ready in time, or none takes over.
     """
@@ -207,7 +211,7 @@ def measure_connections(
         client = _add_nat(lab, experiment.vip) if has_nat else lab.client.name
         for fault in faults:
             holder = wait_until_ready(lab, experiment.watch, max(timeout, START_SECONDS))
-            ends = experiment.open(client, [*PORTS], [KINDS[number % len(KINDS)] for number in range(count)])
+            ends = experiment.open(client, [*PORT_BY_PATH], [KINDS[number % len(KINDS)] for number in range(count)])
             experiment.age(holder, len(ends) - count)
             if fault == GROW:
                 _add_backend(lab, is_ipv6=is_ipv6)
@@ -253,7 +257,7 @@ def _count_outcomes(experiment: _Experiment, fault: str, ends: Sequence[End], ta
     experiment.talks.ask()
     experiment.wait(experiment.timeout, lambda: all(it.ended_at or it.has_answered for it in ends))
     outcomes: list[Outcome] = []
-    for way in PORTS:
+    for way in PORT_BY_PATH:
         own = [it for it in ends if it.way == way]
         survived = sum(it.has_answered and not it.ended_at for it in own)
         times = [it.ended_at for it in told & {*own}]

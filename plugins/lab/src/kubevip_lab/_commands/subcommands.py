@@ -18,13 +18,18 @@ from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from attrs import evolve
+from attrs import evolve, frozen
 
 from kubevip.errors import KubevipError
 from kubevip_lab._chaos.chaos import open_chaos
 from kubevip_lab._chaos.checks import plan_balancers
 from kubevip_lab._chaos.rounds import plan_rounds
-from kubevip_lab._commands.connections import PORTS, download_through_power_cut, measure_connections, with_ways
+from kubevip_lab._commands.connections import (
+    PORT_BY_PATH,
+    add_balancers,
+    download_through_power_cut,
+    measure_connections,
+)
 from kubevip_lab._commands.demo import TIMEOUT_SECONDS, demonstrate
 from kubevip_lab._commands.idle import measure_at_rest
 from kubevip_lab._commands.load import run_load
@@ -34,7 +39,7 @@ from kubevip_lab._network.host import DEVICE
 from kubevip_lab._network.lab import IPV6_VIP, VIP, VIP_PORT, open_lab, plan
 from kubevip_lab._rounds.comparison import Comparison
 from kubevip_lab._rounds.failover import measure
-from kubevip_lab._rounds.many import DONE, Many, measure_many
+from kubevip_lab._rounds.many import FAULT_DESCRIPTIONS, Many, measure_many
 from kubevip_lab._subjects.api_server import FIRST_SERVICE, open_api_server
 from kubevip_lab._subjects.bird import ROUTER_ADDRESS, open_router
 from kubevip_lab._subjects.etcd_server import open_etcd_server
@@ -66,7 +71,7 @@ def open_shell(lab: Lab, host: str, directory: Path) -> int:
         raise KubevipError(f"--host: there is no host {host!r}; the hosts are {', '.join(lab.network.hosts)}")
     programs = directory / "bin"
     programs.mkdir()
-    _write_on(programs / "on", lab.network)
+    _write_on_script(programs / "on", lab.network)
     node = lab.nodes[0]
     print(f"This is a shell on {host}; leave it to end the lab. $KUBEVIP_LAB has the nodes' files and logs. Try:")
     print(f"  on {node} ip address show {DEVICE}")
@@ -81,7 +86,7 @@ def open_shell(lab: Lab, host: str, directory: Path) -> int:
     return lab.network.hosts[host].run_interactively([os.environ.get("SHELL", "/bin/sh")], environment)
 
 
-def _write_on(path: Path, network: Network) -> None:
+def _write_on_script(path: Path, network: Network) -> None:
     """Write the script `on`. The namespaces have no names, so it enters them through the descriptors of PID 1."""
     cases = "".join(f"{host.name}) fd={host.namespace} ;;\n" for host in network.hosts.values())
     names = " ".join(network.hosts)
@@ -111,7 +116,7 @@ def demo(args: argparse.Namespace, directory: Path, show: Show) -> Result:
     subdirectory.mkdir(mode=0o700)
     native = argparse.Namespace(**vars(args) | {"format": "native"})
     try:
-        with _lab(native, with_ways(layout, ["direct"]), subdirectory, lambda text: None) as lab:
+        with _lab(native, add_balancers(layout, ["direct"]), subdirectory, lambda text: None) as lab:
             return evolve(result, download=download_through_power_cut(lab, TIMEOUT_SECONDS))
     except KubevipError as error:  # DSR needs kernel features that the rest of the demo does not
         show.report_progress(f"no download by direct server return is shown: {error}")
@@ -119,9 +124,11 @@ def demo(args: argparse.Namespace, directory: Path, show: Show) -> Result:
 
 
 def connections(args: argparse.Namespace, directory: Path, show: Show) -> Result:
-    """Count the open connections that go on, end or hang after each fault."""
+    """Count the open connections that survive, are closed or hang after each fault."""
     show.report_progress(inspect_machine(directory).describe())
-    with _lab(args, with_ways(plan(args.nodes), [*PORTS], is_ipv6=args.ipv6), directory, show.report_progress) as lab:
+    all_paths = list(PORT_BY_PATH)
+    layout = add_balancers(plan(args.nodes), all_paths, is_ipv6=args.ipv6)
+    with _lab(args, layout, directory, show.report_progress) as lab:
         return measure_connections(
             lab,
             show,
@@ -165,22 +172,24 @@ def failover(args: argparse.Namespace, directory: Path, show: Show) -> Result:
 
 
 def many(args: argparse.Namespace, directory: Path, show: Show) -> Result:
-    """Measure how fast many addresses move, of kubevip and perhaps of keepalived."""
+    """Measure how fast kubevip moves many addresses, and with `--against` how fast keepalived does."""
     show.report_progress(inspect_machine(directory).describe())
     layout = plan(args.nodes, backends=0, vips=args.addresses)
-    layout = evolve(layout, is_one_group=args.groups == "one", is_filtered=args.br_netfilter)
+    layout = evolve(layout, is_one_group=args.groups == "one", uses_br_netfilter=args.br_netfilter)
     if args.ipv6:
         layout = evolve(layout, vip=IPV6_VIP, more_vips=tuple(IPV6_VIP + index for index in range(1, args.addresses)))
     vips = (layout.vip, *layout.more_vips)
     if args.election == "k8s":
         layout = evolve(layout, more_vips=(), services=args.addresses, balances_services=True)
         vips = tuple(FIRST_SERVICE + index for index in range(args.addresses))
-    faults = (args.fault or ([] if args.stress else [*DONE])) * args.rounds
+
+    default_faults = [] if args.stress else list(FAULT_DESCRIPTIONS)
+    faults = (args.fault or default_faults) * args.rounds
     measure_case = partial(measure_many, rest_seconds=args.rest, timeout=args.timeout, stress_seconds=args.stress)
     with _lab(args, layout, directory, show.report_progress) as lab:
         cases = [measure_case(lab, show, vips, faults=faults)]
     if args.against:
-        faults = [fault for fault in faults if fault != "kill"]  # its parent process starts it again
+        faults = [fault for fault in faults if fault != "kill"]  # keepalived's parent restarts a killed child
         with open_lab(
             layout, lambda network, layout: prepare_keepalived(network, layout, directory, USUAL_SECONDS)
         ) as lab:
@@ -189,11 +198,12 @@ def many(args: argparse.Namespace, directory: Path, show: Show) -> Result:
 
 
 def chaos(args: argparse.Namespace, directory: Path, show: Show) -> Result:
-    """Play rounds of random faults and maintenance; always write the picture."""
+    """Run rounds of random faults and maintenance, then write an SVG timeline of the holders."""
     seed = int.from_bytes(os.urandom(4), "big") if args.seed is None else args.seed
     is_vrrp = args.election == "vrrp"  # one virtual router elects for one group
     layout = evolve(plan(args.nodes, vips=args.vips), uses_vrrp=is_vrrp, is_one_group=is_vrrp, has_second_device=True)
-    layout = evolve(layout, more_balancers=tuple(balancer.write(layout) for balancer in plan_balancers(layout)[1:]))
+    _, *more_balancers = plan_balancers(layout)  # every lab already has the first load balancer
+    layout = evolve(layout, more_balancers=tuple(balancer.write(layout) for balancer in more_balancers))
     show.report_progress(inspect_machine(directory).describe())
     with _lab(args, layout, directory, show.report_progress) as lab:
         show.report_progress(f"seed {seed}: `--seed {seed}` with the same options gives the same rounds again")
@@ -242,57 +252,95 @@ def _lab(
     report_line: Callable[[str], None] = print,
     peer: str | None = None,
 ) -> Generator[Lab]:
-    """Build a lab of kubevip or of a peer, and print its description."""
-    stack = ExitStack()
-    election = getattr(args, "election", "raft")
-    layout = evolve(layout, is_filtered=args.br_netfilter, uses_vrrp=election == "vrrp")
-    report_line(f"building a network of {len(layout.nodes) + len(layout.backends) + 2} hosts, each a network namespace")
+    """Build the test network, run kubevip or the product `peer` on its nodes, and print what runs where.
 
-    def make(network: Network, layout: Plan) -> Subject:
-        report_line(f"starting {peer or 'kubevip'} on {', '.join(layout.nodes)}")
-        kubeconfig = etcd = None
+    `layout` describes the hosts. Its fields `uses_br_netfilter` and `uses_vrrp` are always taken from the command line.
+    """
+    layout = evolve(layout, uses_br_netfilter=args.br_netfilter, uses_vrrp=_read_election(args) == "vrrp")
+    host_count = len(layout.nodes) + len(layout.backends) + 2  # with the client and the host that probes by ARP
+    report_line(f"building a network of {host_count} hosts, each a network namespace")
+
+    # The servers that the nodes depend on can start only after `open_lab` has built the network, but they must stop
+    # after the nodes. So their stack is entered first, and filled when `open_lab` calls `prepare_subject`.
+    with ExitStack() as servers:
+        setup = _Setup(args=args, directory=directory, peer=peer, servers=servers, report_line=report_line)
+        with (
+            open_lab(layout, setup.prepare_subject) as lab,
+            open_nginx(lab, directory) if layout.follows_nginx else nullcontext(),
+        ):
+            for line in _describe_hosts(lab):
+                report_line(line)
+            yield lab
+
+
+def _read_election(args: argparse.Namespace) -> str:
+    """Return the value of `--election`. Subcommands without that option use raft."""
+    election: str = getattr(args, "election", "raft")
+    return election
+
+
+@frozen(kw_only=True)
+class _Setup:
+    """Prepares the program under test, and starts the servers that it needs: a BGP router, a Kubernetes API or etcd."""
+
+    args: argparse.Namespace
+    directory: Path
+    peer: str | None  # the other product to run, such as "keepalived"; None for kubevip
+    servers: ExitStack  # stops the servers when the lab ends
+    report_line: Callable[[str], None]
+
+    def prepare_subject(self, network: Network, layout: Plan) -> Subject:
+        """Start the servers, and return the program under test. `open_lab` then starts it on the nodes."""
+        self.report_line(f"starting {self.peer or 'kubevip'} on {', '.join(layout.nodes)}")
         if layout.is_routed:
-            stack.enter_context(open_router(network, layout, directory, [IPv4Network(VIP)]))
-            report_line(
-                f"BIRD runs on the router {ROUTER_ADDRESS}; the client reaches {VIP} only by a route that it learns"
-            )
-        needs_api = election == "k8s" if peer is None else PEERS[peer].needs_api
+            self._start_router(network, layout)
+        store = self._start_store(network, layout)
+        if self.peer is not None:
+            return PEERS[self.peer].prepare(network, layout, self.directory, store.kubeconfig)
+        return self._prepare_kubevip(network, layout, store)
+
+    def _start_router(self, network: Network, layout: Plan) -> None:
+        self.servers.enter_context(open_router(network, layout, self.directory, [IPv4Network(VIP)]))
+        self.report_line(
+            f"BIRD runs on the router {ROUTER_ADDRESS}; the client reaches {VIP} only by a route that it learns"
+        )
+
+    def _start_store(self, network: Network, layout: Plan) -> Store:
+        """Start the Kubernetes API server or the etcd server through which the nodes elect, if they need one."""
+        election = _read_election(self.args)
+        needs_api = election == "k8s" if self.peer is None else PEERS[self.peer].needs_api
         if needs_api:
-            api = stack.enter_context(open_api_server(network, directory, services=layout.services))
-            kubeconfig = api.kubeconfig
-            report_line(api.description)
-        elif election == "etcd" and peer is None:
-            etcd = stack.enter_context(open_etcd_server(network, directory))
-            report_line(f"etcd runs at {etcd}")
-        if peer is not None:
-            return PEERS[peer].prepare(network, layout, directory, kubeconfig)
-        file = getattr(args, "config", None)
-        timing = getattr(args, "timing", "default")
-        config = Path(file).resolve() if file else None
-        old_program = getattr(args, "upgrade_from", None)
+            api = self.servers.enter_context(open_api_server(network, self.directory, services=layout.services))
+            self.report_line(api.description)
+            return Store(kubeconfig=api.kubeconfig)
+        if election == "etcd" and self.peer is None:
+            etcd = self.servers.enter_context(open_etcd_server(network, self.directory))
+            self.report_line(f"etcd runs at {etcd}")
+            return Store(etcd=etcd)
+        return Store()
+
+    def _prepare_kubevip(self, network: Network, layout: Plan, store: Store) -> Subject:
+        config_file = getattr(self.args, "config", None)  # only `lab up` has this option
+        old_program = getattr(self.args, "upgrade_from", None)  # only `lab chaos` has this option
+        timing = getattr(self.args, "timing", "default")  # `lab demo` lacks this option
         return prepare_kubevip(
             network,
             layout,
-            directory,
-            args.format,
-            config,
+            self.directory,
+            self.args.format,
+            Path(config_file).resolve() if config_file else None,
             timing,
-            is_insecure=args.insecure,
-            store=Store(kubeconfig=kubeconfig, etcd=etcd),
+            is_insecure=self.args.insecure,
+            store=store,
             program=(old_program,) if old_program else THIS_INSTALLATION,
         )
 
-    with stack, open_lab(layout, make) as lab, open_nginx(lab, directory) if layout.follows_nginx else nullcontext():
-        for line in _description(lab):
-            report_line(line)
-        yield lab
 
-
-def _description(lab: Lab) -> tuple[str, ...]:
+def _describe_hosts(lab: Lab) -> tuple[str, ...]:
     def hosts(names: tuple[str, ...]) -> str:
         return ", ".join(f"{name} {lab.network.hosts[name].address}" for name in names)
 
-    others = (lab.client.name, lab.watcher.name)
+    others = (lab.client.name, lab.arp_probe_host.name)
     if not lab.backends:
         return (f"{lab.subject.name} runs on {hosts(lab.nodes)}",)
     return (

@@ -1,7 +1,8 @@
 """Builds the test network of `kubevip lab`: hosts in network namespaces, connected by one bridge (the switch).
 
 The nodes run the program under test (the subject), which keeps a virtual IP on one of them. The backends are small web
-servers behind its load balancer. The client uses the virtual IP, and the watcher probes it by ARP.
+servers behind its load balancer. The client uses the virtual IP, and the host "watch" sends ARP requests for it
+to see which nodes answer.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ IPV6_VIP = IPV6_SUBNET[100]
 VIP_PORT = 80
 BACKEND_PORT = 8080
 CLIENT = "client"
-WATCHER = "watch"
+ARP_PROBE_HOST = "watch"
 _FIRST_NODE = 11
 _FIRST_BACKEND = 21
 _OTHER_ADDRESSES = 32  # one bit of the address: .11 becomes .43, and .43 becomes .11
@@ -41,7 +42,7 @@ class Plan:
 
     - `more_vips`: further virtual IPs, without load balancers (native format only). Each has its own group, unless
       `is_one_group` is set.
-    - `is_filtered`: the switch uses br_netfilter.
+    - `uses_br_netfilter`: the switch passes frames through the packet filter, as on a machine that runs Docker.
     - `serves_on_nodes`: every node runs a web server, for a subject that has no load balancer.
     - `is_load`: the backends are part of the load, and run at normal priority.
     - `services`: the number of Kubernetes Services to serve. Each has its own address, and with `balances_services` a
@@ -59,7 +60,7 @@ class Plan:
     backends: dict[str, IPv4Address]
     vip: IPv4Address | IPv6Address = VIP
     more_vips: tuple[IPv4Address | IPv6Address, ...] = ()
-    is_filtered: bool = False
+    uses_br_netfilter: bool = False
     is_one_group: bool = False
     serves_on_nodes: bool = False
     is_load: bool = False
@@ -111,9 +112,9 @@ class Lab:
         return self.network.hosts[CLIENT]
 
     @property
-    def watcher(self) -> Host:
+    def arp_probe_host(self) -> Host:
         """The host that sends ARP probes. Probes from the client would refresh the client's neighbour table."""
-        return self.network.hosts[WATCHER]
+        return self.network.hosts[ARP_PROBE_HOST]
 
     def add_spare(self) -> str:
         """Add a host for one more node, with a second interface and no daemon. Return its name."""
@@ -134,12 +135,12 @@ def open_lab(layout: Plan, make_subject: Callable[[Network, Plan], Subject]) -> 
 
     Call this only inside a sandbox (`sandbox.call`).
     """
-    with open_network(is_filtered=layout.is_filtered) as network:
+    with open_network(uses_br_netfilter=layout.uses_br_netfilter) as network:
         for name, address in layout.nodes.items():
             network.add_host(name, address)
             if layout.has_second_device:
                 network.add_second_device(name)
-        for name, address in {CLIENT: SUBNET[2], WATCHER: SUBNET[3], **layout.backends}.items():
+        for name, address in {CLIENT: SUBNET[2], ARP_PROBE_HOST: SUBNET[3], **layout.backends}.items():
             network.add_host(name, address)
         if layout.vip.version == 6 or layout.has_ipv6:
             for name in (*layout.nodes, CLIENT, *layout.backends):

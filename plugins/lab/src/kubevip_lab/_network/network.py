@@ -232,11 +232,11 @@ class Network:
 
 
 @contextmanager
-def open_network(*, is_filtered: bool = False) -> Generator[Network]:
+def open_network(*, uses_br_netfilter: bool = False) -> Generator[Network]:
     """Build an empty network for the block. Afterwards each host disappears with its last process.
 
-    :param is_filtered: pass bridged frames through the packet filter (br_netfilter), as on a hypervisor that also runs
-        Docker or Kubernetes. The filter strips any bytes that follow the packet in its frame.
+    :param uses_br_netfilter: pass bridged frames through the packet filter (br_netfilter), as on a hypervisor that also
+        runs Docker or Kubernetes. The filter strips any bytes that follow the packet in its frame.
     :raises NotPermittedError: the kernel refuses or lacks bridges or veth, or refuses an address.
     """
     if os.getpid() != 1:
@@ -249,7 +249,7 @@ def open_network(*, is_filtered: bool = False) -> Generator[Network]:
                 untyped_route.link("add", ifname=_BRIDGE, kind="bridge")
                 bridge = int(untyped_route.link_lookup(ifname=_BRIDGE)[0])
                 untyped_route.link("set", index=bridge, state="up")
-            _set_filter(is_filtered)
+            _set_filter(uses_br_netfilter)
             network._route = untyped_route
             network._bridge = bridge
             yield network

@@ -30,10 +30,14 @@ def wall_clock_ahead() -> float:
     return clock_gettime(CLOCK_REALTIME) - monotonic()
 
 
-def received_at(ancillary: list[tuple[int, int, bytes]], ahead: float) -> float:
-    """Return the packet's receive time on the monotonic clock, or the current time if it has no timestamp."""
+def received_at(ancillary: list[tuple[int, int, bytes]], clock_offset: float) -> float:
+    """Return the packet's receive time on the monotonic clock, or the current time if it has no timestamp.
+
+    `ancillary` comes from `recvmsg`. Pass `wall_clock_ahead()` as `clock_offset`, which is subtracted from the
+    timestamp. With an offset of 0, the timestamp stays on the wall clock.
+    """
     for level, kind, data in ancillary:
         if level == _SOL_SOCKET and kind == _SO_TIMESTAMPNS:
             seconds, nanoseconds = _STAMP.unpack(data[: _STAMP.size])
-            return float(seconds + nanoseconds / 1e9) - ahead
+            return float(seconds + nanoseconds / 1e9) - clock_offset
     return monotonic()

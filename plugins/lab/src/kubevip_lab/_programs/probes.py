@@ -46,8 +46,8 @@ class ProbeSender(Protocol):
     def send_probe(self, number: int) -> None:
         """Send probe `number`. Never blocks, and does not raise if the target is unreachable."""
 
-    def read_answers(self, ahead: float) -> None:
-        """Record the replies that have arrived. The wall clock is `ahead` seconds ahead of the monotonic clock."""
+    def read_answers(self, clock_offset: float) -> None:
+        """Record the replies that have arrived. `clock_offset` is the wall clock minus the monotonic clock."""
 
 
 class IcmpSender:
@@ -82,7 +82,7 @@ class IcmpSender:
         except OSError:
             pass  # an unsent probe counts as unanswered
 
-    def read_answers(self, ahead: float) -> None:
+    def read_answers(self, clock_offset: float) -> None:
         """Record the echo replies."""
         while True:
             try:
@@ -97,7 +97,7 @@ class IcmpSender:
             identifier, index = struct.unpack_from("!HH", packet, start + 4)
             if identifier == self._id and index < self.COUNT and (sent := self._sent[index]):
                 self._sent[index] = 0.0  # a duplicate is not a second answer
-                received = received_at(ancillary, ahead)
+                received = received_at(ancillary, clock_offset)
                 self._records.add(ANSWERED, self._sender_id, self._number[index], sent, received)
 
 
@@ -133,7 +133,7 @@ class ArpSender:
         except OSError:
             pass  # an unsent probe counts as unanswered
 
-    def read_answers(self, ahead: float) -> None:
+    def read_answers(self, clock_offset: float) -> None:
         """Record the replies of all hosts that claim the address."""
         while True:
             try:
@@ -147,7 +147,7 @@ class ArpSender:
                 continue
             index = frame[41] - self._FIRST
             if 0 <= index < self._COUNT and (sent := self._sent[index]):
-                received = received_at(ancillary, ahead)
+                received = received_at(ancillary, clock_offset)
                 by = frame[22:28].hex().encode()
                 self._records.add(ANSWERED, self._sender_id, self._number[index], sent, received, by)
 
@@ -191,12 +191,12 @@ class HttpSender:
             self._awaiting_reply[fd] = probe
             self.epoll.register(fd, select.EPOLLIN)
 
-    def read_answers(self, ahead: float) -> None:
+    def read_answers(self, clock_offset: float) -> None:
         """Send the request of each connection that has opened, and record the answers."""
         for fd, _ in self.epoll.poll(0):
-            self._advance(fd, monotonic(), ahead)
+            self._advance(fd, monotonic(), clock_offset)
 
-    def _advance(self, fd: int, now: float, ahead: float) -> None:
+    def _advance(self, fd: int, now: float, clock_offset: float) -> None:
         probe = self._connecting.pop(fd, None)
         if probe is not None:
             _, _, connection = probe
@@ -216,7 +216,7 @@ class HttpSender:
                 return
             body = answer.partition(b"\r\n\r\n")[2].strip()
             if body:
-                self._records.add(ANSWERED, 0, number, sent, received_at(ancillary, ahead), body[:16])
+                self._records.add(ANSWERED, 0, number, sent, received_at(ancillary, clock_offset), body[:16])
             connection.close()
 
     def _end(self, probe: tuple[int, float, socket.socket], error: OSError, now: float) -> None:
@@ -240,9 +240,9 @@ def run(senders: list[tuple[ProbeSender, int]], records: Records, interval: floa
             for each in connecting:
                 each.read_answers(wall_clock_ahead())
         now = monotonic()
-        ahead = wall_clock_ahead()
+        clock_offset = wall_clock_ahead()
         for sender, _ in senders:
-            sender.read_answers(ahead)
+            sender.read_answers(clock_offset)
         if now - due > interval / 2:
             records.add(LATE, 0, tick, due, now)
             tick = max(tick, math.floor((now - start) / interval))

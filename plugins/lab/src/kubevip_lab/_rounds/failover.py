@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from attrs import asdict, frozen
 
-from kubevip_lab._network.lab import CLIENT, VIP, WATCHER
+from kubevip_lab._network.lab import ARP_PROBE_HOST, CLIENT, VIP
 from kubevip_lab._rounds.faults import FAULTS
 from kubevip_lab._rounds.round import START_SECONDS, Round, run_round, wait_until_ready
 from kubevip_lab._rounds.timeline import Wire, write_timeline
@@ -138,5 +138,5 @@ def _find_arp_claims(lab: Lab, watch: Watch) -> Iterator[tuple[float, str, str]]
     """Yield when a host began and ceased to answer ARP for the address, in wall-clock seconds."""
     offset = datetime.now(UTC).timestamp() - monotonic()
     for held in stretches(watch.probers["arp"].since(0), watch.interval):
-        yield held.start + offset, WATCHER, f"{lab.node_of(held.host)} answers ARP for {VIP}: first answer"
-        yield held.end + offset, WATCHER, f"{lab.node_of(held.host)} answers ARP for {VIP}: last answer"
+        yield held.start + offset, ARP_PROBE_HOST, f"{lab.node_of(held.host)} answers ARP for {VIP}: first answer"
+        yield held.end + offset, ARP_PROBE_HOST, f"{lab.node_of(held.host)} answers ARP for {VIP}: last answer"

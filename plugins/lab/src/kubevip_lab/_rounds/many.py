@@ -35,7 +35,11 @@ if TYPE_CHECKING:
 
     from kubevip_lab._network.lab import Lab
 
-DONE = {"kill": "control process killed", "crash": "all processes killed, link cut", "term": "stopped (SIGTERM)"}
+FAULT_DESCRIPTIONS = {
+    "kill": "control process killed",
+    "crash": "all processes killed, link cut",
+    "term": "stopped (SIGTERM)",
+}
 """The description of each fault of `plugin.MANY_FAULTS`."""
 
 _BEFORE_SECONDS = 0.3  # the client pings the watched addresses this long before the fault
@@ -124,20 +128,20 @@ def measure_many(
     become_punctual()
     with open_pinger(lab.client, addresses) as pinger:
         show.report_progress(f"{name}: waiting until {len(addresses)} addresses are held")
-        pinger.pump(timeout, lambda: not pinger.outages.due or bool(_ended(lab)))
+        pinger.pump(timeout, lambda: not pinger.outages.due or bool(_describe_exited_daemon(lab)))
         held = len(addresses) - len(pinger.outages.due)
         seconds = max(max(pinger.outages.came) - started, 0.0)
         show.report_progress(f"{name}: {held} of {len(addresses)} addresses held after {seconds:.1f} s")
         case = Case(subject=name, held=held, held_seconds=round(seconds, 2))
         try:
             unheld = len(pinger.outages.due)
-            problem = _ended(lab) or (f"{unheld} addresses are held by no node" if unheld else "")
+            problem = _describe_exited_daemon(lab) or (f"{unheld} addresses are held by no node" if unheld else "")
             if problem:
                 raise KubevipError(f"{problem}{busy_note()}")
             _wait_until_ready(lab, show, pinger, timeout)
-            case = evolve(case, terms=_terms(lab), log_lines=_log_lines(lab))
+            case = evolve(case, terms=_count_elections(lab), log_lines=_count_log_lines(lab))
             if rest_seconds:
-                case = evolve(case, cpu_percent=_at_rest(lab, pinger, rest_seconds))
+                case = evolve(case, cpu_percent=_measure_idle_cpu(lab, pinger, rest_seconds))
                 show.report_progress(f"{name}: at rest all nodes together use {case.cpu_percent} % of a CPU")
             if stress_seconds and isinstance(lab.subject, Kubevip):
                 case = evolve(case, stress=run_stress(lab.subject, lab.client, show, pinger, stress_seconds))
@@ -146,7 +150,7 @@ def measure_many(
                 case = evolve(case, moves=(*case.moves, move_addresses(lab, show, pinger, fault, timeout)))
                 show.report_progress(f"{name}: {_describe_move(case.moves[-1])}")
         except KubevipError as error:
-            case = evolve(case, problem=str(error), log_lines=case.log_lines or _log_lines(lab))
+            case = evolve(case, problem=str(error), log_lines=case.log_lines or _count_log_lines(lab))
             show.report_progress(f"{name}: {error}")
         return case
 
@@ -158,15 +162,18 @@ def move_addresses(lab: Lab, show: Show, pinger: Pinger, fault: str, timeout: fl
     if node is None:
         raise KubevipError(f"{mac.hex(':')} answers for most addresses, and is not a node")
     daemon = lab.subject.daemons[node]
-    terms = _terms(lab)
-    log_lines = _log_lines(lab)
+    terms = _count_elections(lab)
+    log_lines = _count_log_lines(lab)
     tree = daemon.tree()
     control = lab.subject.control_process(node)
+
+    # A node that shuts down with many groups may release them in batches, which the pinger measures differently.
     tenures = lab.subject.counters().tenures if isinstance(lab.subject, Kubevip) else {}
     has_many_groups = sum(holder == node for holder, _ in tenures) > WIDE_SAMPLE
     pinger.watch_over(mac, may_move_in_batches=fault == "term" and has_many_groups)
     pinger.pump(_BEFORE_SECONDS)
     pinger.begin(monotonic())
+
     if fault == "crash":
         _crash(lab, pinger, node, tree)
     elif fault == "kill" and control is not None:
@@ -178,7 +185,8 @@ def move_addresses(lab: Lab, show: Show, pinger: Pinger, fault: str, timeout: fl
     silences = pinger.outages.silences()
     missing = len(pinger.outages.due)
     late_seconds = pinger.late_seconds
-    log_lines = _log_lines(lab) - log_lines
+    log_lines = _count_log_lines(lab) - log_lines
+
     if fault == "crash":
         daemon.reap(tree)
     FAULTS["poweroff" if fault == "crash" else fault].repair(lab, node)
@@ -192,7 +200,7 @@ def move_addresses(lab: Lab, show: Show, pinger: Pinger, fault: str, timeout: fl
         median_ms=round(median(silences) * 1000, 1),
         worst_ms=round(max(silences) * 1000, 1),
         two_holders_ms=round((doubles[-1] - doubles[0]) * 1000 + 1, 1) if doubles else 0.0,
-        terms=_terms(lab) - terms,
+        terms=_count_elections(lab) - terms,
         log_lines=log_lines,
         client_late_ms=round(late_seconds * 1000, 1),
     )
@@ -217,7 +225,7 @@ def _crash(lab: Lab, pinger: Pinger, node: str, tree: Sequence[int]) -> None:
 def _describe_move(move: Move) -> str:
     left = f", {move.missing} did not" if move.missing else ""
     return (
-        f"{DONE[move.fault]}: {move.moved} addresses moved{left}; silent for {move.median_ms:.0f} ms"
+        f"{FAULT_DESCRIPTIONS[move.fault]}: {move.moved} addresses moved{left}; silent for {move.median_ms:.0f} ms"
         f" (median), {move.worst_ms:.0f} ms (worst); two holders for {move.two_holders_ms:.0f} ms;"
         f" terms {move.terms}, log lines {move.log_lines}"
     )
@@ -242,7 +250,7 @@ def _wait_until_ready(lab: Lab, show: Show, pinger: Pinger, seconds: float) -> N
         raise KubevipError(f"the nodes were not ready within {seconds:.0f} s: {trouble}{busy_note()}")
 
 
-def _at_rest(lab: Lab, pinger: Pinger, seconds: float) -> float:
+def _measure_idle_cpu(lab: Lab, pinger: Pinger, seconds: float) -> float:
     """Return the idle CPU usage of all nodes together, in per cent of one CPU."""
     pinger.pause(_SETTLE_SECONDS)
     processes = [pid for daemon in lab.subject.daemons.values() for pid in daemon.tree()]
@@ -253,7 +261,7 @@ def _at_rest(lab: Lab, pinger: Pinger, seconds: float) -> float:
     return round(100 * used / (monotonic() - began), 2)
 
 
-def _ended(lab: Lab) -> str:
+def _describe_exited_daemon(lab: Lab) -> str:
     """Return which daemon has ended, or ""."""
     for node, daemon in lab.subject.daemons.items():
         if daemon.exit_status is not None:
@@ -261,10 +269,10 @@ def _ended(lab: Lab) -> str:
     return ""
 
 
-def _terms(lab: Lab) -> int:
+def _count_elections(lab: Lab) -> int:
     """Return how many elections there have been; other products have none."""
     return lab.subject.counters().term if isinstance(lab.subject, Kubevip) else 0
 
 
-def _log_lines(lab: Lab) -> int:
+def _count_log_lines(lab: Lab) -> int:
     return sum(daemon.log.read_bytes().count(b"\n") for daemon in lab.subject.daemons.values())

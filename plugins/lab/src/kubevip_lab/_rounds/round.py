@@ -36,10 +36,10 @@ START_SECONDS = 30.0
 _MAX_UNREAD = 1000  # a third of a second, at the shortest interval
 _STEADY_SECONDS = 0.3  # for how long replies must arrive before the state counts as stable
 _MAX_SETTLE_SECONDS = 5.0  # on a busy machine the probers themselves may be too slow for a while
-_BEFORE_SECONDS = 0.2
+_BEFORE_SECONDS = 0.2  # replies from this long before the fault are kept
 _PAUSE_SECONDS = 0.05  # between two status requests
 _REPORT_SECONDS = 4.0
-_AFTER_SECONDS = 0.3
+_AFTER_SECONDS = 0.3  # the measurement continues this long after the nodes are ready again
 _FLUSH_SECONDS = 0.1  # longer than a prober buffers its records
 _STAY_SECONDS = 3.0  # after this time, the old holder may count as the new one
 
@@ -107,13 +107,13 @@ def wait_until_ready(
     end = monotonic() + seconds
     last_reported = ""
 
-    def is_worth_checking() -> bool:
+    def is_stable_or_daemon_exited() -> bool:
         return any(daemon.pid is None for daemon in lab.subject.daemons.values()) or (
             len(watch.macs(_STEADY_SECONDS)) == 1 and not watch.unanswered(_STEADY_SECONDS, lab.nodes)
         )
 
     while True:
-        is_steady = watch.pump(min(max(end - monotonic(), 0.0), _REPORT_SECONDS), is_worth_checking)
+        is_steady = watch.pump(min(max(end - monotonic(), 0.0), _REPORT_SECONDS), is_stable_or_daemon_exited)
         lab.subject.revive()
         for node, daemon in lab.subject.daemons.items():
             if daemon.pid is None:
@@ -172,16 +172,18 @@ def run_round(
         report_line(f"{holder} {fault.done}")
         fault.inject(lab, holder)
 
-        def successor() -> str | None:
+        def find_new_holder() -> str | None:
             names = {lab.node_of(mac) for mac in watch.macs(_STEADY_SECONDS)}
             may_be_the_same = fault.may_stay and monotonic() - started > _STAY_SECONDS
             return next((name for name in names if name != holder or may_be_the_same), None)
 
-        is_taken = watch.pump(timeout, lambda: successor() is not None and not watch.unanswered(_STEADY_SECONDS))
-        after = successor() if is_taken else None
+        has_failed_over = watch.pump(
+            timeout, lambda: find_new_holder() is not None and not watch.unanswered(_STEADY_SECONDS)
+        )
+        after = find_new_holder() if has_failed_over else None
         report_line(f"{after} answers now" if after else f"no node took over from {holder} within {timeout:.0f} s")
         watch.pump(hold)
-        watch.pump(_MAX_SETTLE_SECONDS, lambda: not is_taken or not watch.unanswered(_STEADY_SECONDS, others))
+        watch.pump(_MAX_SETTLE_SECONDS, lambda: not has_failed_over or not watch.unanswered(_STEADY_SECONDS, others))
         ended = [each.received for each in held.since(started, CLOSED)] if held else []
 
     unanswered = watch.unanswered(_STEADY_SECONDS, others)

@@ -26,7 +26,7 @@ _ETH_P_ARP = 0x0806
 _SO_RCVBUFFORCE = 33
 _BUFFER_BYTES = 64 << 20
 _OUTGOING = 4  # PACKET_OUTGOING: the switch forwards a frame that was already captured on arrival
-_FLAGS = "FSRPAU"
+_FLAGS = "FSRPAU"  # the initials of the TCP flags, from the lowest bit
 _FIN_SYN_RST = 0b111
 
 
@@ -38,6 +38,7 @@ class Wire:
     """
 
     vip: IPv4Address
+    # Each entry is (wall-clock time, port of the switch, description).
     frames: list[tuple[float, str, str]] = field(factory=list[tuple[float, str, str]])
     _socket: socket.socket = field(init=False)
 
@@ -62,8 +63,10 @@ class Wire:
                 return
             except OSError:
                 continue  # a port went down
-            if address[2] != _OUTGOING and ancillary and (text := describe(frame, self.vip)):
-                self.frames.append((received_at(ancillary, ahead=0.0), address[0], text))
+            interface, _, packet_type, *_ = address
+            if packet_type != _OUTGOING and ancillary and (text := describe(frame, self.vip)):
+                # No offset: the time stays on the wall clock, which the nodes' logs use too.
+                self.frames.append((received_at(ancillary, clock_offset=0.0), interface, text))
 
     def close(self) -> None:
         """Close the socket."""
@@ -74,15 +77,28 @@ def describe(frame: bytes, vip: IPv4Address) -> str:
     """Describe a frame in one line; "" for a frame that a timeline leaves out."""
     (kind,) = struct.unpack_from("!H", frame, 12)
     if kind == _ETH_P_ARP and len(frame) >= 42:
-        (operation,) = struct.unpack_from("!H", frame, 20)
-        sender = IPv4Address(frame[28:32])
-        target = IPv4Address(frame[38:42])
-        if sender == target == vip:
-            return f"arp announcement of {vip}, {'request' if operation == 1 else 'reply'} form"
-        return f"arp probe for {vip}" if (operation, sender, target) == (1, IPv4Address(0), vip) else ""
-    if kind != _ETH_P_IP or len(frame) < 34:
-        return ""
-    start = 14 + (frame[14] & 0x0F) * 4
+        return _describe_arp(frame, vip)
+    if kind == _ETH_P_IP and len(frame) >= 34:
+        return _describe_ipv4(frame, vip)
+    return ""
+
+
+def _describe_arp(frame: bytes, vip: IPv4Address) -> str:
+    """Describe a gratuitous ARP or an ARP probe (RFC 5227) for the virtual IP; "" for other ARP frames."""
+    (operation,) = struct.unpack_from("!H", frame, 20)
+    is_request = operation == 1
+    sender = IPv4Address(frame[28:32])
+    target = IPv4Address(frame[38:42])
+    if sender == target == vip:
+        return f"arp announcement of {vip}, {'request' if is_request else 'reply'} form"
+    if is_request and sender.is_unspecified and target == vip:
+        return f"arp probe for {vip}"
+    return ""
+
+
+def _describe_ipv4(frame: bytes, vip: IPv4Address) -> str:
+    """Describe an ICMP message, or a TCP segment that is not client traffic, such as raft's; otherwise return ""."""
+    start = 14 + (frame[14] & 0x0F) * 4  # after the Ethernet header (14 bytes) and the IP header
     source = IPv4Address(frame[26:30])
     target = IPv4Address(frame[30:34])
     if frame[23] == socket.IPPROTO_ICMP:

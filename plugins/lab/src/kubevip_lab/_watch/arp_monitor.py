@@ -129,7 +129,7 @@ def open_arp_monitor(
     senders = dict[str, tuple[str, str, str]]()
 
     def add_prober(kind: str, node: str, address: IPv4Address) -> None:
-        sender, every = (lab.network.spy_socket(node), _SPY_EVERY) if node else (arp_socket(lab.watcher), 1)
+        sender, every = (lab.network.spy_socket(node), _SPY_EVERY) if node else (arp_socket(lab.arp_probe_host), 1)
         specs.append(ProbeSpec(f"{kind} {node} {address}", "arp", sender, every, address))
         senders[specs[-1].name] = kind, node, str(address)
 

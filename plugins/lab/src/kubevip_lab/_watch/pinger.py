@@ -63,7 +63,7 @@ _SO_SNDBUFFORCE = 32
 _SO_RCVBUFFORCE = 33
 _BROADCAST = b"\xff" * 6
 _NO_HOLDER = b""
-_SURVEY = 1  # the identifier of a probe to all nodes; others have 0
+_BROADCAST_ID = 1  # the ICMP identifier of a broadcast ping; other pings have 0
 
 
 class Outages:
@@ -116,6 +116,9 @@ class Outages:
         if self._may_move_in_batches and not self.due and self._moved_in_batches():
             last = max(self.came) - max(self._left_at[index] for index in self.places)
             return [*(self.gaps[index] for index in self.sample), last]
+
+        # Only sampled addresses are pinged often enough to show when their outage began. Every other address takes
+        # that time from the `nearest` sampled address before it in the list.
         now = monotonic()
         found = list[float]()
         sampled = iter([*self.sample, len(self._last)])
@@ -147,16 +150,16 @@ class Pinger:
         count = len(addresses)
         self._pings = pings_of(addresses[0])
         with host.entered():
-            self._sockets = [_packets(kind) for kind in self._pings.kinds]
+            self._sockets = [_open_packet_socket(kind) for kind in self._pings.kinds]
         mac = self._sockets[0].getsockname()[4]
         source = (host.address if addresses[0].version == 4 else host.ipv6_address).packed
         self._index_of = {address.packed: index for index, address in enumerate(addresses)}
         heads = [self._pings.head(mac, source, address.packed) for address in addresses]
         self._probes = [head + self._pings.probe(0, 0, base) for head, base in heads]
         self._heads = heads
-        self._surveyed = cycle(range(count))
+        self._broadcast_targets = cycle(range(count))
         self._sequence = 0
-        self._answered_by: dict[tuple[int, int], bytes] = {}  # to the newest probes to all nodes
+        self._answered_by: dict[tuple[int, int], bytes] = {}  # who first replied to each recent broadcast ping
         self._tick = 0
         self._next = monotonic()
         self.holders = [_NO_HOLDER] * count
@@ -218,12 +221,12 @@ class Pinger:
         self._tick += 1
         for index in islice(self._sampled, min(SAMPLED, len(self.outages.sample))):
             self._send(index)
-        for index in islice(self._surveyed, min(SURVEYED, len(self.last))):
+        for index in islice(self._broadcast_targets, min(SURVEYED, len(self.last))):
             self._sequence = (self._sequence + 1) % 0x4000
             self.open_probes += 1
             head, base = self._heads[index]
             with suppress(OSError):
-                self._sockets[0].send(_BROADCAST + head + self._pings.probe(_SURVEY, self._sequence, base))
+                self._sockets[0].send(_BROADCAST + head + self._pings.probe(_BROADCAST_ID, self._sequence, base))
         if self._tick % _RETRY_TICKS == 0:
             for index in islice(tuple(self.awaited), _MAX_RETRIES_AT_ONCE):
                 self._send(index)
@@ -235,8 +238,8 @@ class Pinger:
 
     def _listen(self, sockets: Iterable[socket.socket]) -> None:
         """Read answers and announcements."""
-        ahead = wall_clock_ahead()
-        for frame, ancillary, *_ in (each for packets in sockets for each in _received(packets)):
+        clock_offset = wall_clock_ahead()
+        for frame, ancillary, *_ in (each for packets in sockets for each in _receive_all(packets)):
             received = self._pings.read(frame)
             index = None if received is None else self._index_of.get(received.address)
             if received is None or index is None:
@@ -244,19 +247,27 @@ class Pinger:
             if received.is_announcement:
                 self._learn(index, received.holder)
                 continue
-            at = received_at(ancillary, ahead)
-            if received.identifier == _SURVEY:
-                key = index, received.number
-                self.open_probes -= key not in self._answered_by
-                if self._answered_by.setdefault(key, received.holder) != received.holder:
-                    self.doubles.append(at)
-                if len(self._answered_by) > 1000:
-                    self._answered_by.pop(next(iter(self._answered_by)))
-                if self.holders[index] != received.holder and at - self.last[index] > FORGET_SECONDS:
-                    self.holders[index] = received.holder
+            at = received_at(ancillary, clock_offset)
+            if received.identifier == _BROADCAST_ID:
+                self._record_broadcast_reply(index, received.number, received.holder, at)
             if received.holder == self.holders[index]:
                 self.outages.record_answer(index, received.holder, at)
                 self.awaited.discard(index)
+
+    def _record_broadcast_reply(self, index: int, sequence: int, holder: bytes, at: float) -> None:
+        """Detect a split brain, and learn the holder of an address that moved without an announcement."""
+        ping = index, sequence
+        if ping not in self._answered_by:
+            self._answered_by[ping] = holder
+            self.open_probes -= 1
+        elif self._answered_by[ping] != holder:
+            self.doubles.append(at)
+        if len(self._answered_by) > 1000:
+            oldest = next(iter(self._answered_by))
+            del self._answered_by[oldest]
+
+        if self.holders[index] != holder and at - self.last[index] > FORGET_SECONDS:
+            self.holders[index] = holder
 
     def _learn(self, index: int, holder: bytes) -> None:
         """If a new host announced the address, update the neighbour table and ping the address at once."""
@@ -267,7 +278,7 @@ class Pinger:
 
     def _drop_unread(self) -> None:
         for each in self._sockets:
-            _received(each)
+            _receive_all(each)
         self._next = monotonic()
 
 
@@ -281,7 +292,7 @@ def open_pinger(host: Host, addresses: Sequence[IPv4Address | IPv6Address]) -> G
         pinger.close()
 
 
-def _packets(kind: int) -> socket.socket:
+def _open_packet_socket(kind: int) -> socket.socket:
     """Return a socket of this namespace for frames of one kind, with room for an answer of each address."""
     packets = socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_NONBLOCK, 0)
     for option in (socket.SO_RCVBUF, _SO_RCVBUFFORCE, socket.SO_SNDBUF, _SO_SNDBUFFORCE):
@@ -292,7 +303,7 @@ def _packets(kind: int) -> socket.socket:
     return packets
 
 
-def _received(packets: socket.socket) -> deque[tuple[bytes, list[tuple[int, int, bytes]], int, object]]:
+def _receive_all(packets: socket.socket) -> deque[tuple[bytes, list[tuple[int, int, bytes]], int, object]]:
     """Return the frames that have arrived. For speed, the receive loop runs in C."""
     inbox: deque[tuple[bytes, list[tuple[int, int, bytes]], int, object]] = deque()
     with suppress(BlockingIOError):

@@ -99,7 +99,7 @@ class Feed:
 class Watch:
     """The running probers by name. Created by `open_watch`.
 
-    "icmp" and "http" probe from the client, and "arp" from the watcher. "icmp n1" and so on probe from the nodes,
+    "icmp" and "http" probe from the client, and "arp" from a separate host. "icmp n1" and so on probe from the nodes,
     because a node that does not hold the address is a client too. `interval` is the time between two probes in seconds;
     the nodes probe at most every 10 ms.
     """
@@ -219,7 +219,7 @@ def open_watch(lab: Lab, interval: float) -> Generator[Watch]:
     node_every = max(round(_NODE_INTERVAL_SECONDS / interval), 1)
     specs = [
         ProbeSpec("icmp", "icmp", icmp_socket(lab.client), 1, VIP),
-        ProbeSpec("arp", "arp", arp_socket(lab.watcher), 1, VIP),
+        ProbeSpec("arp", "arp", arp_socket(lab.arp_probe_host), 1, VIP),
     ]
     for node in lab.nodes:
         specs.append(ProbeSpec(f"icmp {node}", "icmp", icmp_socket(lab.network.hosts[node]), node_every, VIP))
