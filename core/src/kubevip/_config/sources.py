@@ -48,7 +48,10 @@ _NOTHING = Desired()
 
 
 class _Reloads:
-    """Asks the sources to read again, and waits for their results. Only a file has to give a result."""
+    """Asks the sources to read again, so that `kubevip reload` can say whether the new configuration was accepted.
+
+    It waits only for sources that read a file. Other sources, such as Kubernetes, need not answer the request.
+    """
 
     def __init__(self, files: Iterable[str]) -> None:
         self.requests = Latest(0)
@@ -116,7 +119,7 @@ class Sources:
         self._validate_text = validate_text or partial(_validate_names, registry)
         self._snapshots: dict[str, Desired] = dict(loaded or {})  # the newest good snapshot of each source
         self._merged: dict[str, Desired] = {}  # the snapshots that are in `wanted`
-        self._recovered: set[str] = set()  # sources that are good again, perhaps with their old configuration
+        self._recovered: set[str] = set()  # sources that published after a refusal; reported even if unchanged
         self._changed = Event()
         self._reloads = _Reloads(self._snapshots)
         self._reports = ConfigReports(report, notify)
@@ -163,7 +166,8 @@ class Sources:
             self._reloads.add_file(name)
         else:  # a file may have had this name before
             self._reloads.remove_files(lambda file: file == name)
-        # A source skips a text whose digest it gets as `known`. Pass none if a reload may be waiting for its result.
+        # A source does not publish a text whose digest it gets as `known`. `kubevip reload` would then wait in vain
+        # for a result, so pass no digest after a reload or a refusal.
         must_read = name in self._reports.refusals or self._reloads.requests.value > 0
         feed = Feed(
             publish=partial(self._publish, name),
@@ -175,7 +179,7 @@ class Sources:
         )
         try:
             await source.run(feed)
-        except ImportError as error:  # a module that is loaded late belongs to another version than the rest
+        except ImportError as error:  # the package was upgraded on disk, and a late import got the new version
             if self._reloads.is_file(name):
                 why = f"cannot be validated ({error}); if kubevip was upgraded, run: kubevip reload --upgrade"
                 self._reject(name, [Problem(place=Place(file="the configuration file"), message=why)])
@@ -207,7 +211,7 @@ class Sources:
 
     @property
     def refused(self) -> Refusal | None:
-        """The newest refusal that no good configuration has followed."""
+        """The newest refusal whose source has not published a valid snapshot since then."""
         return max(self._reports.refusals.values(), key=lambda refusal: refusal.at, default=None)
 
     @property

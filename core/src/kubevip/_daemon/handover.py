@@ -51,7 +51,7 @@ FORMAT = 1
 FORMATS = (FORMAT, 2)
 LIMIT = 1 << 26  # bytes of the file; ten thousand addresses take some three million
 
-#: How long the trial start of the new version may take, and how much time its real start gets for each such second.
+#: How long the trial start of the new version may take. If the trial took 3 s, the real start gets 5 x 3 = 15 s.
 TRIAL_SECONDS = 40.0
 SECONDS_PER_TRIAL = 5.0
 #: The limits of the time for which addresses stay up without this process. If the node loses power during that time,

@@ -39,7 +39,7 @@ class Command(enum.Enum):
     """A request from the keeper."""
 
     STOP = "stop"
-    """Withdraw, release, exit with status 0. Also when the keeper is gone."""
+    """Withdraw the addresses, release the leases, and exit with status 0. The keeper's death also causes this."""
     RELOAD = "reload"
     """Read the configuration again."""
     DUMP_STATUS = "dump status"
@@ -107,7 +107,7 @@ class KeeperLink:
             os.set_inheritable(fd, False)
             os.set_blocking(fd, False)
         self._unsent = b""  # the rest of a line that the pipe took in part
-        self._waiting: dict[object, bytes] = {}  # the newest line on each subject, so it cannot grow without bound
+        self._waiting: dict[object, bytes] = {}  # queued lines by subject, such as one cleanup action; the newest wins
         self._has_waiting = Event()
         self._hang_seconds = protocol.START_HANG_SECONDS
 
@@ -133,7 +133,7 @@ class KeeperLink:
         return cls(read_fd, write_fd, (owed_fds[0], owed_fds[1]), int(incarnation), kept, lock)
 
     def pass_on(self) -> tuple[dict[str, str], tuple[int, ...]]:
-        """Return variables and descriptors that make another program this process's successor, for execve(2).
+        """Return the variables and descriptors by which the new version keeps this link after an upgrade's execve(2).
 
         :raises BlockingIOError: when the keeper has not read all messages yet.
         """

@@ -334,8 +334,8 @@ class ListenerTask:
         self._is_down = True
         reason = describe_error(error)
         self._update_status(ListenerHealth(problem=reason))
-        # The failure counts as lost clients only if other nodes know whether they would fail, too. They cannot know
-        # that if the proxy opens a bound listener only during a failover.
+        # Suppose that the port is in use on all nodes. If a proxy opens the port only during a failover, the standby
+        # nodes look healthy, and the group would move in vain. Only a failure that they notice too counts as a loss.
         loses_clients = not self._is_bound or supports(self._proxy.content.value, SupportsStandby)
         self._reports.update_fitness(reason, lost=loses_clients)
         self.settled.set()

@@ -125,12 +125,7 @@ class Reconciler:
     async def _apply(self, tg: TaskGroup, touched: Iterable[Key]) -> None:
         """Make the tasks of the `touched` keys match the wanted units."""
         wanted, running = await self._reconfigure(touched)
-        # A unit that was only renamed keeps its task, if the task can apply the new name.
-        renamed = find_renamed(wanted, running)
-        for key, new_key in tuple(renamed.items()):
-            if self._running[key].reconfigure(wanted[new_key]):
-                self._running[new_key] = self._running.pop(key)
-                del wanted[new_key], running[key], renamed[key]
+        renamed = self._rename_in_place(wanted, running)
         todo = plan(wanted, running)
         for key in (*todo.restart, *todo.replace, *renamed):
             before = item_of(running[key])
@@ -147,6 +142,19 @@ class Reconciler:
             self._running[key].update(wanted[key])
         for key in todo.replace:
             await self._replace(tg, key, wanted[key])
+
+    def _rename_in_place(self, wanted: dict[Key, Unit], running: dict[Key, Unit]) -> dict[Key, Key]:
+        """Let each renamed unit keep its task if it can, and remove that unit from `wanted` and `running`.
+
+        Renaming the load balancer "web" to "shop" then closes no connection. Returns the new keys of the renamed units
+        that need a restart, by their old keys.
+        """
+        renamed = find_renamed(wanted, running)
+        for key, new_key in tuple(renamed.items()):
+            if self._running[key].reconfigure(wanted[new_key]):
+                self._running[new_key] = self._running.pop(key)
+                del wanted[new_key], running[key], renamed[key]
+        return renamed
 
     async def _reconfigure(self, touched: Iterable[Key]) -> tuple[dict[Key, Unit], dict[Key, Unit]]:
         """Offer each changed unit to its task; return the wanted and the running units that still differ."""
@@ -166,8 +174,8 @@ class Reconciler:
     async def _start_all(self, tg: TaskGroup, units: Mapping[Key, Unit]) -> None:
         """Start services, then their users, then candidacies. With many units, each stage must finish first.
 
-        An election that started during the work for thousands of addresses would find its disk slow, and lose its
-        groups.
+        Preparing thousands of addresses keeps the process busy for seconds. If the node became a candidate meanwhile,
+        its election would miss its deadlines, and lose the groups that it had just won.
         """
         for _, keys in groupby(sorted(units, key=start_stage), start_stage):
             tasks = [self._start(tg, key, units[key]) async for key in in_turns(keys, TASKS_PER_TURN)]
@@ -225,7 +233,7 @@ class Reconciler:
         """Cancel all tasks of these types, and wait until they have ended."""
         tasks = [task for task, key in self._draining.items() if type_of(key) in types]
         tasks += [self._running.pop(key) for key in tuple(self._running) if type_of(key) in types]
-        async for task in in_turns(tasks, per_turn):  # in portions, so that this node can still vote
+        async for task in in_turns(tasks, per_turn):  # a few at a time, so that the election can still answer its peers
             task.cancel()
         for task in tasks:
             await task.done.wait()

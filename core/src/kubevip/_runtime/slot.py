@@ -3,6 +3,9 @@
 The owner calls `put`. A user calls `while_filled(guarded)`, which runs the function `guarded` whenever the slot has
 content. When the content is replaced, the slot cancels all work that uses the old content, and the owner can wait until
 that work has finished. The slot outlives its content, so its users continue with the next content and need no restart.
+
+For example, the task of a virtual IP uses the plugin "arp" through a slot. When a reload restarts that plugin, the slot
+cancels the task's `guarded` function, and calls it again with the new plugin object.
 """
 
 from __future__ import annotations

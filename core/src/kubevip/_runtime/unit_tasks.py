@@ -79,7 +79,15 @@ class SharedState:
 
 
 class UnitTask(ABC, Generic[UnitT]):
-    """The task that runs one unit. `unit` is the value in effect, and `done` is set when the task has ended."""
+    """The task that runs one unit. `unit` is the value in effect, and `done` is set when the task has ended.
+
+    After an edit, the reconciler first calls `reconfigure`. If a difference remains, `plan.py` chooses an action:
+    - `update`, for example when a virtual IP gets another load balancer;
+    - a replacement, when a virtual IP gets another address: `retire` the old task, start the new task,
+      `wait_until_serving`, and `stop` the old task;
+    - a restart: `stop` the old task, and start the new task.
+    A unit that was deleted gets `stop` and `forget`.
+    """
 
     def __init__(self, unit: UnitT, shared: SharedState) -> None:
         self.unit = unit
