@@ -129,7 +129,9 @@ class Chaos:
         refused = sum(it.sent >= start for it in self.client.since(start, REFUSED))
         if not failure and refused and promises_no_refusal(self.cluster, planned.action):
             failure = f"{refused} connections to {VIP}:{VIP_PORT} were refused or reset"
-        for overlap in self.cluster.monitor.overlaps()[:1]:
+        overlaps = self.cluster.monitor.overlaps()
+        if overlaps:  # a split brain matters more than any other failure
+            overlap = overlaps[0]
             failure = f"{' and '.join(overlap.hosts)} held {overlap.address} at the same time"
         outcome = Outcome(
             round=planned,
@@ -146,7 +148,7 @@ class Chaos:
         return not failure
 
     def _carry_out(self, planned: Round) -> str:
-        """Return why the round failed, or ""."""
+        """Run the round's action, and wait until the nodes are ready. Return why the round failed, or ""."""
         cluster = self.cluster
         try:
             if planned.is_holder:
@@ -168,6 +170,7 @@ class Chaos:
         return ""
 
     def _inject_faults(self, planned: Round) -> None:
+        """Run the random faults of a round, and record them with times relative to the start of the whole run."""
         offset = monotonic() - self._start
         for step in planned.steps:
             until = None if step.until is None else step.until + offset

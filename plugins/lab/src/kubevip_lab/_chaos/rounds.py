@@ -23,12 +23,12 @@ if TYPE_CHECKING:
 FAULT_SECONDS = 8.0
 """How long a round of random faults lasts."""
 
-_MIN_MEMBERS = 3  # raft refuses a file with two members
+_MIN_MEMBERS = 3  # raft refuses a configuration with two members
 _COPIES = {"faults": 3, "failover": 2}  # in the deck; every other action is in it once
 _ACTIONS_ON_ALL_MEMBERS = ("faults", "failover", "edit", "reload", "reboot")
 _ACTIONS_THAT_POWER_OFF = ("reinstall", "reinstall-quorum", "replace", "recover", "reboot")
 _ACTIONS_ON_A_HOLDER = ("restart", "reinstall", "replace", "remove", "drain", "flush", "delete-interface")
-_VRRP_LACKS = ("move", *PARTITIONS)  # VRRP has no such command, and promises nothing in a partition
+_NOT_WITH_VRRP = ("move", *PARTITIONS)  # VRRP has no move command, and allows a split brain in a partition
 
 
 @frozen(kw_only=True)
@@ -69,7 +69,8 @@ def plan_rounds(
     while any(planner.find_candidates(action) for action in deck):
         random.shuffle(deck)
         remaining = [*deck]
-        while action := next(filter(planner.find_candidates, remaining), None):  # a rollback waits for an upgrade
+        # Take the first action that is possible now. For example, a rollback is possible only after an upgrade.
+        while action := next(filter(planner.find_candidates, remaining), None):
             remaining.remove(action)
             yield planner.plan(next(numbers), action)
 
@@ -137,7 +138,7 @@ class _Planner:
 
     def _choose_faults(self) -> tuple[Step, ...]:
         steps = schedule(self.random.getrandbits(32), self.members, FAULT_SECONDS, self.addresses)
-        return tuple(step for step in steps if self.election != "vrrp" or step.fault not in _VRRP_LACKS)
+        return tuple(step for step in steps if self.election != "vrrp" or step.fault not in _NOT_WITH_VRRP)
 
     def _toss_coin(self) -> bool:
         return self.random.random() < 0.5

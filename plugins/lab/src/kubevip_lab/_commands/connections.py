@@ -160,8 +160,11 @@ class _Experiment:
             raise KubevipError(f"no answer on the ways {', '.join({it.way for it in ends if not it.heard_at})}")
         return ends
 
-    def age(self, holder: str, listed: int) -> None:
-        """Let the connections age, and wait until each other node knows at least `listed` of them."""
+    def wait_until_shared(self, holder: str, listed: int) -> None:
+        """Wait a few seconds, and then until each other node knows at least `listed` of the holder's connections.
+
+        The holder sends the list of its connections to the other nodes, so that the next holder can reset them.
+        """
         subject = self.lab.subject
         end = monotonic() + self.timeout
         assert isinstance(subject, Kubevip)
@@ -212,15 +215,15 @@ def measure_connections(
         for fault in faults:
             holder = wait_until_ready(lab, experiment.watch, max(timeout, START_SECONDS))
             ends = experiment.open(client, [*PORT_BY_PATH], [KINDS[number % len(KINDS)] for number in range(count)])
-            experiment.age(holder, len(ends) - count)
+            experiment.wait_until_shared(holder, len(ends) - count)
             if fault == GROW:
                 _add_backend(lab, is_ipv6=is_ipv6)
                 experiment.wait(_AGE_SECONDS)
-                _, taken_at = experiment.inject_fault("move", holder)
+                _, failover_at = experiment.inject_fault("move", holder)
                 experiment.inject_fault("move", wait_until_ready(lab, experiment.watch, timeout))
             else:
-                _, taken_at = experiment.inject_fault(fault, holder)
-            found = _count_outcomes(experiment, fault, ends, taken_at)
+                _, failover_at = experiment.inject_fault(fault, holder)
+            found = _count_outcomes(experiment, fault, ends, failover_at)
             description = "a backend added, two moves" if fault == GROW else f"{holder} {FAULTS[fault].done}"
             if not outcomes:
                 show.report_progress(table_line(_HEADINGS, _WIDTHS))
@@ -250,8 +253,12 @@ def download_through_power_cut(lab: Lab, timeout: float) -> Download:
         return Download(megabytes=megabytes, pause_ms=pause_ms, has_survived=end.received_bytes > enough)
 
 
-def _count_outcomes(experiment: _Experiment, fault: str, ends: Sequence[End], taken_at: float) -> list[Outcome]:
-    """Wait for the clients that get FIN or RST without sending. Then test whether the other connections work."""
+def _count_outcomes(experiment: _Experiment, fault: str, ends: Sequence[End], failover_at: float) -> list[Outcome]:
+    """Wait for the clients that get FIN or RST without sending. Then test whether the other connections work.
+
+    `ends` has the client side of each connection. A client that learns of the failure only when it sends a request
+    counts as hung, because an idle client would have waited forever.
+    """
     experiment.wait(experiment.timeout, lambda: all(it.ended_at or it.way == "direct" for it in ends))
     told = {it for it in ends if it.ended_at}
     experiment.talks.ask()
@@ -261,7 +268,7 @@ def _count_outcomes(experiment: _Experiment, fault: str, ends: Sequence[End], ta
         own = [it for it in ends if it.way == way]
         survived = sum(it.has_answered and not it.ended_at for it in own)
         times = [it.ended_at for it in told & {*own}]
-        told_ms = round(1000 * (max([taken_at, *times]) - taken_at), 1)
+        told_ms = round(1000 * (max([failover_at, *times]) - failover_at), 1)
         hung = len(own) - survived - len(times)
         outcomes.append(Outcome(fault=fault, way=way, survived=survived, told=len(times), hung=hung, told_ms=told_ms))
     return outcomes

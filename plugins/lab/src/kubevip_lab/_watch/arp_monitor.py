@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from kubevip_lab._network.lab import Lab
 
 INTERVAL_SECONDS = 0.002
-_SPY_EVERY = 2
+_SPY_EVERY = 2  # a spy interface is probed in every second interval
 _COLLECT_SECONDS = 0.25
 _STEADY_SECONDS = 0.3
 _STEADY_PROBES = 3
@@ -49,6 +49,7 @@ class ArpMonitor:
     own: Tracker = field(factory=Tracker)
     wire: Tracker = field(factory=Tracker)
     late_seconds: float = 0.0
+    # The time of the latest reply on the switch, by (address, host).
     _latest: dict[tuple[str, str], float] = field(factory=dict[tuple[str, str], float])
     _collected_at: float = 0.0
 
@@ -63,7 +64,7 @@ class ArpMonitor:
                 return is_done
 
     def wait_until_ready(self, seconds: float) -> None:
-        """Watch until each address has one holder and all nodes take part.
+        """Watch until each address has one holder and all nodes are ready.
 
         :raises KubevipError: that takes longer than `seconds`.
         """
@@ -87,7 +88,7 @@ class ArpMonitor:
         return self.lab.subject.trouble()
 
     def find_holders(self, vip: IPv4Address) -> list[str]:
-        """Return the hosts that answered for an address on the wire in the last moments that were watched."""
+        """Return the hosts that answered for an address on the switch in the last 0.3 s or three probes."""
         start = self._collected_at - max(_STEADY_SECONDS, _STEADY_PROBES * self.watch.interval)
         return [host for (address, host), at in self._latest.items() if address == str(vip) and at > start]
 
@@ -100,6 +101,7 @@ class ArpMonitor:
         return self.held.stretches()
 
     def _collect(self) -> None:
+        """Move the probers' new records into the trackers."""
         self._collected_at = monotonic()
         trackers = {"spy": self.held, "own": self.own, "wire": self.wire}
         for name, (kind, node, address) in self.senders.items():
