@@ -83,7 +83,7 @@ class LocalResponses:
     def _read_page(self, line: Statement | None) -> Section:
         """Return the status and text of an error file, or {} if it is HAProxy's default page or is unusable.
 
-        `line` is such as `errorfile 503 /etc/haproxy/503.http`. The file holds a complete HTTP response.
+        An example is `errorfile 503 /etc/haproxy/503.http`. The file holds a complete HTTP response.
         """
         if line is None:
             return {}

@@ -121,7 +121,7 @@ def _write_server(server: Statement, name: str, endpoint: tuple[str, int], weigh
 def read_connection_mode(proxy: Statement) -> str:
     """Return a proxy's HTTP connection mode, such as "http-keep-alive". The last option wins.
 
-    The lines are such as `option http-server-close` and `no option httpclose`.
+    Example lines are `option http-server-close` and `no option httpclose`.
     """
     mode = "http-keep-alive"
     for line in proxy.take(*(f"{start} {it}" for start in ("option", "no option") for it in _MODES)):
@@ -276,7 +276,7 @@ def _read_limits(frontend: Proxy, backend: Proxy, draft: Draft) -> Section:
 def _read_balance(backend: Statement, draft: Draft) -> Section:
     """Return the keys for the balancing algorithm, and for sticky sessions by source address.
 
-    The lines are such as `balance leastconn` and `stick on src`.
+    Example lines are `balance leastconn` and `stick on src`.
     """
     balance = backend.last("balance")
     algorithm = (balance and balance.word(1)) or "roundrobin"
@@ -299,7 +299,7 @@ def _read_balance(backend: Statement, draft: Draft) -> Section:
 def _read_cookie(backend: Statement, values: list[str], draft: Draft) -> str:
     """Return the name of the sticky-session cookie, or "" if there is none. `values` has each server's value.
 
-    The line is such as `cookie SERVERID insert indirect`, and a server's value is its option `cookie web1`.
+    An example is `cookie SERVERID insert indirect`, and a server's value is its option `cookie web1`.
     """
     line = backend.last("cookie")
     if line is None:

@@ -136,7 +136,7 @@ class Balancer:
         return rejected + [tests for it in own for tests in it]
 
     def _read_max_connections(self) -> int | None:
-        """Return the lower limit of the `maxconn 2000` lines of the frontend and of `global`, if any."""
+        """Return the smaller `maxconn` of the frontend and of `global`; None if neither has one."""
         lines = [it.last("maxconn") for it in (self._frontend.settings, self._settings)]
         limits = [limit for it in lines if (limit := self._draft.read_integer(it, 0, 10**9))]
         return min(*limits, 10**6) if limits else None

@@ -52,7 +52,7 @@ class Bind:
 def read_binds(frontend: Proxy, settings: Statement, draft: Draft, *, is_http: bool) -> list[Bind]:
     """Return one bind for each combination of port and TLS settings. `settings` has the lines of `global`.
 
-    A line is such as `bind 10.0.0.1:443,10.0.0.2:443 ssl crt /etc/ssl/site.pem`.
+    An example is `bind 10.0.0.1:443,10.0.0.2:443 ssl crt /etc/ssl/site.pem`.
     """
     section = frontend.section
     lines = frontend.settings.take("bind")
@@ -104,7 +104,7 @@ def _read_ports(bind: Statement, text: str, draft: Draft) -> Iterator[tuple[int,
 def _read_tls(bind: Statement, settings: Statement, draft: Draft, *, is_http: bool) -> Section | None:
     """Return the key `tls`, or None if the port must be dropped because an option cannot be converted.
 
-    The options are such as `ssl crt /etc/ssl/site.pem verify required ca-file /etc/ssl/ca.pem`. Return {} for a port
+    Example options are `ssl crt /etc/ssl/site.pem verify required ca-file /etc/ssl/ca.pem`. Return {} for a port
     without `ssl`.
     """
     line = Statement(bind.words, bind.file, bind.line)
@@ -147,7 +147,7 @@ def _read_certificate(path: str) -> Section:
 def _read_protocol(bind: Statement, line: Statement, settings: Statement, draft: Draft, *, is_http: bool) -> Section:
     """Return the keys for the version of TLS and for the ciphers.
 
-    The options are such as `ssl-min-ver TLSv1.2 ciphers HIGH alpn http/1.1`.
+    Example options are `ssl-min-ver TLSv1.2 ciphers HIGH alpn http/1.1`.
     """
     min_version = bind.value("ssl-min-ver")
     offered = bind.value("alpn")

@@ -43,7 +43,7 @@ def count_groups(pattern: str) -> int:
 def read_rewrites(action: Sequence[str]) -> list[Section]:
     """Return the entries of `rewritePath` for the action of a rule.
 
-    An action is such as `http-request set-path /v2%[path]` or `http-request replace-path /old/(.*) /`.
+    An example is `http-request set-path /v2%[path]` or `http-request replace-path /old/(.*) /`.
 
     :raises UnsupportedError: when kubevip cannot make the same path.
     """

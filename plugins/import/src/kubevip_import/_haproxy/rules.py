@@ -73,7 +73,7 @@ class Rules:
     def read_rejected(self, proxy: Proxy) -> Condition:
         """Return the condition under which a proxy ends connections.
 
-        The lines are such as `tcp-request connection reject if { src 10.0.0.0/8 }`.
+        Example lines are `tcp-request connection reject if { src 10.0.0.0/8 }`.
         """
         return read_rejected(proxy, self._conditions_of(proxy), self._draft, is_frontend=proxy is self._frontend)
 
@@ -97,7 +97,7 @@ class Rules:
     def read_header_changes(self, backend: Proxy) -> tuple[HeaderChanges, HeaderChanges]:
         """Return the header changes for the requests to a backend, and for its responses.
 
-        The lines are such as `http-request set-header X-Env prod` and `http-response del-header Server`.
+        Example lines are `http-request set-header X-Env prod` and `http-response del-header Server`.
         """
         requests = HeaderChanges(self._bind.port)
         responses = HeaderChanges(self._bind.port)
@@ -256,7 +256,7 @@ class Rules:
 def list_targets(frontend: Proxy, backends: Mapping[str, Proxy], draft: Draft) -> dict[Statement, Proxy]:
     """Return the backend of each `use_backend`, and last the default backend, if there is one.
 
-    The lines are such as `use_backend api if is_api` and `default_backend web`. A `listen` section is its own default
+    Example lines are `use_backend api if is_api` and `default_backend web`. A `listen` section is its own default
     backend.
     """
     targets: dict[Statement, Proxy] = {}

@@ -187,7 +187,7 @@ def _read_instance(block: Statement, settings: Statement, draft: Draft) -> _Inst
 def _read_protocol(block: Statement, settings: Statement, ip_version: int, draft: Draft) -> Section:
     """Return the keys for advertisements and preemption, with keepalived's defaults and corrections.
 
-    The lines are such as `version 3`, `advert_int 1`, `priority 150` and `state MASTER`.
+    Example lines are `version 3`, `advert_int 1`, `priority 150` and `state MASTER`.
     """
     named = [draft.read_integer(it, 2, 3) for it in (block.last("version"), settings.last("vrrp_version"))]
     version = 3 if ip_version == 6 else named[0] or named[1] or 2
@@ -273,7 +273,7 @@ def _read_preemption(block: Statement, priority: int, draft: Draft) -> str:
 def _read_unicast(block: Statement, ip_version: int, draft: Draft) -> tuple[str, list[str]]:
     """Return the unicast source address ("" if none is set), and all peers including that source.
 
-    The lines are such as `unicast_src_ip 10.0.0.1` and `unicast_peer { 10.0.0.2 }`.
+    Example lines are `unicast_src_ip 10.0.0.1` and `unicast_peer { 10.0.0.2 }`.
     """
     source = block.last("unicast_src_ip")
     entries = block.entries("unicast_peer")

@@ -82,7 +82,7 @@ class Scripts:
     def convert_hooks(self, group: str, blocks: Sequence[Statement]) -> None:
         """Add an observer for the notify scripts of each of a group's blocks.
 
-        The lines are such as `notify_master /etc/keepalived/master.sh`.
+        Example lines are `notify_master /etc/keepalived/master.sh`.
         """
         observers = self._draft.sections["observers"]
         for owner in blocks:
