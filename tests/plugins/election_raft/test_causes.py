@@ -3,9 +3,23 @@
 import pytest
 
 from kubevip import Cause
-from kubevip_election_raft._candidates import _cause_of
+from kubevip_election_raft._candidates import _cause_of, _decode_cause
 
 from .simulator import World
+
+
+@pytest.mark.parametrize(
+    ("why", "kind"),
+    [
+        ("moved", "moved"),
+        ("n4 stopped", "stopped"),
+        ("n4 was being removed", "stopped"),
+        ("n4 was removed", "lost"),
+        ("n4 did something new", "other"),
+    ],
+)
+def test_reason_gets_its_kind_by_whole_words(why, kind):
+    assert _decode_cause(why) == Cause(why=why, kind=kind)
 
 
 @pytest.mark.computing

@@ -152,6 +152,8 @@ def test_4_1_groups_leave_a_member_before_it_is_removed() -> None:
     change(group, "n3", is_removal=True)
     group.stabilize()
     assert group.holders == ["n1"]
+    assert group["n1"].state.holdings["g"].failover.why == "n3 was being removed"
+    assert group["n1"].move("g", "n3", group.now) == "n3 is being removed"
     assert change(group, "n3", is_removal=True) == ""
 
 

@@ -1,4 +1,8 @@
-"""Reports to each candidacy which member holds its group, and until when."""
+"""Reports to each candidacy which member holds its group, and until when.
+
+A candidacy is the core's request that this node stand for one group of virtual IPs. A tenure is one uninterrupted
+period of holding that group. `RaftElection` passes each new state of the raft node to `Candidates`.
+"""
 
 from __future__ import annotations
 
@@ -23,15 +27,16 @@ from kubevip_netfilter.clock import Clock
 LEADERLESS_SECONDS = 1.0
 LEADERLESS_PROMISES = 3.0
 
-#: For each `Cause.kind`, the endings of the reasons that belong to it. The log and the wire format carry only the text,
-#: often after a member's name, so these phrases must not change.
+#: For each `Cause.kind`, the reasons that belong to it, without the member's name that may precede them. A log entry
+#: has no field for the kind: the leader of every release, this one included, sends and stores only the text. So these
+#: phrases must not change. Only `_decode_cause` compares them, and its result is used only in reports.
 _PHRASES = {
     "first": ("first",),
     "moved": ("moved",),
     "upgraded": ("upgraded",),
     "preferred": ("preferred",),
     "balanced": ("held less than others",),
-    "stopped": ("stopped",),
+    "stopped": ("stopped", "was being removed"),
     "drained": ("was drained",),
     "restarted": ("was restarted", "reopened its election"),
     "lost": ("was removed", "was reinstalled", "died", "is silent"),
@@ -101,7 +106,7 @@ class Candidate:
         following = Following(
             leader=placement.process.name if placement is not None and is_elsewhere and is_in_touch else None,
             valid_until=leaving.until + offset if leaving is not None else -math.inf,
-            cause=_read_cause(placement.why) if placement is not None else None,
+            cause=_decode_cause(placement.why) if placement is not None else None,
         )
         if following != self._following:
             self._tenure = 0
@@ -172,12 +177,16 @@ class Candidate:
 def _cause_of(failover: Failover, offset: float) -> Cause:
     """Return the cause of a failover in the time of the event loop, which is `offset` ahead of the node's clock."""
     silent_since = None if failover.silent_since is None else failover.silent_since + offset
-    return evolve(_read_cause(failover.why), silent_since=silent_since, stood_at=failover.stood_at + offset)
+    return evolve(_decode_cause(failover.why), silent_since=silent_since, stood_at=failover.stood_at + offset)
 
 
 @lru_cache(maxsize=16)
-def _read_cause(why: str) -> Cause:
-    return Cause(why=why, kind=next((kind for kind, phrases in _PHRASES.items() if why.endswith(phrases)), "other"))
+def _decode_cause(why: str) -> Cause:
+    """Return the cause for the reason in a log entry. Only whole words match: "removed" is not "moved"."""
+    for kind, phrases in _PHRASES.items():
+        if any(why == phrase or why.endswith(f" {phrase}") for phrase in phrases):
+            return Cause(why=why, kind=kind)
+    return Cause(why=why, kind="other")
 
 
 class Candidates:

@@ -215,7 +215,7 @@ class Placing:
             if peer.process is not None and peer.offers is not None and not self._explain_absence(peer.process, now):
                 live[name] = LiveMember.of(peer.process, peer.offers)
         for name in self.leaving_members.keys() & live.keys():
-            live[name] = evolve(live[name], is_leaving=True)
+            live[name] = evolve(live[name], is_leaving=True, is_being_removed=True)
         for name, follower in self._leader.followers.items():
             if follower.disk.is_hung and name in live:
                 live[name] = evolve(live[name], has_hung_disk=True, is_overloaded=True)

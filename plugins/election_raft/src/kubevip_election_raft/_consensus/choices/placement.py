@@ -88,7 +88,8 @@ class LiveMember:
     offers: Mapping[str, Offer] = field(factory=dict[str, Offer])
     preferring: Sequence[Offer] = ()  # the offers whose groups prefer certain members
     split: SplitOffers = field(factory=SplitOffers)
-    is_leaving: bool = False
+    is_leaving: bool = False  # it keeps only the groups that no other member takes
+    is_being_removed: bool = False  # an operator asked for that; such a member counts as leaving, too
     is_overloaded: bool = False
     has_hung_disk: bool = False  # as the leader sees it; such a member counts as overloaded, too
     #: When the member last failed to get a lease, while it is on probation; it then counts as overloaded, too. Infinity
@@ -209,13 +210,14 @@ class Placer:
                 continue
             offers = member.offers
             is_leaving = member.is_leaving
+            why_leaving = f"{placement.process.name} was being removed" if member.is_being_removed else stopped
             has_hung_disk = member.has_hung_disk
             for group in groups:
                 offer = offers.get(group)
                 if offer is None or (offer.spent is not None and placement.grant <= offer.spent):
                     down[group] = stopped
                 elif is_leaving:
-                    served[group] = stopped
+                    served[group] = why_leaving
                 elif offer.fitness < WHOLE_FITNESS or offer.prefer or has_hung_disk:
                     served[group] = ""
         for group, placement in self.unserved.items():
@@ -255,7 +257,7 @@ class Placer:
         if group not in member.offers:
             return f"{to} is no candidate for any group" if not member.offers else f"{to} is no candidate for {group}"
         if member.is_leaving:
-            return f"{to} is stopping"
+            return f"{to} is being removed" if member.is_being_removed else f"{to} is stopping"
         if member.has_hung_disk:
             return f"{to} cannot write to its disk"
         if member.failed_at == math.inf:
