@@ -163,7 +163,7 @@ def test_control_plane_grows_from_its_first_node(tmp_path: Path) -> None:
         return seen
 
     seen = sandbox.call(body)
-    assert "no member of the group answers at 10.77.0.100:10000" in seen.pop("waits")
+    assert "no member of the cluster answers at 10.77.0.100:10000" in seen.pop("waits")
     assert seen == {
         "the first node alone": ["n1"],
         "founds nothing": [],

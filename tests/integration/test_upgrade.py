@@ -132,7 +132,7 @@ def test_no_client_notices_an_upgrade_of_the_holder(tmp_path: Path) -> None:
             subject.daemons[lost].kill()
             eventually(lambda: status(subject, needed)["elections"][0]["quorum"] == "2/3", "a silent member")
             use(tmp_path / "current", tmp_path / "new")
-            seen["is needed"] = f"no majority without {needed}" in reload(lab, subject, needed).stderr
+            seen["is needed"] = f"no quorum without {needed}" in reload(lab, subject, needed).stderr
             os.kill(process or 0, signal.SIGKILL)
             log = subject.daemons[holder].log
             eventually(lambda: "telling others that the process is dead" in log.read_text(), "a will")

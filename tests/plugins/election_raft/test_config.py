@@ -123,7 +123,8 @@ def test_check_warns_when_the_file_differs_from_saved_members(
     (warning,) = RAFT.describe(three, outlook(state_dir=tmp_path)).problems
     assert (warning.place.path, warning.severity) == (("members",), Severity.WARNING)
     assert warning.message == (
-        "the members in the file of n2 are not those of the group, which count: n1 is at 192.168.0.90:10000, the file "
+        "the members in the file of n2 differ from the cluster's members, which apply: "
+        "n1 is at 192.168.0.90:10000, the file "
         "says 192.168.0.70:10000; n2 is a witness, the file says otherwise; n3 is in the file, but no member"
     )
     assert storage.path.read_bytes() == before

@@ -187,7 +187,8 @@ def test_leader_removes_a_member_after_its_last_part() -> None:
         group.do("n1", Node.tick)
         group.advance(0.01)
         assert sum(count_held(group)) == 450
-    assert {placement.why for placement in group["n1"].state.agreed.placements.values()} == {"first", "n3 stopped"}
+    reasons = {placement.why for placement in group["n1"].state.agreed.placements.values()}
+    assert reasons == {"first", "n3 was being removed"}
     assert group["n1"].members == ("n1", "n2")
 
 

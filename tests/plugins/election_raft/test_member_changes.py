@@ -240,7 +240,7 @@ async def test_member_removed_while_offline_learns_of_it(tmp_path: Path) -> None
             await until(lambda: knows_all(elections["n3"]))
         await elections["n1"].request("remove", {"name": "n3"})
         await start("n3", stack)
-        await until(lambda: "removed from the group, as n" in str(elections["n3"].status().get("waiting")))
+        await until(lambda: "removed from the cluster, as n" in str(elections["n3"].status().get("waiting")))
         await until(lambda: "n3 was removed, but still runs" in str(elections["n1"].status()["warnings"]))
         term = elections["n1"].status()["term"]
         await sleep(2 * TIMING.promise)
@@ -302,7 +302,7 @@ async def test_members_with_keys_find_a_peer_at_an_unknown_address(tmp_path: Pat
             await until(lambda election=election: election.status()["quorum"] == "3/3")
         differs = f"n3 is at 127.0.0.103:{old.port}, the file says 127.0.0.3:{old.port}"
         assert elections["n1"].status()["warnings"] == [
-            f"the members in the file of n1 are not those of the group, which count: {differs}"
+            f"the members in the file of n1 differ from the cluster's members, which apply: {differs}"
         ]
         assert elections["n3"].status()["warnings"] == []
 
@@ -322,7 +322,7 @@ async def test_status_warns_when_the_file_differs_from_the_group(tmp_path: Path)
             fields = {"name": "n4", "address": "127.0.0.4", "port": int(four.port), "witness": True}
             assert await rig.elections["n1"].request("add", fields) == "n4 is a member"
             await until(lambda: membership_of(election) is Membership.MEMBER)
-            counts = "are not those of the group, which count:"
+            counts = "differ from the cluster's members, which apply:"
             assert rig.elections["n1"].status()["warnings"] == [
                 f"the members in the file of n1 {counts} n4 is a member, but not in the file"
             ]

@@ -134,7 +134,7 @@ def test_own_address_is_beside_the_virtual_one(devices: dict[str, list[str]], be
     ("options", "complaint"),
     [
         ({}, "members: at least one is needed, or join"),
-        ({"first": True}, "first: belongs to a group that finds its members itself"),
+        ({"first": True}, "first: belongs to a cluster that finds its members itself"),
         ({"ca_key": Path("/ca.key")}, "caKey: belongs to"),
         ({"join": VIP, "insecure": True}, "join: excludes insecure"),
         ({"join": VIP, "address": VIP}, "address: expected an own address of this machine"),
@@ -152,12 +152,12 @@ def test_plan_says_how_the_group_is_found() -> None:
     outlook = Outlook(node_name="n2", instance="default", machine=machine(eth0=["192.168.0.71/24"]))
     config = RaftConfig(join=VIP, ca_key=Path("/nowhere/ca.key"))
     found = RAFT.describe(config, outlook)
-    assert found.lines[0] == "n2 joins the group at 192.168.0.75, listens 192.168.0.71:10000/tcp (mTLS)"
+    assert found.lines[0] == "n2 joins the cluster at 192.168.0.75, listens 192.168.0.71:10000/tcp (mTLS)"
     assert [(it.place.path, it.message) for it in found.problems] == [(("caKey",), "/nowhere/ca.key: not there yet")]
     assert RAFT.sockets is not None
     assert list(RAFT.sockets(config)) == [Socket(address=VIP, port=Port(10000))]
     by_file = RAFT.describe(RaftConfig(group_file=Path("/nowhere/group.json")), outlook)
-    assert "n2 finds its group by /nowhere/group.json" in by_file.lines[0]
+    assert "n2 finds its cluster by /nowhere/group.json" in by_file.lines[0]
 
 
 # The file of a program that knows the cluster
@@ -216,7 +216,7 @@ async def test_only_the_first_machine_founds_a_group(tmp_path: Path, port: int) 
     async def search(*, is_first: bool) -> FoundCluster:
         return await search_cluster([at], two.identity, keyring, own, is_first=is_first, clock=lambda: next(times))
 
-    with pytest.raises(NoClusterError, match=r"no member of the group answers at 127\.0\.0\.1:\d+ \(refused\)"):
+    with pytest.raises(NoClusterError, match=r"no member of the cluster answers at 127\.0\.0\.1:\d+ \(refused\)"):
         await search(is_first=False)
     assert (await search(is_first=True)).members == (own,)
     async with peer("n1", port, tmp_path, key).running():
@@ -233,7 +233,7 @@ async def test_founder_waits_until_the_group_before_is_gone(tmp_path: Path, port
     asks = ([new.endpoints["n1"], new.endpoints["n3"]], new.identity, new.transport._keyring, own)
     how = {"is_first": True, "clock": lambda: next(times), "group_file": GroupFile(address="", ca_key="")}
     async with old.running():
-        with pytest.raises(NoClusterError, match=r"127\.0\.0\.1:\d+ has the key of another group"):
+        with pytest.raises(NoClusterError, match=r"127\.0\.0\.1:\d+ has the key of another cluster"):
             await search_cluster(*asks, **how)
     assert (await search_cluster(*asks, **how)).members == (own,)
 

@@ -136,7 +136,7 @@ async def test_stranger_with_good_keys_is_told_it_is_no_member(port: int, tmp_pa
         answer = await converse(port, keys / "n9", frame(Hello(to="n1"), name="n9"), source="127.0.0.9")
     (answered,) = Decoder().feed(answer)
     assert answered.message == Welcome(
-        refusal="n9 is not a member of the group (members: n1, n2, n3)", newest=VERSIONS[-1], software="0.1.0"
+        refusal="n9 is not a member of the cluster (members: n1, n2, n3)", newest=VERSIONS[-1], software="0.1.0"
     )
 
 

@@ -187,7 +187,7 @@ def test_warning_names_both_files_when_they_differ() -> None:
     node.meet(process("n2"), Introduction(has_state=False, members=listed("n2", "n3", "n4")), 0.0)
     moved = (*THREE[:2], evolve(THREE[2], address="192.0.2.9"))
     node.meet(process("n3"), Introduction(has_state=False, members=moved), 0.0)
-    differ = "cannot form a group, because their files list different members"
+    differ = "cannot form a cluster, because their files list different members"
     where = "n1 at 192.0.2.1:10000, n2 at 192.0.2.2:10000, n3 at 192.0.2"
     assert list(describe_others(node, 0.0)) == [
         f"n2 and n1 {differ}: n2 has n2, n3, n4; n1 has n1, n2, n3",
@@ -283,7 +283,7 @@ def test_member_that_lost_its_disk_says_how_to_replace_it() -> None:
     assert node.roster.membership is Membership.REPLACED
     assert not ask_for_vote(node, "n1", 2, P).is_granted
     assert describe_wait(node, endpoint("n3")) == (
-        "waiting to be replaced: the group knows n3 with another disk. If that was lost, or this is new "
+        "waiting to be replaced: the cluster knows n3 with another disk. If that was lost, or this is new "
         "hardware, run on a member: kubevip raft replace n3"
     )
 
@@ -323,7 +323,7 @@ def test_single_member_adds_only_a_member_that_answers() -> None:
     now = lead(alone)
     (second,) = listed("n2")
     answer = alone.change_members(second, is_removal=False, now=now + P)
-    assert answer.refusal == "n2 does not answer yet, and the others are no majority: start it first"
+    assert answer.refusal == "n2 does not answer yet, and the others have no quorum: start it first"
     assert 0 < answer.wait_seconds <= P  # the command asks again
     alone.meet(process("n2"), FRESH, now, "192.0.2.2")
     assert alone.change_members(second, is_removal=False, now=now + P).refusal == ""
@@ -343,7 +343,7 @@ def test_removed_member_stops_standing_when_it_is_told() -> None:
     node.meet(process("n1"), Introduction(members=born("n1", "n2"), members_index=5), 1.0)
     assert node.raft.timer.due == float("inf")
     assert describe_wait(node, endpoint("n3")) == (
-        "waiting to be added again: n3 was removed from the group, as n1 reports. Stop this daemon, or run on a "
+        "waiting to be added again: n3 was removed from the cluster, as n1 reports. Stop this daemon, or run on a "
         "member: kubevip raft add n3 --address 192.0.2.3"
     )
 

@@ -102,8 +102,8 @@ async def test_earlier_release_is_offered_no_notes(port, monkeypatch):
 @pytest.mark.parametrize(
     ("greeting", "source", "refusal"),
     [
-        ({"name": "n9"}, "127.0.0.2", "notes of n9, which is not a member of the group"),
-        ({"cluster": "rack-8"}, "127.0.0.2", "notes of n2, which is not a member of the group"),
+        ({"name": "n9"}, "127.0.0.2", "notes of n9, which is not a member of the cluster"),
+        ({"cluster": "rack-8"}, "127.0.0.2", "notes of n2, which is not a member of the cluster"),
         ({}, "127.0.0.9", "notes of a machine that is not n2"),
     ],
 )

@@ -178,7 +178,7 @@ class RaftConfig:
             return
         for key, value in (("first", self.first), ("address", self.address), ("caKey", self.ca_key)):
             if value:
-                raise ValueError(f"{key}: belongs to a group that finds its members itself: also set join")
+                raise ValueError(f"{key}: belongs to a cluster that finds its members itself: also set join")
         self._check_members()
 
     def _check_join(self, join: IPAddress) -> None:
@@ -195,12 +195,12 @@ class RaftConfig:
         names = [member.name for member in self.members]
         if not names:
             raise ValueError(
-                "members: at least one is needed, or join for a group that finds its members itself; without peers the "
-                "election `single` does"
+                "members: at least one is needed, or join for a cluster that finds its members itself; without peers "
+                "the election `single` does"
             )
         if len(names) == 2:
             raise ValueError(
-                "members: two cannot fail over, because either alone is no majority: add a third member on any machine "
+                "members: two cannot fail over, because neither has a quorum alone: add a third member on any machine "
                 "that the others reach; in the native format it may be a `witness: true`, which votes and holds "
                 "nothing. The election `vrrp` needs only two, but a partition can leave it with two holders"
             )

@@ -64,7 +64,7 @@ def refuse_if_needed(node: Node, silent: Collection[str]) -> None:
         if holder != own:  # also a silent one: it may only be late
             bring_back = f"bring back {', '.join(silent)}, or " if silent else ""
             raise ElectionError(
-                f"{holder} would lose group {group}, as there is no majority without {own}: "
+                f"{holder} would lose group {group}, as there is no quorum without {own}: "
                 f"first {bring_back}run `kubevip move {group} {own}`"
             )
 

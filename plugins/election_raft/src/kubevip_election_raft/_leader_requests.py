@@ -152,7 +152,7 @@ class LeaderRequests:
                 if not answer.refusal or (answer.is_so and may_be_so):
                     if await self._is_agreed(member.name, is_removal=is_removal):
                         return
-                    refusal = "the leader knows of it, but no majority answers"
+                    refusal = "the leader knows of it, but no quorum answers"
                     may_be_so = True
                     continue
                 refusal = answer.refusal

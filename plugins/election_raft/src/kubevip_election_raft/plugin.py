@@ -87,7 +87,10 @@ def run_command(args: argparse.Namespace, client: Client) -> int:
 
 
 COMMAND = Command(
-    name="raft", summary="members of a raft group, and their keys", configure=configure_command, run=run_command
+    name="raft",
+    summary="members of a raft cluster, and their certificates",
+    configure=configure_command,
+    run=run_command,
 )
 
 

@@ -129,7 +129,7 @@ class MemberChanges:
         unheard = [record.name for record in command.members if not record.disk_id]
         count = len(command.members)
         if self._roster.process.disk_id and count - len(unheard) <= count // 2:
-            why = f"{', '.join(unheard)} does not answer yet, and the others are no majority: start it first"
+            why = f"{', '.join(unheard)} does not answer yet, and the others have no quorum: start it first"
             return refuse(why, self._leader.timing.promise_seconds)
         self._placing.leaving_members.pop(changed, None)
         self._placing.propose(command, now)

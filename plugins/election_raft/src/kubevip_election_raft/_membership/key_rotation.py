@@ -175,5 +175,5 @@ def _finish(host: Host, keys: OwnKeys, previous: Path) -> None:
         with storage.locked():
             saved = Storage(directory, cluster=cluster, member=host.node_name).load(read_only=True)
             storage.replace(saved, "state.old")
-        logger.info("the group goes on with the new key")
+        logger.info("the cluster continues with the new key")
     shutil.rmtree(previous, ignore_errors=True)

@@ -83,7 +83,7 @@ class SharedKey:
             except OSError:
                 continue  # it is being replaced, or this machine leaves its cluster
             if now != self:
-                raise AnotherKeyError(f"{self.path} has another key now: this member takes part in the group of that")
+                raise AnotherKeyError(f"{self.path} has another key now: this member joins the cluster of that key")
 
 
 def find_keys(config: RaftConfig, host: Host, discovery: Discovery | None) -> OwnKeys:

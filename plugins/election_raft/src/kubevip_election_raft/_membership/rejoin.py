@@ -72,7 +72,7 @@ class Rejoin:
     def note_epoch(self, peer: str, epoch: int) -> None:
         """Record that `peer` is of `epoch`, which is later than this member's."""
         self._epoch = max(self._epoch, epoch)
-        self._record_reason(f"the group was recovered without this member, as {peer} reports")
+        self._record_reason(f"the cluster was recovered without this member, as {peer} reports")
 
     def note_founder(self, name: str) -> None:
         """Record that `name`, the only voter, has bootstrapped a new cluster."""
@@ -80,7 +80,9 @@ class Rejoin:
 
     def note_other_cluster(self, name: str) -> None:
         """Record that `name` belongs to another cluster, which this member should join."""
-        self._record_reason(f"{name} is of another group; this member founded one, too, and is alone in it")
+        self._record_reason(
+            f"{name} belongs to another cluster, and this member is alone in the cluster that it bootstrapped"
+        )
 
     def note_lost_cluster(self) -> None:
         """Record that the quorum is lost permanently, and that all listed members are ready to bootstrap again."""

@@ -78,7 +78,7 @@ async def search_cluster(
         if isinstance(found, NoCluster):
             why = found.why
         elif others := tuple(it for it in found.members if it.name != own.name):
-            logger.info("found the group of=%s by=%s", ",".join(it.name for it in others), found.answered_by)
+            logger.info("found the cluster of=%s by=%s", ",".join(it.name for it in others), found.answered_by)
             return evolve(found, members=others)  # omit this machine, so that it never bootstraps a cluster
         else:
             why = "this machine alone had a vote, and has lost its disk"
@@ -90,10 +90,11 @@ async def search_cluster(
                 )
         elif not is_first and waited_seconds >= wait_seconds:
             raise NoClusterError(
-                f"no member of the group answers at {where} ({why}): waiting for one; only the first one founds a group"
+                f"no member of the cluster answers at {where} ({why}): waiting for one, "
+                "because only the first node bootstraps a cluster"
             )
         elif is_first and waited_seconds >= bootstrap_seconds:
-            logger.info("nobody answers at %s (%s): this machine founds the group", where, why)
+            logger.info("nobody answers at %s (%s): this machine bootstraps the cluster", where, why)
             return FoundCluster(answered_by="", members=(own,), epoch=min_epoch)
         await sleep(ASK_SECONDS)
 
@@ -127,7 +128,7 @@ async def look_up_all(
     async def ask(endpoint: Endpoint) -> None:
         answer = await look_up(endpoint, identity, keyring)
         if isinstance(answer, NoCluster) and answer.has_other_keys:
-            answer = evolve(answer, why=f"{endpoint} has the key of another group")
+            answer = evolve(answer, why=f"{endpoint} has the key of another cluster")
         if isinstance(answer, FoundCluster) and answer.epoch < min_epoch:
             answer = NoCluster(f"{answer.answered_by} is still in an earlier epoch")
         answers.append(answer)

@@ -22,7 +22,7 @@ def describe(config: RaftConfig, outlook: Outlook) -> Description:
     if config.join is not None:
         return _describe_search(config, config.join, outlook)
     if config.group_file is not None:
-        line = f"{outlook.node_name} finds its group by {config.group_file}, listens on port {config.port}/tcp (mTLS)"
+        line = f"{outlook.node_name} finds its cluster by {config.group_file}, listens on port {config.port}/tcp (mTLS)"
         return Description(
             lines=(line, _outages(config)),
             openings=(Opening(purpose="the election", port=config.port, senders="all nodes of the group"),),
@@ -74,7 +74,7 @@ def _describe_search(config: RaftConfig, join: IPAddress, outlook: Outlook) -> D
         problems += _problems_of_keys(config, outlook.node_name, address, outlook)
     elif not config.ca_key.exists():
         problems.append(_warning(f"{config.ca_key}: not there yet", "caKey"))
-    role = "founds the group" if config.first else "joins the group"
+    role = "bootstraps the cluster" if config.first else "joins the cluster"
     return Description(
         lines=(
             f"{outlook.node_name} {role} at {join}, listens {address or 'ADDRESS'}:{config.port}/tcp (mTLS)",

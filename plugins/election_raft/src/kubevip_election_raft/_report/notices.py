@@ -94,12 +94,12 @@ def describe_wait(node: Node, own: Endpoint) -> str:
             )
         case Membership.REPLACED:
             return (
-                f"waiting to be replaced: the group knows {name} with another disk. If that was lost, or this is new "
+                f"waiting to be replaced: the cluster knows {name} with another disk. If that was lost, or this is new "
                 f"hardware, run on a member: kubevip raft replace {name}"
             )
         case Membership.REMOVED:
             return (
-                f"waiting to be added again: {name} was removed from the group, as {node.roster.removed_by} reports. "
+                f"waiting to be added again: {name} was removed from the cluster, as {node.roster.removed_by} reports. "
                 f"Stop this daemon, or run on a member: {add}"
             )
         case _:
@@ -140,7 +140,9 @@ def difference(listed: Sequence[MemberRecord], agreed: Sequence[MemberRecord], o
             lines.append(f"{name} is {'a' if theirs[name].is_witness else 'no'} witness, the file says otherwise")
     if not lines:
         return ""
-    return f"the members in the file of {own} are not those of the group, which count: {'; '.join(sorted(lines))}"
+    return (
+        f"the members in the file of {own} differ from the cluster's members, which apply: {'; '.join(sorted(lines))}"
+    )
 
 
 def _format_endpoint(record: MemberRecord) -> str:
@@ -154,7 +156,7 @@ def describe_others(node: Node, now: float) -> Iterator[str]:
         for name, listed in node.roster.introductions.differing.items():
             theirs, ours = _show(listed, own)
             yield (
-                f"{name} and {node.process.name} cannot form a group, because their files list different members: "
+                f"{name} and {node.process.name} cannot form a cluster, because their files list different members: "
                 f"{name} has {theirs}; {node.process.name} has {ours}"
             )
     elif node.roster.membership is Membership.MEMBER:

@@ -170,7 +170,7 @@ def why_nobody_leads(node: Node, silent: Sequence[str]) -> str:
     :param silent: the members that do not answer.
     """
     if node.roster.membership in (Membership.STRANGER, Membership.REPLACED, Membership.REMOVED):
-        return f"{node.process.name} is no member of the group"
+        return f"{node.process.name} is not a member of the cluster"
     if len(node.members) - len(silent) > len(node.members) // 2:
         return ""
     return f"only {count_heard(len(node.members), len(silent))}"

@@ -112,13 +112,15 @@ class Greeting:
         if not isinstance(frame.message, Hello):
             return _Rejection("no greeting")
         if frame.message.to == ANYBODY:
-            return None if proven is not None else _Rejection("only who proves its name is told of the group")
+            return (
+                None if proven is not None else _Rejection("only a machine with a certificate may ask for the members")
+            )
         if frame.message.to != self._identity.process.name:
             return _Rejection(f"this is {self._identity.process.name}, not {frame.message.to}")
         link = links.get(name)
         if link is None:
             members = ", ".join(record.name for record in self._handler.introduce_to(name).members)
-            return _NotAMember(f"{name} is not a member of the group (members: {members})")
+            return _NotAMember(f"{name} is not a member of the cluster (members: {members})")
         if proven is None and source not in link.addresses:
             return _Rejection(f"{name} is at {link.endpoint.address} here, not at {source}")
         problem = self._compare_epochs(frame) or self._handler.check_compatibility(frame.message.introduction)
@@ -158,5 +160,5 @@ class Greeting:
             return ""
         if frame.epoch > own:
             self._handler.on_later_epoch(frame.sender.name, frame.epoch)
-            return "the group was recovered without it"
-        return f"epoch {count_of(frame.epoch)} is over: the group was recovered (epoch {count_of(own)})"
+            return "the cluster was recovered without it"
+        return f"epoch {count_of(frame.epoch)} is over: the cluster was recovered (epoch {count_of(own)})"

@@ -166,7 +166,7 @@ class NoteCarrier:
         name = hello.sender.name
         endpoint = self._members.value.get(hello.sender.name)
         if endpoint is None or (hello.cluster, hello.epoch) != (self._identity.cluster, self._identity.epoch):
-            return f"notes of {name}, which is not a member of the group"
+            return f"notes of {name}, which is not a member of the cluster"
         is_proven = source == str(endpoint.address) if proven is None else name in proven
         return "" if is_proven else f"notes of a machine that is not {name}"
 

@@ -241,7 +241,7 @@ class Roster:
         """
         if not self.non_voters or (introduction is not None and introduction.guests is not None):
             return ""
-        return "some members of this group do not vote, which that release does not know: install the one of the others"
+        return "the cluster has non-voting members, which that release does not support: upgrade that node"
 
     def bootstrap(self, founders: tuple[MemberRecord, ...]) -> None:
         """Initialize the log with `founders` as the members. This member is one of them."""

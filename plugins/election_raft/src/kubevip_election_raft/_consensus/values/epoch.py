@@ -50,7 +50,7 @@ def recovered(saved: Saved, *, own: str, keep: Collection[str], rng: Random) -> 
     records = (*before.members, *before.guests)
     names = [record.name for record in records]
     if not names:
-        raise ValueError("its state names no members: the group never had a leader, and there is nothing to recover")
+        raise ValueError("its state names no members: the cluster never had a leader, and there is nothing to recover")
     if own not in keep:
         raise ValueError(f"this is {own}, which has to be among those that are kept")
     unknown = sorted(set(keep) - set(names))
