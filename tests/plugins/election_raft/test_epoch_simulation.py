@@ -4,7 +4,10 @@ import pytest
 from attrs import evolve
 from tests.stages import two_quick
 
+from kubevip_election_raft._consensus.values.epoch import count_of
+from kubevip_election_raft._report.remedies import describe_lost_quorum
 from kubevip_source_k8s._objects.quorum.epoch import EPOCH_STEP, EpochRules
+from kubevip_source_k8s._objects.quorum.group_file import describe_silence
 
 from .cluster import ViolationError
 from .epochs import InKubernetes
@@ -123,3 +126,21 @@ def test_simulator_finds_an_epoch_that_starts_without_a_majority(monkeypatch):
     world.leave_alone_with_api(world.machines["n3"])
     with pytest.raises(ViolationError, match="before the lease of"):
         wait(world, 15)
+
+
+def test_election_and_agent_count_epochs_alike():
+    assert [count_of(epoch) for epoch in (EPOCH_STEP - 1, EPOCH_STEP)] == [0, 1]
+
+
+def test_election_and_agent_name_the_same_taint_command():
+    """Each builds the command itself, because plugins do not import each other."""
+    world = settled(3)
+    world.crash(world.machines["n1"])
+    world.crash(world.machines["n2"])
+    wait(world, 10)
+    machine = world.machines["n3"]
+    of_election = describe_lost_quorum(machine.node, machine.local(world.now), is_in_kubernetes=True)
+    of_agent = describe_silence(["n1", "n2"], world.record, "kube-system/kubevip")
+    _, _, command = of_agent.partition("run: ")
+    assert command.startswith("kubectl taint node n1 n2 ")
+    assert of_election.endswith(f"run: {command}")

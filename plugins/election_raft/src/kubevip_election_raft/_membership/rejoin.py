@@ -7,6 +7,10 @@ have lost their disks (see `lost_disks`). A self-organizing cluster has two more
   again.
 - This member is alone in its cluster, and another cluster exists. Either two machines are configured as `first`, or
   this machine started as `first` again after it lost its disk.
+
+In Kubernetes the API server's record of the epoch usually prevents both cases. They can still occur there while the
+record names no voters, and when an earlier release runs or has run on the first node. Both clusters are then in the
+same epoch, so only these checks can end the obsolete one.
 """
 
 from __future__ import annotations

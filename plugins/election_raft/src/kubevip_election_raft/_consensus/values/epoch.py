@@ -22,7 +22,8 @@ from attrs import evolve
 
 from kubevip_election_raft._consensus.values.entries import HardState, MemberRecord, Saved, Snapshot
 
-#: An epoch is the number of recoveries times this step, plus a random number below the step.
+#: An epoch is the number of recoveries times this step, plus a random number below the step. The agent
+#: `k8s-group` numbers epochs in the same way. It is in another plugin, so it has its own copy of this constant.
 EPOCH_STEP = 2**20
 
 
