@@ -145,7 +145,7 @@ def test_earlier_release_votes_in_no_group_with_guests() -> None:
     group.meet("n1", "n3")
     group.do("n1", add)
     assert refusals[1:] == [""]
-    assert "install the one of the others" in group["n1"].roster.check_compatibility(outdated)
+    assert "upgrade that node" in group["n1"].roster.check_compatibility(outdated)
     assert group["n1"].roster.check_compatibility(group["n3"].roster.introduce_to()) == ""
 
 
