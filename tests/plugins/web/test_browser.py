@@ -85,7 +85,7 @@ async def in_thread(look: Callable[[], None]) -> None:
 async def test_page_follows_the_node_without_a_reload(browser: Browser, monkeypatch: pytest.MonkeyPatch) -> None:
     """The focus stays; the filter works while it is typed; the page reports a node that is gone."""
     monkeypatch.setattr(_site, "FRESH_SECONDS", 0.0)
-    monkeypatch.setattr(_site, "SHARE", 1.0)
+    monkeypatch.setattr(_site, "MAX_TIME_FRACTION", 1.0)
     said = status(vips=[vip(0), vip(1, "n2")])
     async with site(said) as address:
 

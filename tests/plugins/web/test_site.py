@@ -70,7 +70,7 @@ async def site(
 async def test_page_of_a_node_needs_no_token_here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """With a real node behind it, from its configuration on."""
     monkeypatch.setattr(_site, "FRESH_SECONDS", 0.0)  # else it may show the node as it was before it held the address
-    monkeypatch.setattr(_site, "SHARE", float("inf"))
+    monkeypatch.setattr(_site, "MAX_TIME_FRACTION", float("inf"))
 
     @asynccontextmanager
     async def open_announcer(config: object, host: Host) -> AsyncGenerator[Any]:
