@@ -7,8 +7,8 @@ from random import Random
 import pytest
 
 from kubevip_announce_bgp._protocol.dialogue import Dialogue
-from kubevip_announce_bgp._protocol.peering import WORST_MED
 from kubevip_announce_bgp._protocol.session import Session
+from kubevip_announce_bgp._protocol.session_state import WORST_MED
 from kubevip_announce_bgp._protocol.table import Route, RouteTable
 
 NEXT_HOPS = {"ipv4": "10.0.0.2", "ipv6": "fd00::2"}
@@ -175,7 +175,7 @@ def test_skipped_reload_is_repeated():
     bench.skips_reloads, bench.now = False, 1.0
     bench.settle()
     assert bench.routers.keys() == {A.selector, moved.selector}
-    assert bench.dialogue.peerings["a"].is_up
+    assert bench.dialogue.session_states["a"].is_up
 
 
 def test_router_gets_all_routes_again_when_it_asks():
@@ -234,7 +234,7 @@ def test_refusal_outlasts_the_closed_connections_after_it():
     bench = Bench(A)
     for reason in ("notification received (2,2)", "closing connection"):
         bench.event(A, "state", state="down", reason=reason)
-    assert bench.dialogue.peerings["a"].problem.startswith(
+    assert bench.dialogue.session_states["a"].problem.startswith(
         "the router expects another AS of this node than 1; correct `announcers.bgp.asn`"
     )
 

@@ -9,7 +9,7 @@ import pytest
 from tests.plugins.announce_bgp.network import Node, cut_off, open_network
 from tests.plugins.announce_bgp.routers import NODE_AS, ROUTER_AS, Bird, Frr, Neighbor, open_router
 
-from kubevip_announce_bgp._protocol.peering import GRACEFUL_SHUTDOWN, WORST_MED
+from kubevip_announce_bgp._protocol.session_state import GRACEFUL_SHUTDOWN, WORST_MED
 from kubevip_lab._network.daemon import send
 
 pytestmark = [pytest.mark.netns, pytest.mark.slow]

@@ -1,7 +1,15 @@
-"""The base of both announcers: it sends a worker process the routes, their tenures, and each renewal of a lease.
+"""The base class of the announcers "bgp" and "route", the plugins that attract a virtual IP's traffic with routes.
 
-Routes only steer traffic. Split brain is prevented by the fence of the announcer "address", so a failover does not wait
-for the worker to reply. `_protocol/table.py` lists the messages ("orders") to the worker.
+A separate worker process announces the routes, and withdraws them by itself when their deadline passes. This class
+keeps the worker informed. A *tenure* is one unbroken period in which this node holds a group of virtual IPs. Its
+*lease* says until when the node may answer, and the election renews it. A typical sequence of messages is:
+
+1. The node wins a group: "hold" gives the worker the tenure and its deadline, and "put" gives it the routes.
+2. The election renews the lease: "renew" moves the deadline.
+3. The node loses the group: "end" withdraws the routes.
+
+`_protocol/table.py` lists the messages. A failover does not wait for the worker's reply, because routes only steer
+traffic. Split brain is prevented elsewhere, by firewall rules that drop a virtual IP's traffic when the lease expires.
 """
 
 from __future__ import annotations
@@ -35,7 +43,7 @@ _ADOPTION_SECONDS = 30.0
 _ADDRESSES_PER_CHUNK = 100
 
 #: The number of `Route` fields that an outdated worker accepts.
-_FIRST_ROUTE_FIELDS = 5
+_OLD_ROUTE_FIELDS = 5
 
 
 @define(eq=False)
@@ -44,15 +52,21 @@ class Address:
 
     vip: VirtualIP
     text: str
+    """The IP address as a string."""
     routes: Sequence[Route]
     health: Latest[Health] = field(factory=lambda: Latest(Health()))
-    holding: _Holding | None = None
+    held: _HeldTenure | None = None
+    """The tenure under which the routes are announced; None while the address is only prepared."""
     users: int = 0
 
 
 @define(eq=False)
 class _Deadline:
-    """A lease as the worker knows it, or the end of one tenure that no longer follows its lease."""
+    """The time at which the worker withdraws the routes of some tenures; the messages call it "lease".
+
+    Usually `source` is a lease, which many tenures share. A tenure that has been given an end of its own is its own
+    source. `users` counts the tenures, and `number` identifies the deadline in messages.
+    """
 
     number: int
     source: Lease | Tenure
@@ -61,14 +75,14 @@ class _Deadline:
 
 
 @define(eq=False)
-class _Holding:
-    """A tenure as the worker knows it."""
+class _HeldTenure:
+    """A tenure that the worker has been told about. `number` identifies it in messages."""
 
     number: int
     tenure: Tenure
     deadline: _Deadline | None = None
     addresses: set[Address] = field(factory=set[Address])
-    stops: tuple[Callable[[], None], ...] = ()
+    unsubscribers: tuple[Callable[[], None], ...] = ()
 
 
 class RouteAnnouncer(ABC):
@@ -79,12 +93,12 @@ class RouteAnnouncer(ABC):
     def __init__(self, worker: WorkerProcess) -> None:
         self._worker = worker
         self._addresses: dict[str, Address] = {}
-        self._holdings: dict[Tenure, _Holding] = {}
+        self._held_tenures: dict[Tenure, _HeldTenure] = {}
         self._deadlines: dict[Lease | Tenure, _Deadline] = {}
-        self._silenced: WeakSet[Tenure] = WeakSet()
-        self._adopted: dict[str, list[int]] = {}  # the tenures of the version before, by group
+        self._withdrawn: WeakSet[Tenure] = WeakSet()  # these tenures must not get routes again
+        self._adopted: dict[str, list[int]] = {}  # after an upgrade: the old version's tenure numbers, by group
         self._last_number = 0
-        self._puts = 0
+        self._route_messages_sent = 0
         self._health_changed = Event()
 
     @abstractmethod
@@ -138,11 +152,11 @@ class RouteAnnouncer(ABC):
     async def send_state(self) -> None:
         """Send a new worker its settings and all routes."""
         self.send_settings()
-        for holding in self._holdings.values():
-            self._send_holding(holding)
+        for held in self._held_tenures.values():
+            self._send_tenure(held)
         async for address in in_turns(tuple(self._addresses.values()), _ADDRESSES_PER_CHUNK):
-            if address.holding is not None:
-                self._send_routes(address.holding, [address])
+            if address.held is not None:
+                self._send_routes(address.held, [address])
 
     @asynccontextmanager
     async def prepare(self, vip: VirtualIP) -> AsyncGenerator[Latest[Health]]:
@@ -164,29 +178,29 @@ class RouteAnnouncer(ABC):
                 yield
             finally:
                 stop_reporting()
-                if address.holding is not None and address.holding.tenure is tenure:
+                if address.held is not None and address.held.tenure is tenure:
                     self._drop(address)
                 await self._worker.wait_until_done()
 
     async def raise_all(self, led: Sequence[tuple[VirtualIP, Tenure]]) -> Collection[str]:
-        """Send the routes of prepared addresses to the worker, and return their names."""
+        """Announce many prepared addresses at once, and return the names of those whose tenure is still valid."""
         raised = set[str]()
-        added = dict[_Holding, list[Address]]()
+        added = dict[_HeldTenure, list[Address]]()
         now = current_time()
         for vip, tenure in led:
             address = self._addresses.get(str(vip.address))
-            if address is None or tenure.valid_until <= now or tenure in self._silenced:
+            if address is None or tenure.valid_until <= now or tenure in self._withdrawn:
                 continue
-            holding = self._holdings.get(tenure) or self._begin_holding(tenure)
-            if address.holding is not holding:
-                if address.holding is not None:
-                    address.holding.addresses.remove(address)
-                address.holding = holding
-                holding.addresses.add(address)
-                added.setdefault(holding, []).append(address)
+            held = self._held_tenures.get(tenure) or self._begin_tenure(tenure)
+            if address.held is not held:
+                if address.held is not None:
+                    address.held.addresses.remove(address)
+                address.held = held
+                held.addresses.add(address)
+                added.setdefault(held, []).append(address)
             raised.add(vip.name)
-        for holding, addresses in added.items():
-            self._send_routes(holding, addresses)
+        for held, addresses in added.items():
+            self._send_routes(held, addresses)
         return raised
 
     async def silence_all(self, tenures: Collection[Tenure]) -> bool:
@@ -194,7 +208,7 @@ class RouteAnnouncer(ABC):
 
         If a router keeps a route, the next holder's better MED overrides it.
         """
-        self._silenced.update(tenures)
+        self._withdrawn.update(tenures)
         self._end(tenures)
         return True
 
@@ -205,8 +219,8 @@ class RouteAnnouncer(ABC):
         def describe() -> Handover:
             worker, descriptors = self._worker.describe()
             tenures = {group: list(numbers) for group, numbers in self._adopted.items()}
-            for holding in self._holdings.values():
-                tenures.setdefault(holding.tenure.group, []).append(holding.number)
+            for held in self._held_tenures.values():
+                tenures.setdefault(held.tenure.group, []).append(held.number)
             state = {"worker": worker, "tenures": tenures, "last_number": self._last_number}
             return Handover(state={**state, **self.describe_state()}, descriptors=descriptors)
 
@@ -214,8 +228,10 @@ class RouteAnnouncer(ABC):
 
     @contextmanager
     def _using(self, vip: VirtualIP) -> Generator[Address]:
+        """Yield the shared `Address` of a virtual IP. The first user creates it, and the last user removes it."""
         text = str(vip.address)
-        if (address := self._addresses.get(text)) is None:
+        address = self._addresses.get(text)
+        if address is None:
             address = self._addresses[text] = Address(vip, text, self.find_routes(vip))
             address.health.set(self.find_health(address))
         address.users += 1
@@ -232,78 +248,91 @@ class RouteAnnouncer(ABC):
         """Note that an address is no longer wanted."""
 
     def _drop(self, address: Address) -> None:
-        if (holding := address.holding) is not None:
-            address.holding = None
-            holding.addresses.remove(address)
+        """Withdraw the routes to one address."""
+        held = address.held
+        if held is not None:
+            address.held = None
+            held.addresses.remove(address)
             self._worker.send({"do": "drop", "address": address.text})
 
-    def _begin_holding(self, tenure: Tenure) -> _Holding:
-        holding = self._holdings[tenure] = _Holding(self._next_number(), tenure)
-        changed = partial(self._follow_tenure, holding)
-        holding.stops = tenure.follow_end(changed), tenure.follow_rank(changed)
+    def _begin_tenure(self, tenure: Tenure) -> _HeldTenure:
+        """Tell the worker about a new tenure, and subscribe to the changes of the tenure."""
+        held = self._held_tenures[tenure] = _HeldTenure(self._next_number(), tenure)
+        changed = partial(self._follow_tenure, held)
+        held.unsubscribers = tenure.follow_end(changed), tenure.follow_rank(changed)
         changed()
-        return holding
+        return held
 
-    def _follow_tenure(self, holding: _Holding) -> None:
-        """Send the worker the rank of a tenure and the source of its deadline, or its end."""
-        tenure = holding.tenure
+    def _follow_tenure(self, held: _HeldTenure) -> None:
+        """Send the worker the current state of a tenure: its deadline and its rank, or that it has ended.
+
+        The rank is a number from the election that makes routers prefer the newest holder's routes.
+        """
+        tenure = held.tenure
         if tenure.ends_at == -math.inf:
             self._end([tenure])
             return
-        source = tenure.lease if tenure.ends_at == math.inf else tenure
+
+        has_own_end = tenure.ends_at != math.inf
+        source = tenure if has_own_end else tenure.lease
         if source not in self._deadlines:
             stop_following = source.follow(lambda _: self._renew(source))
             self._deadlines[source] = _Deadline(self._next_number(), source, stop_following)
         self._deadlines[source].users += 1
-        self._release_deadline(holding)
-        holding.deadline = self._deadlines[source]
-        self._send_holding(holding)
+        self._release_deadline(held)
+        held.deadline = self._deadlines[source]
+        self._send_tenure(held)
 
     def _renew(self, source: Lease | Tenure) -> None:
-        if (deadline := self._deadlines.get(source)) is None:
+        """Send the worker the new expiry time of a deadline."""
+        deadline = self._deadlines.get(source)
+        if deadline is None:
             return
         self._worker.send({"do": "renew", "lease": deadline.number, "until": _until(source)}, is_awaited=False)
         if source.valid_until == -math.inf:  # a tenure with a lease of its own has ended
-            self._end([it.tenure for it in self._holdings.values() if it.deadline is deadline])
+            self._end([it.tenure for it in self._held_tenures.values() if it.deadline is deadline])
 
-    def _release_deadline(self, holding: _Holding) -> None:
-        if (deadline := holding.deadline) is not None:
+    def _release_deadline(self, held: _HeldTenure) -> None:
+        deadline = held.deadline
+        if deadline is not None:
             deadline.users -= 1
             if not deadline.users:
                 deadline.stop_following()
                 del self._deadlines[deadline.source]
 
     def _end(self, tenures: Collection[Tenure]) -> None:
+        """Withdraw all routes of these tenures, and those that the previous version announced for the same groups."""
         numbers = [number for it in tenures for number in self._adopted.pop(it.group, ())]
-        for holding in [self._holdings.pop(it) for it in tenures if it in self._holdings]:
-            numbers.append(holding.number)
-            self._release_deadline(holding)
-            for stop in holding.stops:
+        for held in [self._held_tenures.pop(it) for it in tenures if it in self._held_tenures]:
+            numbers.append(held.number)
+            self._release_deadline(held)
+            for stop in held.unsubscribers:
                 stop()
-            for address in holding.addresses:
-                address.holding = None
+            for address in held.addresses:
+                address.held = None
         if numbers:
             self._worker.send({"do": "end", "tenures": numbers})
 
     async def _end_adopted(self) -> None:
+        """After an upgrade, wait and then withdraw the routes that still belong to the previous version."""
         await sleep(_ADOPTION_SECONDS)
         self._worker.send({"do": "end", "tenures": [it for numbers in self._adopted.values() for it in numbers]})
         self._adopted = {}
 
-    def _send_holding(self, holding: _Holding) -> None:
-        assert holding.deadline is not None  # from its beginning on
-        lease = {"lease": holding.deadline.number, "until": _until(holding.deadline.source)}
-        rank = {"rank": holding.tenure.rank, "is_draining": holding.tenure.is_draining}
-        is_demoted = holding.tenure.cause is ANYCAST_CAUSE and holding.tenure.rank is not None
-        self._worker.send({"do": "hold", "tenure": holding.number, **lease, **rank, "is_demoted": is_demoted})
+    def _send_tenure(self, held: _HeldTenure) -> None:
+        assert held.deadline is not None  # `_begin_tenure` has set it
+        lease = {"lease": held.deadline.number, "until": _until(held.deadline.source)}
+        rank = {"rank": held.tenure.rank, "is_draining": held.tenure.is_draining}
+        is_demoted = held.tenure.cause is ANYCAST_CAUSE and held.tenure.rank is not None
+        self._worker.send({"do": "hold", "tenure": held.number, **lease, **rank, "is_demoted": is_demoted})
 
-    def _send_routes(self, holding: _Holding, addresses: Sequence[Address]) -> None:
+    def _send_routes(self, held: _HeldTenure, addresses: Sequence[Address]) -> None:
         if any(route.med is not None or route.prepend for it in addresses for route in it.routes):
             self._worker.require_newest()
-        known = _FIRST_ROUTE_FIELDS if self._worker.is_outdated else None
-        routes = {it.text: [route[:known] for route in it.routes] for it in addresses}
-        self._worker.send({"do": "put", "tenure": holding.number, "routes": routes})
-        self._puts += 1
+        field_count = _OLD_ROUTE_FIELDS if self._worker.is_outdated else None
+        routes = {it.text: [route[:field_count] for route in it.routes] for it in addresses}
+        self._worker.send({"do": "put", "tenure": held.number, "routes": routes})
+        self._route_messages_sent += 1
 
     def _next_number(self) -> int:
         self._last_number += 1

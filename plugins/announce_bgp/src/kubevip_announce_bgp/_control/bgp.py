@@ -1,4 +1,17 @@
-"""The announcer "bgp": keeps the sessions of this node's peers in the worker, and reports their states."""
+"""The announcer "bgp": the plugin that attracts a virtual IP's traffic by advertising a route to BGP routers.
+
+ExaBGP speaks BGP in a child process (the "worker"). The base class `RouteAnnouncer` sends the worker the routes. This
+module manages the *peers*, which are the routers in the configuration:
+
+1. `keep_sessions` resolves each peer's settings into a `Session` (addresses, next hops, password), and sends the
+   sessions to the worker.
+2. The worker reports which sessions are up, and `apply_status` records that.
+3. `find_health` turns these reports into the health of each virtual IP. For example, with one of two routers down the
+   address is degraded, and with both down it has failed. kubevip then prefers a healthier node for the address.
+
+An *aggregate* is a route that covers more than one address, such as 192.0.2.0/24. A *group* is a set of virtual IPs
+that fail over together.
+"""
 
 from __future__ import annotations
 
@@ -62,14 +75,18 @@ class _Peer:
     config: PeerConfig
     session: Session | None = None
     setup_error: str = ""
-    is_planned: bool = False
+    """Why the settings could not be resolved into a session."""
+    is_resolved: bool = False
+    """Whether `session` was computed from the current `config`."""
     former_name: str = ""
     """The peer's name before the last edit. Addresses get their edits slightly later, and may still use it."""
     report: Mapping[str, Any] = field(factory=dict[str, Any])  # Any: JSON
     was_up: bool = False
-    logged: str = ""
+    logged_problem: str = ""
     since: float = field(factory=_wall_clock)
+    """When the session last went up or down, in Unix time, for the status."""
     changed_at: float = field(factory=current_time)
+    """The start of the connection timeout, on the event loop's clock."""
 
     @property
     def is_up(self) -> bool:
@@ -111,9 +128,9 @@ class BgpAnnouncer(RouteAnnouncer):
         self.watchdog_seconds = config.watchdog
         self._peers = {name: _Peer(it) for name, it in config.peers_of(host.node_name).items()}
         self._reconfigured = Event()
-        self._aggregates: dict[str, Counter[str]] = {}  # the groups of the addresses that share each
-        self._seen: object = None
-        self._is_starting = True
+        self._aggregates: dict[str, Counter[str]] = {}  # by prefix: how many addresses of each group use it
+        self._health_inputs: object = None  # what the health of the addresses was last computed from
+        self._is_starting = True  # the node may not know all its routes yet
         self._is_sending_state = False
 
     def reconfigure(self, config: BgpConfig) -> bool:
@@ -137,7 +154,7 @@ class BgpAnnouncer(RouteAnnouncer):
             if peer.session and (keys := _find_connection_edits(old, peer.config, config, settings)):
                 self._host.note_interruption(keys, f"the BGP session with {name} is restarted")
             session = peer.session and peer.session._replace(name=name)
-            self._peers[name] = evolve(peer, config=settings, session=session, is_planned=False)
+            self._peers[name] = evolve(peer, config=settings, session=session, is_resolved=False)
             self._peers[name].former_name = former_name
         self.send_settings()
         self._reconfigured.set()
@@ -149,19 +166,20 @@ class BgpAnnouncer(RouteAnnouncer):
         try:
             routes = self.find_routes(vip)
         except AnnounceError:
-            return False  # its restart reports why
+            return False  # the core then restarts the address, which reports the error
         self.forget(address)
         address.vip = vip
         address.routes = routes
-        if address.holding is not None:
-            self._send_routes(address.holding, [address])
+        if address.held is not None:
+            self._send_routes(address.held, [address])
         self._health_changed.set()
         return True
 
     async def relieve(self) -> None:
         """Let routers with graceful restart keep the routes while this node stops; see `kubevip.abc.SupportsRelief`."""
-        # A ranked or VRRP tenure has a single holder. Such a group moves to another node, so its routes are withdrawn.
-        staying = [it.number for it in self._holdings.values() if not it.tenure.rank and not it.tenure.needs_probes]
+        # A group with a rank (from an election) or with probes (VRRP) has a single holder. Such a group moves to
+        # another node when this node stops, so its routes are withdrawn. Only the other groups keep their routes.
+        staying = [it.number for it in self._held_tenures.values() if not it.tenure.rank and not it.tenure.needs_probes]
         self._worker.send({"do": "retain", "tenures": staying})
 
     async def send_state(self) -> None:
@@ -176,10 +194,10 @@ class BgpAnnouncer(RouteAnnouncer):
         with move_on_after(_LONGEST_START_SECONDS):
             await self.is_settled.wait()
             while any(it.config.graceful_restart for it in self._peers.values()):
-                puts = self._puts
+                sent_before = self._route_messages_sent
                 is_ready = not any(it.is_unready for it in problems_of(await self._host.status()))
                 await sleep(_QUIET_SECONDS)
-                if is_ready and puts == self._puts:
+                if is_ready and sent_before == self._route_messages_sent:
                     break
         self._is_starting = False
         self.send_settings()
@@ -189,7 +207,8 @@ class BgpAnnouncer(RouteAnnouncer):
         if is_adopted := await super().adopt(handover):
             state: Mapping[str, Any] = handover.state
             for name, (session, report, since) in state["peers"].items():
-                if (peer := self._peers.get(name)) is not None:
+                peer = self._peers.get(name)
+                if peer is not None:
                     peer.session = read_session(session)
                     peer.report = report
                     peer.since = since
@@ -209,12 +228,13 @@ class BgpAnnouncer(RouteAnnouncer):
             self._reconfigured = Event()
             async with create_task_group() as tg:
                 for peer in self._peers.values():
-                    tg.start_soon(self._plan, peer)
+                    tg.start_soon(self._resolve_session, peer)
             self.send_settings()
             self._review_peers()
             with move_on_after(_POLL_SECONDS):
                 await self._reconfigured.wait()
                 continue
+            # No edit came for a whole interval, so the addresses use the new peer names by now.
             for peer in self._peers.values():
                 peer.former_name = ""
 
@@ -250,21 +270,17 @@ class BgpAnnouncer(RouteAnnouncer):
     def find_health(self, address: Address) -> Health:
         """Return how many of the address's peers are up and take its family; a failure if none is."""
         family = family_of(address.text)
-        peers = {
-            name: peer
-            for name, peer in self._peers.items()
-            if family in peer.config.carried
-            and any(not it.peers or name in it.peers or peer.former_name in it.peers for it in address.routes)
-        }
+        peers = {name: peer for name, peer in self._peers.items() if _should_get_route(name, peer, family, address)}
         reached = sum(family in it.report.get("families", ()) for it in peers.values())
+        # All nodes notice a router's failure at slightly different times. `settle_seconds` makes the core wait for
+        # that, instead of moving the address to a node that has the same problem.
         restarts = [it.config.graceful_restart or 0 for it in peers.values() if it.report.get("is_restarting")]
         settle_seconds = max((_SETTLE_SECONDS, *restarts))
+        if reached and reached == len(peers):
+            return Health()
         if reached:
-            return (
-                Health()
-                if reached == len(peers)
-                else Health(shortfall=1 - reached / len(peers), settle_seconds=settle_seconds)
-            )
+            return Health(shortfall=1 - reached / len(peers), settle_seconds=settle_seconds)
+
         reasons = "; ".join(f"{name}: {it.problem or 'connecting'}" for name, it in peers.items())
         why = self._worker.problem or reasons or f"this node has no peer for its {family} route"
         return Health(level=Level.FAILED, reason=f"no BGP session carries it ({why})", settle_seconds=settle_seconds)
@@ -295,12 +311,12 @@ class BgpAnnouncer(RouteAnnouncer):
     async def clean_up(self) -> None:
         """Do nothing: the routers have dropped the routes with the connections."""
 
-    async def _plan(self, peer: _Peer) -> None:
+    async def _resolve_session(self, peer: _Peer) -> None:
         """Compute a peer's session, or the reason why it has none. A session that is up stays unless it is edited."""
         config = peer.config
         node = self._host.node_name
         try:
-            if peer.is_planned and peer.is_up and peer.session is not None:
+            if peer.is_resolved and peer.is_up and peer.session is not None:
                 if config.password_file is not None:
                     peer.session = peer.session._replace(password=await in_background(partial(read_password, config)))
             else:
@@ -310,7 +326,7 @@ class BgpAnnouncer(RouteAnnouncer):
                 )
                 self._check_session(peer, session)
                 peer.session = session
-                peer.is_planned = True
+                peer.is_resolved = True
             peer.setup_error = ""
         except (AnnounceError, OSError) as error:
             peer.setup_error = (
@@ -325,8 +341,10 @@ class BgpAnnouncer(RouteAnnouncer):
         :raises AnnounceError: naming that peer, or the port.
         """
         running = [it.session for it in self._peers.values() if it.session is not None]
-        if twin := next((it for it in running if it.selector == session.selector and it.name != session.name), None):
-            raise AnnounceError(f"peer {twin.name} has the same address and source")
+        if duplicate := next(
+            (it for it in running if it.selector == session.selector and it.name != session.name), None
+        ):
+            raise AnnounceError(f"peer {duplicate.name} has the same address and source")
         if not session.is_passive:
             return
         listening = [it for it in running if it.is_passive and (it.source, it.port) == (session.source, session.port)]
@@ -340,30 +358,34 @@ class BgpAnnouncer(RouteAnnouncer):
     def _review_peers(self) -> None:
         """Log each change of a peer once, and wake the task that updates the health of the addresses."""
         for name, peer in self._peers.items():
-            if not peer.report:  # the worker has not begun to connect
-                peer.changed_at = current_time()
-            if peer.is_up != peer.was_up:
-                peer.was_up = peer.is_up
-                peer.logged = ""
-                peer.since = _wall_clock()
-                peer.changed_at = current_time()
-                logger.log(
-                    logging.INFO if peer.is_up else logging.WARNING, "BGP session %s peer=%s", _state(peer), name
-                )
-            if peer.problem != peer.logged and not self._worker.problem:
-                peer.logged = peer.problem
-                if peer.problem:
-                    logger.warning("peer %s: %s", name, peer.problem)
+            self._record_change(name, peer)
+
         peers = self._peers.values()
-        seen = (
+        health_inputs = (
             self._worker.problem,
             [(it.config, it.report.get("families"), it.report.get("is_restarting"), it.problem) for it in peers],
         )
-        if seen != self._seen:
-            self._seen = seen
+        if health_inputs != self._health_inputs:
+            self._health_inputs = health_inputs
             self._health_changed.set()
         if any(it.is_up for it in peers) or all(it.problem for it in peers):
             self.is_settled.set()
+
+    def _record_change(self, name: str, peer: _Peer) -> None:
+        """Note and log that a peer's session went up or down, or that the peer has a new problem."""
+        if not peer.report:  # the worker has not begun to connect
+            peer.changed_at = current_time()
+        if peer.is_up != peer.was_up:
+            peer.was_up = peer.is_up
+            peer.logged_problem = ""
+            peer.since = _wall_clock()
+            peer.changed_at = current_time()
+            level = logging.INFO if peer.is_up else logging.WARNING
+            logger.log(level, "BGP session %s peer=%s", _state(peer), name)
+        if peer.problem != peer.logged_problem and not self._worker.problem:
+            peer.logged_problem = peer.problem
+            if peer.problem:
+                logger.warning("peer %s: %s", name, peer.problem)
 
     def _describe_peer(self, name: str, peer: _Peer) -> dict[str, object]:
         config = peer.config
@@ -380,6 +402,13 @@ class BgpAnnouncer(RouteAnnouncer):
         }
 
 
+def _should_get_route(name: str, peer: _Peer, family: str, address: Address) -> bool:
+    """Return whether a peer is configured to get a route to `address`. A route that names no peers goes to all."""
+    if family not in peer.config.carried:
+        return False
+    return any(not it.peers or name in it.peers or peer.former_name in it.peers for it in address.routes)
+
+
 def _find_connection_edits(old: BgpConfig, old_peer: PeerConfig, new: BgpConfig, new_peer: PeerConfig) -> list[str]:
     """Return the edited keys that belong to a peer's connection, and so cannot change while it is up."""
     before = old.describe_connection(old_peer)
@@ -388,7 +417,10 @@ def _find_connection_edits(old: BgpConfig, old_peer: PeerConfig, new: BgpConfig,
 
 
 def _find_renamed(before: Mapping[str, PeerConfig], after: Mapping[str, PeerConfig]) -> dict[str, str]:
-    """Return the old names of the peers that have another name now, by their new names."""
+    """Return the old names of renamed peers, by their new names.
+
+    A peer was renamed if its address, interface and source (its `ends`) now appear under another name.
+    """
     same = {name for name, it in after.items() if name in before and before[name].ends == it.ends}
     left = {it.ends: name for name, it in before.items() if name not in same}
     return {name: left.pop(it.ends) for name, it in after.items() if name not in same and it.ends in left}

@@ -1,4 +1,15 @@
-"""Starts and watches a worker, kills it when it hangs, and starts it again."""
+"""Supervises the child process that announces routes (the "worker"): starts it, pings it, and restarts it.
+
+The worker is ExaBGP with its helper, or the program that writes routes into a kernel table. It connects to a Unix
+socket (the `Link`), over which both sides send JSON messages. A worker that stops answering pings is killed. A new
+worker knows nothing, so the `Controller` sends it the whole state.
+
+Messages have no individual replies. To wait for them, `wait_until_done` sends {"do": "sync", "number": 7}, and the
+worker replies {"synced": 7} when it has applied everything before that message.
+
+During an upgrade without downtime the worker keeps running: the old version of kubevip calls `describe`, and the new
+version passes the result to `adopt`. Such a worker still runs the old code, and may not know newer message fields.
+"""
 
 from __future__ import annotations
 
@@ -40,12 +51,12 @@ _PING_SECONDS = 0.25
 _POLL_SECONDS = 0.02
 _START_SECONDS = 60.0  # Python and its libraries, on a small and busy machine
 _STOP_SECONDS = GOODBYE_SECONDS + 0.2
-_SYNC_SECONDS = 0.8  # less than an announcer's grace
+_SYNC_SECONDS = 0.8  # less than the time that the core gives a plugin to withdraw an address
 _STEADY_SECONDS = 60.0  # a worker that ran this long resets the restart backoff
 
 
 class Controller(Protocol):
-    """The announcer that controls a worker."""
+    """The plugin that decides which routes the worker announces."""
 
     watchdog_seconds: float
 
@@ -76,11 +87,11 @@ class WorkerProcess:
         self._pid = 0
         self._directory = ""
         self._has_unsent = Event()
-        self._unanswered = 0  # pings; counting them instead of time makes a pause of the whole machine harmless
-        self._ordered = 0  # the number of the last message that callers may wait for
-        self._asked = 0  # the number in the last "sync" message
-        self._synced = Latest(0)
-        self._revision = REVISION
+        self._unanswered_pings = 0  # counted instead of time, so that a pause of the whole machine is harmless
+        self._last_sent = 0  # the number of the last message that callers may wait for
+        self._sync_requested = 0  # the number in the last "sync" message
+        self._synced = Latest(0)  # the number in the last "synced" reply
+        self._revision = REVISION  # of the messages that the running worker understands
         self._needs_newest = False
 
     def require_newest(self) -> None:
@@ -90,7 +101,7 @@ class WorkerProcess:
     def send(self, order: Mapping[str, object], *, is_awaited: bool = True) -> None:
         """Send a message without waiting. Without a worker it is dropped, because a new worker gets the whole state."""
         if self._link is not None and not self._is_too_old:
-            self._ordered += is_awaited
+            self._last_sent += is_awaited
             self._link.send(order)
             if self._link.unsent:
                 self._has_unsent.set()
@@ -112,9 +123,9 @@ class WorkerProcess:
 
     async def wait_until_done(self) -> None:
         """Wait until the worker has applied all messages so far, or until a timeout. Shielded from cancellation."""
-        wanted = self._ordered
-        if self._asked < wanted:
-            self._asked = wanted
+        wanted = self._last_sent
+        if self._sync_requested < wanted:
+            self._sync_requested = wanted
             self.send({"do": "sync", "number": wanted}, is_awaited=False)
         if self._synced.value < wanted:
             with move_on_after(_SYNC_SECONDS, shield=True):
@@ -123,14 +134,13 @@ class WorkerProcess:
     def describe(self) -> tuple[dict[str, object], tuple[int, ...]]:
         """Return the state and the descriptors by which the next version of kubevip adopts the worker.
 
-        :raises BlockingIOError: while an order is half sent, or the worker starts.
+        :raises BlockingIOError: while a message is half sent, or the worker starts.
         """
         if self._link is None or self._link.unsent:
             raise BlockingIOError(f"{self._title} is busy")
-        state = {"format": FORMAT, "pid": self._pid, "folder": self._directory, "ordered": self._ordered}
-        return {**state, "revision": self._revision, "unread": self._link.unread.decode()}, (
-            self._link.socket.fileno(),
-        )
+        state = {"format": FORMAT, "pid": self._pid, "folder": self._directory, "ordered": self._last_sent}
+        descriptors = (self._link.socket.fileno(),)
+        return {**state, "revision": self._revision, "unread": self._link.unread.decode()}, descriptors
 
     async def adopt(self, state: Mapping[str, Any], descriptor: int) -> bool:
         """Take over the previous version's worker. If it uses another message format, stop it and return False."""
@@ -138,8 +148,8 @@ class WorkerProcess:
         self._directory = state["folder"]
         self._revision = state.get("revision", 0)
         self._link = Link(socket.socket(fileno=descriptor), state["unread"].encode())
-        self._ordered = self._asked = state["ordered"]
-        self._synced.set(self._ordered)
+        self._last_sent = self._sync_requested = state["ordered"]
+        self._synced.set(self._last_sent)
         is_understood = state["format"] == FORMAT
         if not is_understood:
             await self._end(is_planned=True)
@@ -147,7 +157,7 @@ class WorkerProcess:
 
     async def run(self, controller: Controller) -> None:
         """Keep the worker running until cancelled; it has ended, and its routes are gone, when this returns."""
-        pauses = Backoff()
+        backoff = Backoff()
         while True:
             began = current_time()
             is_planned = True
@@ -160,9 +170,9 @@ class WorkerProcess:
                     await controller.clean_up()
             controller.apply_status(None)
             if current_time() > began + _STEADY_SECONDS:
-                pauses.reset()
+                backoff.reset()
             logger.error("%s; its routes are gone until it has started again", self.problem)
-            await sleep(pauses.next(self._host.rng.random()))
+            await sleep(backoff.next(self._host.rng.random()))
 
     async def _supervise(self, controller: Controller) -> str:
         """Start the worker and listen to it; return why it is lost."""
@@ -171,14 +181,14 @@ class WorkerProcess:
         except OSError as error:
             return f"{self._title} does not start: {error.strerror or error}"
         self.problem = ""
-        self._unanswered = 0
+        self._unanswered_pings = 0
         why = f"{self._title} has died"
         async with create_task_group() as tg:
             tg.start_soon(self._read, link, controller, tg.cancel_scope)
             tg.start_soon(self._write, link)
             tg.start_soon(controller.send_state)
-            while self._unanswered * _PING_SECONDS < controller.watchdog_seconds:
-                self._unanswered += 1
+            while self._unanswered_pings * _PING_SECONDS < controller.watchdog_seconds:
+                self._unanswered_pings += 1
                 self.send({"do": "ping"}, is_awaited=False)
                 await sleep(_PING_SECONDS)
                 if self._is_too_old:
@@ -232,11 +242,12 @@ class WorkerProcess:
         return directory
 
     async def _read(self, link: Link, controller: Controller, scope: CancelScope) -> None:
+        """Apply the worker's reports. Cancel `scope` when the worker closes the connection."""
         with suppress(EOFError):
             while True:
                 await wait_readable(link.socket)
                 for report in link.receive():
-                    self._unanswered = 0
+                    self._unanswered_pings = 0
                     if "status" in report:
                         controller.apply_status(report["status"])
                     if "synced" in report:
@@ -244,6 +255,7 @@ class WorkerProcess:
         scope.cancel()
 
     async def _write(self, link: Link) -> None:
+        """Send the queued bytes whenever the socket has room again."""
         while True:
             await self._has_unsent.wait()
             while link.unsent:
@@ -258,8 +270,8 @@ class WorkerProcess:
                 self._link.send({"do": "stop"})
             self._link.socket.close()
         self._link = None
-        self._asked = self._ordered
-        self._synced.set(self._ordered)
+        self._sync_requested = self._last_sent
+        self._synced.set(self._last_sent)
         if is_planned:
             await self._wait_for_exit()
         if not self._has_exited():

@@ -76,7 +76,7 @@ class KernelAnnouncer(RouteAnnouncer):
 
     def status(self) -> Mapping[str, object]:
         """Return the table and the number of routes; see `kubevip.abc.SupportsStatus`."""
-        routes = sum(it.holding is not None for it in self._addresses.values())
+        routes = sum(it.held is not None for it in self._addresses.values())
         problems = [it._asdict() for it in self._worker.describe_problems()]
         return {"table": self._owner.table, "routes": routes, "problem_details": problems}
 

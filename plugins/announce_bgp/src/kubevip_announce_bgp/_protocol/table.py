@@ -1,8 +1,11 @@
 """The routes of a node, each with the deadline of its lease. A route is announced only until that deadline.
 
-An address belongs to a tenure, and a tenure belongs to a lease. So one message renews, demotes or ends any number of
-routes. The messages of the control process ("orders") are JSON objects. Times are seconds of CLOCK_MONOTONIC, which all
-processes share.
+The table lives in a worker process, so routes expire even if kubevip's control process hangs.
+
+An address belongs to a tenure (one unbroken period in which this node holds a group of virtual IPs). A tenure belongs
+to a lease (the time until which the election lets the node answer). So one message renews, demotes or ends any number
+of routes. The messages of the control process ("orders") are JSON objects that refer to tenures and leases by number.
+Times are seconds of CLOCK_MONOTONIC, which all processes share.
 
     {"do": "hold", "tenure": 1, "lease": 2, "until": 9.5, "rank": 7, "is_draining": false, "is_demoted": false}
     {"do": "put", "tenure": 1, "routes": {"192.0.2.1": [ROUTE, ...]}}    each a `Route`, as an array
@@ -35,7 +38,11 @@ class Route(NamedTuple):
 
 
 class Rank(NamedTuple):
-    """The rank of a route's tenure. It `is_demoted` on an anycast node that does not serve all its clients."""
+    """How much routers should prefer the routes of a tenure to those of other nodes.
+
+    `number` grows with each new holder of the group, and the highest wins. `is_demoted` is set on an anycast node that
+    does not serve all its clients.
+    """
 
     number: int | None = None
     is_demoted: bool = False
@@ -66,7 +73,7 @@ class RouteTable:
         """The communities of all routes."""
         self._leases: dict[int, _Lease] = {}
         self._tenures: dict[int, _Tenure] = {}
-        self._holders: dict[str, _Tenure] = {}  # by address
+        self._tenure_of: dict[str, _Tenure] = {}  # by address
         self._addresses: dict[str, set[str]] = {}  # by prefix; an aggregate has many
         self._changed: dict[str, None] = {}
 
@@ -94,7 +101,7 @@ class RouteTable:
                 lease = self._leases.setdefault(tenure.lease, _Lease())
                 lease.tenures.add(tenure)
                 self._renew(lease, order["until"], now)
-                self._touch(tenure)
+                self._mark_changed(tenure)
             case "put" if order["tenure"] in self._tenures:  # else this worker is new, and gets the routes again
                 for address, routes in order["routes"].items():
                     self._put(address, self._tenures[order["tenure"]], [Route(*it) for it in routes])
@@ -112,7 +119,7 @@ class RouteTable:
                 pass
 
     def take_changes(self, now: float) -> Collection[str]:
-        """End the leases that are over, and return the prefixes that were touched since the last call."""
+        """End the leases that are over, and return the prefixes that may have changed since the last call."""
         if now >= self.next_expiry:
             self.next_expiry = math.inf
             for lease in self._leases.values():
@@ -124,7 +131,7 @@ class RouteTable:
     def wanted(self, prefix: str) -> Iterator[tuple[Route, Rank]]:
         """Yield the routes to a prefix that are to be announced now, each with the rank of its tenure."""
         for address in self._addresses.get(prefix, ()):
-            tenure = self._holders[address]
+            tenure = self._tenure_of[address]
             if self._leases[tenure.lease].is_valid and not tenure.is_draining:
                 yield from ((it, tenure.rank) for it in tenure.routes[address] if it.prefix == prefix)
 
@@ -137,7 +144,7 @@ class RouteTable:
             self.next_expiry = min(self.next_expiry, until)
         if lease.is_valid != was_valid:
             for tenure in lease.tenures:
-                self._touch(tenure)
+                self._mark_changed(tenure)
 
     def _leave_lease(self, tenure: _Tenure) -> None:
         if (lease := self._leases.get(tenure.lease)) is not None:
@@ -147,14 +154,14 @@ class RouteTable:
 
     def _put(self, address: str, tenure: _Tenure, routes: list[Route]) -> None:
         self._drop(address)
-        self._holders[address] = tenure
+        self._tenure_of[address] = tenure
         tenure.routes[address] = routes
         for route in routes:
             self._addresses.setdefault(route.prefix, set()).add(address)
             self._changed[route.prefix] = None
 
     def _drop(self, address: str) -> None:
-        if (tenure := self._holders.pop(address, None)) is None:
+        if (tenure := self._tenure_of.pop(address, None)) is None:
             return
         for prefix in {route.prefix for route in tenure.routes.pop(address)}:
             self._addresses[prefix].discard(address)
@@ -162,5 +169,5 @@ class RouteTable:
                 del self._addresses[prefix]
             self._changed[prefix] = None
 
-    def _touch(self, tenure: _Tenure) -> None:
+    def _mark_changed(self, tenure: _Tenure) -> None:
         self._changed.update((route.prefix, None) for routes in tenure.routes.values() for route in routes)

@@ -1,4 +1,12 @@
-"""The worker of the announcer "bgp": ExaBGP's API process. It keeps the deadlines of the routes, and speaks BFD.
+"""The worker process for BGP: tells ExaBGP which routes to announce, expires the routes, and runs BFD.
+
+Three processes cooperate:
+
+    kubevip's control process  --JSON on a Unix socket-->  this worker  --text on stdin and stdout-->  ExaBGP
+
+ExaBGP, the BGP daemon, starts this worker as its "API process". The control process sends messages ("orders") such as
+{"do": "ping"}; `_protocol/table.py` lists those for routes. Each route has a deadline, so the worker withdraws the
+route even if the control process hangs.
 
 The processes watch each other. The worker kills ExaBGP if ExaBGP stops answering, because the routers would keep its
 routes as long as BFD continues. The worker also kills ExaBGP when the control process is gone. The kernel kills the
@@ -47,20 +55,20 @@ class Speaker:
     """Moves data between the control process, ExaBGP and the sockets of BFD."""
 
     def __init__(self) -> None:
-        self._link = connect()
+        self._link = connect()  # the connection to the control process
         self._table = RouteTable()
-        self._paths = BfdPaths(SystemRandom())
+        self._bfd_paths = BfdPaths(SystemRandom())
         self._dialogue = Dialogue(self._table, configure)
-        self._links = NeighbourLinks()
+        self._neighbour_links = NeighbourLinks()
         self._sessions: list[Session] = []
         self._former_names: Mapping[str, str] = {}
-        self._stop_at = math.inf
+        self._stop_at = math.inf  # the deadline for exiting, once "stop" has arrived
         self._watchdog_seconds = math.inf
-        self._unread = b""
+        self._unread = b""  # an incomplete line from ExaBGP
         self._awake_since = time.monotonic()
-        self._sync: int | None = None
-        self._reported: object = None
-        self._is_asked = False
+        self._sync_number: int | None = None  # of the "sync" message that awaits its reply
+        self._reported: object = None  # the session states in the last report
+        self._was_pinged = False
 
     def run(self) -> None:
         """Run until the BGP and BFD sessions have been shut down after the "stop" message.
@@ -73,17 +81,18 @@ class Speaker:
                 self._read(self._wait())
                 self._act(time.monotonic())
         finally:
-            self._paths.set_sessions((), time.monotonic())
-            self._paths.step(time.monotonic())
+            self._bfd_paths.set_sessions((), time.monotonic())
+            self._bfd_paths.step(time.monotonic())
 
     def _is_done(self) -> bool:
-        has_work = self._dialogue.has_sessions or self._paths.receivers
+        has_work = self._dialogue.has_sessions or self._bfd_paths.receivers
         return time.monotonic() >= self._stop_at or (self._stop_at < math.inf and not has_work)
 
     def _wait(self) -> list[Any]:  # Any: sockets and a descriptor
+        """Sleep until there is input or a timer is due, and return the readable descriptors."""
         now = time.monotonic()
-        due = min(self._table.next_expiry, self._dialogue.next_at, self._paths.next_at, self._stop_at)
-        readers: list[Any] = [_FROM_EXABGP, *self._paths.receivers]
+        due = min(self._table.next_expiry, self._dialogue.next_at, self._bfd_paths.next_at, self._stop_at)
+        readers: list[Any] = [_FROM_EXABGP, *self._bfd_paths.receivers]
         if self._stop_at == math.inf:  # the link closes after that order
             readers.append(self._link.socket)
         writers = [self._link.socket] if self._link.unsent else []
@@ -96,10 +105,11 @@ class Speaker:
 
     def _read(self, ready: list[Any]) -> None:
         now = time.monotonic()
-        for receiver in self._paths.receivers.intersection(ready):
-            self._paths.receive(receiver, now)
+        for receiver in self._bfd_paths.receivers.intersection(ready):
+            self._bfd_paths.receive(receiver, now)
         if _FROM_EXABGP in ready:
-            if not (data := os.read(_FROM_EXABGP, 1 << 16)):
+            data = os.read(_FROM_EXABGP, 1 << 16)
+            if not data:
                 raise EOFError
             *lines, self._unread = (self._unread + data).split(b"\n")
             for line in lines:
@@ -111,15 +121,15 @@ class Speaker:
     def _apply_order(self, order: Mapping[str, Any], now: float) -> None:
         match order["do"]:
             case "ping":
-                self._is_asked = True
+                self._was_pinged = True
             case "sync":
-                self._sync = order["number"]
+                self._sync_number = order["number"]
             case "configure":
                 self._sessions = [read_session(it) for it in order["sessions"]]
                 self._watchdog_seconds = order["watchdog_seconds"]
                 self._former_names = order.get("former_names", {})
                 self._dialogue.is_starting = order.get("is_starting", False)
-                self._paths.set_sessions(self._sessions, now)
+                self._bfd_paths.set_sessions(self._sessions, now)
                 self._load_sessions()
                 self._table.apply_order(order, now)
             case "retain":
@@ -127,66 +137,75 @@ class Speaker:
             case "stop":
                 self._sessions = []
                 self._stop_at = now + GOODBYE_SECONDS
-                self._paths.set_sessions((), now)
+                self._bfd_paths.set_sessions((), now)
                 self._dialogue.shut_down()
             case _:
                 self._table.apply_order(order, now)
 
     def _act(self, now: float) -> None:
-        if self._paths.step(now):
+        """Do everything that is due after new input or a timer."""
+        if self._bfd_paths.step(now):
             self._load_sessions()
         self._follow_bfd()
         self._follow_links(now)
         self._dialogue.note_changes(self._table.take_changes(now))
         if command := self._dialogue.next_command(now):
             os.write(_TO_EXABGP, command.encode() + b"\n")  # one command at a time always fits into the pipe
-        if self._sync is not None and self._dialogue.is_settled:
-            self._link.send({"synced": self._sync})
-            self._sync = None
-        states = [(name, it.families, it.is_up, it.problem) for name, it in self._dialogue.peerings.items()]
-        if self._is_asked or states != self._reported:
-            self._is_asked = False
+        if self._sync_number is not None and self._dialogue.is_settled:
+            self._link.send({"synced": self._sync_number})
+            self._sync_number = None
+        self._report_status()
+        self._check_watchdog(now)
+
+    def _report_status(self) -> None:
+        """Send the control process the state of all sessions, after a change or a ping."""
+        states = [(name, it.families, it.is_up, it.problem) for name, it in self._dialogue.session_states.items()]
+        if self._was_pinged or states != self._reported:
+            self._was_pinged = False
             self._reported = states
             self._link.send({"status": {it.name: self._describe(it) for it in self._sessions}})
+
+    def _check_watchdog(self, now: float) -> None:
+        """Raise TimeoutError if ExaBGP's answer is overdue. Time during which this process was paused is excluded."""
         asked_at = self._dialogue.asked_at
         if asked_at is not None and now > max(asked_at, self._awake_since) + self._watchdog_seconds:
             raise TimeoutError(f"ExaBGP has not answered for {self._watchdog_seconds:g} s")
 
     def _load_sessions(self) -> None:
         """Give ExaBGP the sessions. One whose BFD has no sockets waits for them, unless it is up already."""
-        up = {it.session.selector for it in self._dialogue.peerings.values() if it.is_up}
-        usable = (it for it in self._sessions if it.name not in self._paths.refused or it.selector in up)
+        up = {it.session.selector for it in self._dialogue.session_states.values() if it.is_up}
+        usable = (it for it in self._sessions if it.name not in self._bfd_paths.refused or it.selector in up)
         self._dialogue.set_sessions(usable, self._former_names)
 
     def _follow_bfd(self) -> None:
         """End a session whose path has failed (RFC 5882 10.2); connect at once when the path is back."""
-        for name, path in self._paths.by_name.items():
-            peering = self._dialogue.peerings[name]
+        for name, path in self._bfd_paths.by_name.items():
+            state = self._dialogue.session_states[name]
             has_failed, is_back = path.take_change()
-            if has_failed and peering.is_up:
-                peering.problem = "BFD found the path to the router broken"
+            if has_failed and state.is_up:
+                state.problem = "BFD found the path to the router broken"
                 self._dialogue.reconnect(name)
-            elif is_back and not peering.is_connected:
+            elif is_back and not state.is_connected:
                 self._dialogue.reconnect(name)
 
     def _follow_links(self, now: float) -> None:
         """End a session with a neighbour at once when their link has lost its carrier, as the router does."""
-        for name in self._links.find_dead(
-            {name: it.session for name, it in self._dialogue.peerings.items() if it.is_up}, now
-        ):
-            self._dialogue.peerings[name].problem = "the link to the router has no carrier"
+        established = {name: it.session for name, it in self._dialogue.session_states.items() if it.is_up}
+        for name in self._neighbour_links.find_dead(established, now):
+            self._dialogue.session_states[name].problem = "the link to the router has no carrier"
             self._dialogue.reconnect(name)
 
     def _describe(self, session: Session) -> dict[str, object]:
-        if (peering := self._dialogue.peerings.get(session.name)) is None:
-            return {"problem": self._paths.refused[session.name]}
-        path = self._paths.by_name.get(session.name)
+        state = self._dialogue.session_states.get(session.name)
+        if state is None:
+            return {"problem": self._bfd_paths.refused[session.name]}
+        path = self._bfd_paths.by_name.get(session.name)
         return {
-            "is_up": peering.is_up,
-            "is_restarting": peering.is_restarting and not peering.is_up,
-            "families": peering.families,
-            "problem": self._paths.refused.get(session.name) or peering.problem,
-            "routes_sent": peering.routes_sent,
+            "is_up": state.is_up,
+            "is_restarting": state.is_restarting and not state.is_up,
+            "families": state.families,
+            "problem": self._bfd_paths.refused.get(session.name) or state.problem,
+            "routes_sent": state.routes_sent,
             "is_bfd_up": path is not None and path.bfd.state is State.UP,
         }
 

@@ -1,4 +1,17 @@
-"""The state of one BGP session: the events that ExaBGP reports for it, and the routes that are still to be sent."""
+"""The state of one BGP session: the events that ExaBGP reports for it, and the routes that are still to be sent.
+
+`SessionState` remembers the attributes that it last sent for each prefix. It compares them with the wanted routes in
+the `RouteTable`, and turns the differences into ExaBGP commands, which `dialogue.py` sends. A command ends like this:
+
+    announce attributes next-hop 10.0.0.1 med 2147483640 nlri 192.0.2.1/32 192.0.2.2/32
+
+Two things make routers prefer one node's route to another's:
+
+- The *rank* is a number from the election that grows with each new holder of a virtual IP. A higher rank gives a lower
+  MED, so the new holder's route wins even if a router still has the old one.
+- A route is *demoted* when an anycast node cannot serve all its clients. The route gets a longer AS path and the lowest
+  local preference, so routers use it only if they have no other.
+"""
 
 from __future__ import annotations
 
@@ -23,13 +36,13 @@ GRACEFUL_SHUTDOWN = "65535:0"
 #: A MED does not travel beyond the first router (RFC 4271 5.1.4), but the AS path does. So a demoted route's AS is
 #: prepended this often, which is more than `prepend` allows. The first value applies if the node still serves some
 #: clients, the second if it serves none.
-_LONGER_FOR_SOME = 11
-_LONGER_FOR_NONE = 12
+_PREPENDS_IF_DEGRADED = 11
+_PREPENDS_IF_UNUSABLE = 12
 
 #: The maximum number of prefixes in one command. In one iteration of its loop, ExaBGP accepts 50 prefixes and sends 25
 #: messages. It puts several prefixes into one message only for plain IPv4.
-_GROUPED_PREFIXES = 45
-_SINGLE_PREFIXES = 20
+_MAX_IPV4_PREFIXES = 45
+_MAX_IPV6_PREFIXES = 20
 
 #: How many changed prefixes are searched for those that can share one command.
 _SEARCHED_PREFIXES = 100
@@ -60,21 +73,27 @@ _OPEN_ERROR = 2
 
 def _find_preference(route: Route, rank: Rank) -> tuple[bool, int, int]:
     """Return whether a route is demoted, how often its AS is prepended, and its MED or -1; the smallest is the best."""
-    number = 0 if route.is_last_choice and (rank.is_demoted or rank.number is None) else rank.number
-    by_rank = -1 if number is None else WORST_MED - number % WORST_MED
+    number = rank.number
+    if route.is_last_choice and (rank.is_demoted or number is None):
+        number = 0
+    med_of_rank = -1 if number is None else WORST_MED - number % WORST_MED
+
     if rank.is_demoted or route.is_last_choice:
-        return True, route.prepend + (_LONGER_FOR_SOME if number else _LONGER_FOR_NONE), by_rank
-    return False, route.prepend, by_rank if route.med is None else route.med
+        extra_prepends = _PREPENDS_IF_DEGRADED if number else _PREPENDS_IF_UNUSABLE
+        return True, route.prepend + extra_prepends, med_of_rank
+    return False, route.prepend, med_of_rank if route.med is None else route.med
 
 
-class Peering:
-    """One session. `families` are those that it carries, empty while it is not up; `problem` says why it is not."""
+class SessionState:
+    """One BGP session while it runs. `session` holds its settings."""
 
     def __init__(self, session: Session) -> None:
         self.session = session
         self.families: tuple[str, ...] = ()
+        """The address families that the session carries; empty while it is down."""
         self.is_up = False
         self.problem = ""
+        """Why the session is down."""
         self.changed: dict[str, None] = {}
         """The prefixes that may differ from those that the router has."""
         self.is_restarting = False
@@ -83,14 +102,16 @@ class Peering:
         """The name before an edit, which routes may still use."""
         self.retained: Collection[str] = ()
         """The prefixes that the router keeps during a graceful restart; they are neither changed nor withdrawn."""
-        self._asked_again: set[str] = set()  # the prefixes that the router wants once more, also if they are unchanged
-        self._without_end_of_rib: list[str] = []  # families
-        self._fsm = "IDLE"
+        self._refresh_requested: set[str] = (
+            set()
+        )  # the prefixes that the router wants once more, also if they are unchanged
+        self._without_end_of_rib: list[str] = []  # the families whose End-of-RIB marker is still to be sent
+        self._fsm = "IDLE"  # the state of BGP's finite state machine (RFC 4271 8.2.2)
         self._is_refused = False  # the router stated a reason, which says more than the later closed connections
-        self._negotiated: tuple[str, ...] = ()
+        self._negotiated: tuple[str, ...] = ()  # the agreed families for which this node has a usable next hop
         self._agreed_families: list[str] = []  # also those that get no routes
         self._sent: dict[str, str] = {}  # the attributes of each prefix
-        self._last_sent: list[str] = []
+        self._last_sent: list[str] = []  # the prefixes in the last command
 
     @property
     def is_connected(self) -> bool:
@@ -122,7 +143,7 @@ class Peering:
                 self._explain(reason)
                 self.go_down()
             case "route-refresh", _:  # RFC 2918 4
-                self._asked_again.update(self._sent)
+                self._refresh_requested.update(self._sent)
                 self.changed.update(dict.fromkeys(self._sent))
             case _:
                 pass
@@ -134,32 +155,42 @@ class Peering:
         self._fsm = "IDLE"
         self._sent = {}
         self.changed = {}
-        self._asked_again = set()
+        self._refresh_requested = set()
         self._without_end_of_rib = []
 
     def next_command(self, table: RouteTable) -> str:
         """Return the next command that updates the router's routes, and record it as sent; "" if none is needed."""
         while self.changed:
-            head = ""
-            prefixes = list[str]()
-            for prefix in tuple(islice(self.changed, _SEARCHED_PREFIXES)):
-                wanted = self._attributes(prefix, table)
-                sent = self._sent.get(prefix, "")
-                if (wanted != sent or (sent and prefix in self._asked_again)) and prefix not in self.retained:
-                    # ExaBGP queues changes by their attributes: only equal ones keep their order.
-                    words = f"announce attributes {wanted}" if wanted else f"withdraw attributes {sent}"
-                    if head and (words != head or family_of(prefix) != family_of(prefixes[0])):
-                        continue
-                    head = words
-                    prefixes.append(prefix)
-                    self._note_sent(prefix, wanted)
-                del self.changed[prefix]
-                if prefixes and len(prefixes) == self._max_prefixes(prefixes[0]):
-                    break
+            action, prefixes = self._take_batch(table)
             if prefixes:
                 self._last_sent = prefixes
-                return f"{self.session.selector} {head} nlri {' '.join(prefixes)}"
+                return f"{self.session.selector} {action} nlri {' '.join(prefixes)}"
         return ""
+
+    def _take_batch(self, table: RouteTable) -> tuple[str, list[str]]:
+        """Take prefixes out of `changed` that can share one command, and return their action and the prefixes.
+
+        The first prefix that needs an update decides the action, such as "announce attributes ...". Prefixes that need
+        another action stay in `changed` for a later command.
+        """
+        batch_action = ""
+        prefixes = list[str]()
+        for prefix in tuple(islice(self.changed, _SEARCHED_PREFIXES)):
+            wanted = self._attributes(prefix, table)
+            sent = self._sent.get(prefix, "")
+            needs_update = wanted != sent or (sent and prefix in self._refresh_requested)
+            if needs_update and prefix not in self.retained:
+                # A withdrawal repeats the attributes, because ExaBGP keeps the order only of changes with equal ones.
+                action = f"announce attributes {wanted}" if wanted else f"withdraw attributes {sent}"
+                if prefixes and (action != batch_action or family_of(prefix) != family_of(prefixes[0])):
+                    continue
+                batch_action = action
+                prefixes.append(prefix)
+                self._note_sent(prefix, wanted)
+            del self.changed[prefix]
+            if prefixes and len(prefixes) == self._max_prefixes(prefixes[0]):
+                break
+        return batch_action, prefixes
 
     def next_end_of_rib(self, *, is_starting: bool) -> str:
         """Return the command for an End-of-RIB marker that is due; "" if none is. Call it when all routes are sent.
@@ -173,14 +204,14 @@ class Peering:
         return f"{self.session.selector} announce eor {self._without_end_of_rib.pop()} unicast"
 
     def _note_sent(self, prefix: str, attributes: str) -> None:
-        self._asked_again.discard(prefix)
+        self._refresh_requested.discard(prefix)
         if attributes:
             self._sent[prefix] = attributes
         else:
             del self._sent[prefix]
 
     def _max_prefixes(self, prefix: str) -> int:
-        return _GROUPED_PREFIXES if family_of(prefix) == "ipv4" else _SINGLE_PREFIXES
+        return _MAX_IPV4_PREFIXES if family_of(prefix) == "ipv4" else _MAX_IPV6_PREFIXES
 
     def _attributes(self, prefix: str, table: RouteTable) -> str:
         """Return the attributes that the router should have for a prefix; "" for no route. Several routes merge."""
@@ -212,7 +243,8 @@ class Peering:
         self.families = self._negotiated
         self.problem = ""
         self._is_refused = False
-        # The last command may have reached ExaBGP after the connection ended, and goes out now: correct its prefixes.
+        # The last command may have reached ExaBGP after the previous connection ended, and then goes out now. Record
+        # its prefixes with attributes that are never wanted, so that each is announced again or withdrawn.
         self._sent = {it: f"next-hop {self.session.next_hops[family_of(it)]} origin egp" for it in self._last_sent}
         self.changed = dict.fromkeys((*self._sent, *table.prefixes))
         self._without_end_of_rib = list(self._agreed_families)
@@ -220,10 +252,10 @@ class Peering:
     def _explain(self, reason: str) -> None:
         """Put ExaBGP's reason for the end of a connection into words with a remedy."""
         if found := _NOTIFICATION.match(reason):
-            way = found[1]
+            direction = found[1]
             code = int(found[2])
             subcode = int(found[3])
-            words = _NOTIFICATIONS.get((way, code, subcode), f"{found[0]}, see RFC 4271 4.5")
+            words = _NOTIFICATIONS.get((direction, code, subcode), f"{found[0]}, see RFC 4271 4.5")
             self.problem = words.format_map(self.session._asdict())
             self._is_refused = code == _OPEN_ERROR
         elif self._is_refused or reason.startswith("stop"):
