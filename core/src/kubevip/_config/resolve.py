@@ -357,9 +357,9 @@ class _Resolver:
                 why = "none of its virtual IPs is there"
                 self._leave_out("load balancer", balancer.name, why, balancer.places, "bindTo", is_consequence=True)
             elif proxied is not None and not self._is_incomplete("load balancer", balancer.name):
-                why = why_unservable(proxied) or listeners.add(proxied, passes_on=self._passes_on(proxied))
-                if why:
-                    self._leave_out("load balancer", balancer.name, why, balancer.places, "port")
+                obstacle = why_unservable(proxied) or listeners.add(proxied, passes_on=self._passes_on(proxied))
+                if obstacle:
+                    self._leave_out("load balancer", balancer.name, obstacle, balancer.places, "port")
                     continue
                 self.use(Kind.PROXY, proxied.proxy)
                 yield proxied
