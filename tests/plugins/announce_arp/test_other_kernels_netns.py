@@ -29,7 +29,7 @@ pytestmark = [pytest.mark.netns, pytest.mark.anyio, on_asyncio]
 
 
 def remove_arp_family(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(nft._OF_A_FAMILY, nft.ARP, b"\4\0\0\0")
+    monkeypatch.setitem(nft._FAMILY_HEADERS, nft.ARP, b"\4\0\0\0")
 
 
 async def test_traffic_is_fenced_without_the_arp_family(

@@ -1,5 +1,10 @@
 """Parses and builds ARP and NDP Ethernet frames that claim an address or probe for it. Pure.
 
+kubevip uses these frames to tell a network that a virtual IP has moved, and to detect another machine with the address.
+A frame *claims* an address when its sender says "I have 192.0.2.1". A *probe* asks "who has 192.0.2.1?" without a
+sender address, so it changes no neighbour's cache. A *mark* is a 16-byte tag that kubevip adds to its own frames: a
+hash of the group of virtual IPs, or of the node in that group. Marks tell kubevip nodes apart from other machines.
+
 Received frames are parsed within fixed bounds. A malformed frame claims nothing, and never raises an error.
 """
 
@@ -91,23 +96,23 @@ def read_question(frame: bytes) -> Claim | None:
 
     A gratuitous ARP request does not count, and neither does the probe of a standby node.
     """
-    if (claim := read_claim(frame)) is None or claim.marks:
+    claim = read_claim(frame)
+    if claim is None or claim.marks:
         return None
     if claim.address.version == 4:
         is_question = frame[21] == _ARP_REQUEST
         client_address = frame[28:32]
         target = IPv4Address(frame[38:42])
-        return (
-            Claim(target, frame[22:28], True, client_address=client_address)
-            if is_question and client_address != target.packed
-            else None
-        )
+        if not is_question or client_address == target.packed:
+            return None
+        return Claim(target, frame[22:28], True, client_address=client_address)
     if frame[54] != _SOLICITATION:
         return None
     return Claim(IPv6Address(frame[62:78]), claim.hardware_address, True, client_address=frame[22:38])
 
 
 def _read_arp(packet: bytes) -> Claim | None:
+    """Return the claim in an ARP packet, given without its Ethernet header."""
     operation = int.from_bytes(packet[6:8], "big")
     marks = _marks(packet[28:])
     if packet[:6] != _ARP_FIXED or operation not in (_ARP_REQUEST, _ARP_REPLY):
@@ -123,6 +128,7 @@ def _read_arp(packet: bytes) -> Claim | None:
 
 
 def _read_ndp(source_hardware: bytes, packet: bytes) -> Claim | None:
+    """Return the claim in a neighbour solicitation or advertisement, given from its IPv6 header on."""
     # IPv6 without extension headers; the hop limit proves that no router passed it on (RFC 4861 7.1)
     if len(packet) < 64 or packet[0] >> 4 != 6 or packet[6] != _ICMPV6 or packet[7] != 255 or packet[41] != 0:
         return None
@@ -134,7 +140,7 @@ def _read_ndp(source_hardware: bytes, packet: bytes) -> Claim | None:
     kind = packet[40]
     source = packet[8:24]
     target = packet[48:64]
-    if target[0] == 0xFF:
+    if target[0] == 0xFF:  # a multicast address is no valid target
         return None
     marks = _marks(_option(packet, MARK_OPTION)) or _marks(trailer)
     if kind == _ADVERTISEMENT:
@@ -249,8 +255,8 @@ def arp_request(address: IPv4Address, hardware_address: bytes, sender: IPv4Addre
 
 def _arp(operation: int, hardware: bytes, sender: bytes, target_hardware: bytes, target: bytes) -> bytes:
     """Write a broadcast ARP packet (RFC 826)."""
-    head = _BROADCAST + hardware + struct.pack("!H", ETHERTYPE_ARP) + _ARP_FIXED + struct.pack("!H", operation)
-    return head + hardware + sender + target_hardware + target
+    header = _BROADCAST + hardware + struct.pack("!H", ETHERTYPE_ARP) + _ARP_FIXED + struct.pack("!H", operation)
+    return header + hardware + sender + target_hardware + target
 
 
 def _write_option(kind: int, value: bytes) -> bytes:

@@ -1,8 +1,12 @@
 """Encodes nf_tables messages: attributes, expressions and batches. Pure, standard library only.
 
-A rule is a sequence of expressions, joined with `+`. An expression that does not match ends the rule. The layouts and
-numbers are those of include/uapi/linux/netlink.h, netfilter/nfnetlink.h and netfilter/nf_tables.h. This module covers
-only what the plugins need.
+A rule is a sequence of expressions, joined with `+`. An expression that does not match ends the rule, and the kernel
+goes on with the next rule. For example, `ip daddr @vips drop` is
+`load(NETWORK, 16, 4) + is_in("vips") + verdict(DROP)`. `add_chain` wraps rules into `Change` values, and `batch`
+encodes these as one transaction.
+
+The layouts and numbers are those of include/uapi/linux/netlink.h, netfilter/nfnetlink.h and netfilter/nf_tables.h. This
+module covers only what the plugins need.
 """
 
 from __future__ import annotations
@@ -36,6 +40,7 @@ IP = 2
 ARP = 3
 IP6 = 10
 
+# NFT_MSG_*
 NEWTABLE = 0
 GETTABLE = 1
 DELTABLE = 2
@@ -63,11 +68,12 @@ SET_INTERVAL = 0x4
 SET_MAP = 0x8
 SET_TIMEOUT = 0x10
 SET_FIELDS = 0x80
-# as nft(8) numbers them, so that it can print
+# The type numbers of nft(8), which it needs to print a set.
 TYPE_IPV4 = 7
 TYPE_IPV6 = 8
 TYPE_MARK = 19
 TYPE_VERDICT = 0xFFFFFF00
+# verdicts
 JUMP = -3
 GOTO = -4
 RETURN = -5
@@ -79,6 +85,7 @@ _WORD_1 = 9
 # bases of a payload expression
 NETWORK = 1
 TRANSPORT = 2
+# NFT_META_*
 META_MARK = 3
 META_NFPROTO = 15
 META_L4PROTO = 16
@@ -89,8 +96,8 @@ TYPE_DEVICE_AND_IPV6 = 20 << 6 | TYPE_IPV6  # a concatenation: `iif . ip6 daddr`
 
 _ELEMENTS_AT_ONCE = 500  # an attribute holds 64 KB
 # struct nfgenmsg: family, version, and the subsystem that a batch is for
-_OF_A_FAMILY = {family: struct.pack("!BBH", family, 0, 0) for family in (INET, IP, ARP, IP6)}
-_OF_A_BATCH = struct.pack("!BBH", 0, 0, SUBSYSTEM)
+_FAMILY_HEADERS = {family: struct.pack("!BBH", family, 0, 0) for family in (INET, IP, ARP, IP6)}
+_BATCH_HEADER = struct.pack("!BBH", 0, 0, SUBSYSTEM)
 
 
 class Change(NamedTuple):
@@ -179,16 +186,14 @@ def equals(value: bytes) -> bytes:
 
 def is_between(first: bytes, last: bytes) -> bytes:
     """End the rule unless register 1 is `first`, `last`, or between them."""
-    ends = (
+    if first == last:
+        return equals(first)
+    return expression(
+        "range",
+        number(uapi.NFTA_RANGE_SREG, uapi.NFT_REG_1),
+        number(uapi.NFTA_RANGE_OP, uapi.NFT_RANGE_EQ),
         nested(uapi.NFTA_RANGE_FROM_DATA, attribute(uapi.NFTA_DATA_VALUE, first)),
         nested(uapi.NFTA_RANGE_TO_DATA, attribute(uapi.NFTA_DATA_VALUE, last)),
-    )
-    return (
-        equals(first)
-        if first == last
-        else expression(
-            "range", number(uapi.NFTA_RANGE_SREG, uapi.NFT_REG_1), number(uapi.NFTA_RANGE_OP, uapi.NFT_RANGE_EQ), *ends
-        )
     )
 
 
@@ -279,14 +284,10 @@ def element(key: bytes, *, goto: str | None = None, is_end: bool = False) -> byt
 
     :param is_end: in a set of intervals, marks the first key after an interval.
     """
-    data = (
-        b""
-        if goto is None
-        else nested(
-            uapi.NFTA_SET_ELEM_DATA,
-            nested(uapi.NFTA_DATA_VERDICT, number(uapi.NFTA_VERDICT_CODE, GOTO), text(uapi.NFTA_VERDICT_CHAIN, goto)),
-        )
-    )
+    data = b""
+    if goto is not None:
+        jump = nested(uapi.NFTA_DATA_VERDICT, number(uapi.NFTA_VERDICT_CODE, GOTO), text(uapi.NFTA_VERDICT_CHAIN, goto))
+        data = nested(uapi.NFTA_SET_ELEM_DATA, jump)
     return nested(
         uapi.NFTA_LIST_ELEM,
         nested(uapi.NFTA_SET_ELEM_KEY, attribute(uapi.NFTA_DATA_VALUE, key)),
@@ -370,15 +371,15 @@ def batch(changes: Iterable[Change], first: int) -> tuple[bytes, int]:
 
     Only the last change asks for an acknowledgement: errors are reported anyway, and one success stands for all.
     """
-    encoded, places = changes.encoded if isinstance(changes, Transaction) else _encode(tuple(changes))
-    return bytes(with_numbers(encoded, places, first)), first + len(places) - 2
+    encoded, offsets = changes.encoded if isinstance(changes, Transaction) else _encode(tuple(changes))
+    return bytes(with_numbers(encoded, offsets, first)), first + len(offsets) - 2
 
 
 def _encode(changes: Sequence[Change]) -> tuple[bytes, tuple[int, ...]]:
     """Return the messages of a transaction, all with the number 0, and the offset of each."""
-    parts = [message(BATCH_BEGIN, REQUEST, 0, _OF_A_BATCH)]
-    for left, (family, kind, flags, attributes) in zip(range(len(changes), 0, -1), changes, strict=True):
-        asked = REQUEST | flags if left > 1 else REQUEST | flags | ACK
-        parts.append(message(SUBSYSTEM << 8 | kind, asked, 0, _OF_A_FAMILY[family] + attributes))
-    parts.append(message(BATCH_END, REQUEST, 0, _OF_A_BATCH))
+    parts = [message(BATCH_BEGIN, REQUEST, 0, _BATCH_HEADER)]
+    for position, (family, kind, flags, attributes) in enumerate(changes, 1):
+        ack = ACK if position == len(changes) else 0
+        parts.append(message(SUBSYSTEM << 8 | kind, REQUEST | flags | ack, 0, _FAMILY_HEADERS[family] + attributes))
+    parts.append(message(BATCH_END, REQUEST, 0, _BATCH_HEADER))
     return b"".join(parts), tuple(accumulate(map(len, parts[:-1]), initial=0))

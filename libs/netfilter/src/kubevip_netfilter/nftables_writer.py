@@ -52,7 +52,7 @@ class WriterSocket(NftablesSocket):
         self.table = table
         self._written: dict[int, str] = {}  # the `_identity` of each family's table
         self._rules: Counter[tuple[int, str]] = Counter()  # by family and chain
-        self._intact_in = 0  # the generation of the last check
+        self._intact_generation = 0  # the ruleset's generation at the last successful check
 
     def install(
         self, families: Sequence[int], changes: Iterable[nft.Change], clearing: Iterable[nft.Change] | None = None
@@ -65,7 +65,7 @@ class WriterSocket(NftablesSocket):
         stamp = f"{ORIGINAL}_{os.urandom(4).hex()}"
         first = [it for family in families for it in self._replace(family)] if clearing is None else [*clearing]
         for family in families:
-            first += self._original(family, stamp)
+            first += self._add_original_chain(family, stamp)
         rules = self._rules
         self._rules = Counter()
         try:
@@ -75,7 +75,7 @@ class WriterSocket(NftablesSocket):
             raise
         _pass_the_output_hook()
         self._written = {family: self._identity(family) for family in families}
-        self._intact_in = 0
+        self._intact_generation = 0
         if not all(stamp.encode().hex() in identity for identity in self._written.values()):
             self._written = {}  # another program has replaced them already
 
@@ -98,16 +98,16 @@ class WriterSocket(NftablesSocket):
         :raises OSError: when the kernel refuses.
         """
         generation = self.generation()
-        if generation == self._intact_in:
+        if generation == self._intact_generation:
             return True
         if not self._written or any(self._identity(family) != it for family, it in self._written.items()):
             return False
         wanted = sizes()
         is_small = self._rules.total() + sum(wanted.values()) <= MAX_COUNTED
         # The kernel may list an element twice, or skip one, while it resizes a set.
-        if is_small and not any(self._has_all(wanted) for _ in range(3)):
+        if is_small and not any(self._has_expected_counts(wanted) for _ in range(3)):
             return False
-        self._intact_in = generation
+        self._intact_generation = generation
         return True
 
     def describe(self) -> dict[str, object]:
@@ -117,14 +117,16 @@ class WriterSocket(NftablesSocket):
     def adopt(self, described: Mapping[str, Any]) -> None:
         """Take over the tables that another process wrote, from the output of its `describe`."""
         self._written = dict(described["written"])
-        self._intact_in = 0
+        self._intact_generation = 0
         self._rules = Counter({(family, chain): count for family, chain, count in described["rules"]})
 
     def _replace(self, family: int) -> list[nft.Change]:
+        """Return the changes that replace the table of a family by an empty one."""
         made = nft.Change(family, nft.NEWTABLE, nft.CREATE, nft.text(uapi.NFTA_TABLE_NAME, self.table))
         return [*nft.remove_table(family, self.table), made]
 
-    def _original(self, family: int, stamp: str) -> list[nft.Change]:
+    def _add_original_chain(self, family: int, stamp: str) -> list[nft.Change]:
+        """Return the changes that add the chain `original` and its set; see the module's docstring."""
         hashed = nft.expression(
             "hash",
             nft.number(uapi.NFTA_HASH_SREG, uapi.NFT_REG_1),
@@ -152,7 +154,8 @@ class WriterSocket(NftablesSocket):
             ]
         ).hex()
 
-    def _has_all(self, sizes: Sizes) -> bool:
+    def _has_expected_counts(self, sizes: Sizes) -> bool:
+        """Return whether the kernel has as many rules as were written, and sets of these sizes."""
         if sum(len(self.rules(family, self.table)) for family in self._written) != self._rules.total():
             return False
         try:

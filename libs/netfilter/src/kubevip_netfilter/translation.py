@@ -1,5 +1,10 @@
 """Encodes the nf_tables expressions for NAT and load balancing. Pure, standard library only.
 
+Most functions return the netlink bytes of one or more expressions, and a rule is their concatenation. The kernel runs
+a rule from left to right. A test that fails "ends the rule", and the kernel goes on with the next rule. For example,
+`is_ip(4) + load_payload(0, NETWORK, 16, 4) + is_in("vips") + masquerade()` is `ip daddr @vips masquerade`, with
+random source ports.
+
 The expressions work on "words": the four-byte registers, numbered from 0 to 15. A key of several fields occupies
 consecutive words, and each field is padded to a whole word.
 """
@@ -52,7 +57,7 @@ _IPV4_CHECKSUM = 10
 _IPV6_HOP_LIMIT = 7
 _LENGTH = struct.Struct("=H")
 _COUNTER = struct.Struct("!4xQ4xQ")  # both attributes with their headers: bytes, then packets
-#: The destination of a connection's first packet (ct original), by the version of IP, and its port.
+#: The conntrack keys (NFT_CT_*) of the destination address, by IP version, and of the destination port.
 CT_DESTINATION = {4: 20, 6: 22}
 CT_DESTINATION_PORT = 12
 #: The same for the source.
@@ -61,13 +66,18 @@ CT_SOURCE_PORT = 11
 
 
 class Family(NamedTuple):
-    """A version of IP: NFPROTO_*, size and nft's type of an address, and the offsets of both addresses in a packet."""
+    """The numbers in which rules for IPv4 and IPv6 differ."""
 
     protocol: int
+    """The kernel's NFPROTO_* constant."""
     size: int
+    """The length of an address, in bytes."""
     kind: int
+    """The number of the address type in nft(8)."""
     source: int
+    """The offset of the source address in the IP header."""
     destination: int
+    """The offset of the destination address in the IP header."""
 
     @property
     def words(self) -> int:
@@ -189,7 +199,7 @@ def is_for_others() -> bytes:
 
 
 def is_translated(*, is_so: bool = True) -> bytes:
-    """End the rule unless the connection was given another destination (`ct status dnat`); or the opposite."""
+    """End the rule unless the connection had destination NAT (`ct status dnat`). `is_so=False` inverts the test."""
     return _has_bit(_NFT_CT_STATUS, _IPS_DST_NAT, is_so=is_so)
 
 
@@ -204,6 +214,7 @@ def is_first() -> bytes:
 
 
 def _has_bit(key: int, bit: int, *, is_so: bool) -> bytes:
+    """End the rule unless the conntrack field `key` has `bit` set, or clear if `is_so` is False."""
     mask = struct.pack("=I", bit)
     zero = struct.pack("=I", 0)
     return (
@@ -309,6 +320,7 @@ def put_hops(version: int, hops: bytes) -> bytes:
 
 
 def _put(word: int, value: bytes) -> bytes:
+    """Load a constant into `word`."""
     return expression(
         "immediate",
         number(uapi.NFTA_IMMEDIATE_DREG, _WORD_0 + word),
@@ -317,7 +329,7 @@ def _put(word: int, value: bytes) -> bytes:
 
 
 def words(*fields: bytes) -> bytes:
-    """Return a key or a value of several fields."""
+    """Join fields into a key or a value, padding each field to a multiple of four bytes."""
     return b"".join(field + bytes(-len(field) % 4) for field in fields)
 
 
@@ -370,7 +382,7 @@ def counts_of(elements: bytes) -> Iterator[tuple[bytes, int, int]]:
     """
     if len(elements) < 4:
         return
-    size = _LENGTH.unpack_from(elements)[0] + 3 & ~3
+    size = _LENGTH.unpack_from(elements)[0] + 3 & ~3  # rounded up to a multiple of four
     first = elements[:size]
     found = attributes_of(first, 4)
     key_size = len(attributes_of(found[uapi.NFTA_SET_ELEM_KEY], 0)[uapi.NFTA_DATA_VALUE])

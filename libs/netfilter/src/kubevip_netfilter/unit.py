@@ -1,4 +1,8 @@
-"""Finds the files that kubevip's systemd unit keeps from the daemon and its commands, and the setting that helps.
+"""Predicts whether the sandbox of kubevip's systemd unit blocks access to a file, and which setting would allow it.
+
+For example, the configuration names a certificate in /home, and the unit has `ProtectHome=yes`. The result is an
+`Obstacle` that says the file is hidden, and proposes `ProtectHome=read-only`. The sandbox also applies to the commands
+that the daemon runs.
 
 `kubevip check` runs outside the unit, usually as root with all capabilities. So it cannot try a file: it has to work
 the answer out from the unit's settings (systemd.exec(5)) and the file's mode. Access control lists are not read.
@@ -15,7 +19,7 @@ from typing import TYPE_CHECKING, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-#: The directories of units, the one that wins first (systemd.unit(5)).
+#: The directories of unit files, highest precedence first (systemd.unit(5)).
 DIRECTORIES = tuple(Path(it, "systemd/system") for it in ("/etc", "/run", "/usr/local/lib", "/usr/lib", "/lib"))
 #: The settings of `kubevip sample unit` that matter here. A test compares them with it.
 SAMPLE = (
@@ -39,7 +43,7 @@ _MANAGED = {
     "CacheDirectory": "/var/cache",
     "RuntimeDirectory": "/run",
 }
-#: The lines of these settings add up.
+#: Repeated lines of these settings extend a list, instead of replacing the value.
 _LISTS = ("CapabilityBoundingSet", "AmbientCapabilities", "ReadWritePaths", "BindPaths", "BindReadOnlyPaths", *_MANAGED)
 _READ = 4
 _WRITE = 2
@@ -70,14 +74,17 @@ class Unit:
 
     def refuses_reading(self, path: Path, *, with_capabilities: bool) -> Obstacle | None:
         """Return why a file cannot be read under the unit. The daemon has its capabilities; its commands have none."""
-        if hidden := self._hides(path):
+        hidden = self._hides(path)
+        if hidden:
             return hidden
-        is_privileged = with_capabilities and (self._has("CAP_DAC_READ_SEARCH") or self._has("CAP_DAC_OVERRIDE"))
-        if is_privileged or not (closed := self._find_forbidden(path, _READ)):
+        is_privileged = with_capabilities and (
+            self._has_capability("CAP_DAC_READ_SEARCH") or self._has_capability("CAP_DAC_OVERRIDE")
+        )
+        if is_privileged or not (forbidden := self._find_forbidden(path, _READ)):
             return None
         keys = ("CapabilityBoundingSet",) if self.user == "root" else ("CapabilityBoundingSet", "AmbientCapabilities")
         lines = tuple(f"{key}=CAP_DAC_READ_SEARCH" for key in keys) if with_capabilities else ()
-        return Obstacle(f"only the owner of {closed} may read {path}", lines)
+        return Obstacle(f"only the owner of {forbidden} may read {path}", lines)
 
     def refuses_writing(self, path: Path) -> Obstacle | None:
         """Return why the daemon or one of its commands cannot write a file under the unit."""
@@ -85,10 +92,12 @@ class Unit:
             return None
         if _is_in(path, _TEMPORARY):
             return None  # it may have a /tmp of its own, and that is fine for scratch files
-        if hidden := self._hides(path):
+        hidden = self._hides(path)
+        if hidden:
             return hidden
-        if closed := self._find_forbidden(path, _WRITE):
-            return Obstacle(f"only the owner of {closed} may write {path}")
+        forbidden = self._find_forbidden(path, _WRITE)
+        if forbidden:
+            return Obstacle(f"only the owner of {forbidden} may write {path}")
         granted = self._list_paths("ReadWritePaths", "BindPaths")
         level = self._settings.get("ProtectSystem", "")
         protected = [*_PROTECTED.get("yes" if level in _TRUE else level, ())]
@@ -99,6 +108,7 @@ class Unit:
         return None
 
     def _hides(self, path: Path) -> Obstacle | None:
+        """Return an obstacle if `ProtectHome` or `PrivateTmp` makes the path invisible."""
         protect_home = self._settings.get("ProtectHome")
         # Only a tmpfs over the home directories can take mount points; `yes` makes them inaccessible.
         if protect_home == "tmpfs" and _is_in(path, self._list_paths("BindPaths", "BindReadOnlyPaths")):
@@ -117,7 +127,7 @@ class Unit:
     def _list_managed_directories(self) -> list[str]:
         return [f"{parent}/{name}" for key, parent in _MANAGED.items() for name in self._list_paths(key)]
 
-    def _has(self, capability: str) -> bool:
+    def _has_capability(self, capability: str) -> bool:
         bounding = self._settings.get("CapabilityBoundingSet", capability).split()
         is_granted = self.user == "root" or capability in self._settings.get("AmbientCapabilities", "").split()
         return capability in bounding and is_granted
@@ -146,10 +156,11 @@ class Unit:
 def find_unit(instance: str, state_dir: Path | None, directories: Sequence[Path] = DIRECTORIES) -> Unit | None:
     """Return the unit that the daemon runs under, or is going to: the installed one, or else the sample.
 
-    None: there is none, and the daemon runs all the same, as in a container.
+    Return None if no unit is installed but the daemon is running, as in a container.
     """
     files = [it / "kubevip.service" for it in directories if instance == "default"]
-    if (file := next((it for it in files if os.path.isfile(it)), None)) is None:
+    file = next((it for it in files if os.path.isfile(it)), None)
+    if file is None:
         is_running = state_dir is not None and os.path.exists(state_dir / "control.sock")
         return None if is_running else Unit(SAMPLE, state_dir)
     drop_ins = {it.name: it for directory in reversed(directories) for it in directory.glob("kubevip.service.d/*.conf")}
