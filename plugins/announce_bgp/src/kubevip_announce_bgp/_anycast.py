@@ -1,7 +1,12 @@
-"""The election "anycast": this node holds every group for which it is fit, without asking other nodes.
+"""The election "anycast": every healthy node announces the same virtual IPs, and the routers spread the clients.
 
-A node leaves a group in three steps, so that no client is refused. First its routes get the worst preference. Then they
-are withdrawn. The tenure ends only after the routers have had time to converge.
+This node "leads" (holds) each group of virtual IPs for which it is fit, without asking other nodes. *Fitness* is a
+number from 0 to 100 that says how much of a group the node can serve. A node that serves only some clients reports its
+fitness as a *rank*, which makes routers prefer healthier nodes. The lease needs no vote, and only makes the routes
+expire if this process hangs.
+
+A node leaves a group in three steps, so that no client is refused. With `linger: 4s`, its routes get the worst
+preference at once, they are withdrawn after 1 s, and the node stops answering after 4 s.
 """
 
 from __future__ import annotations
@@ -32,16 +37,23 @@ _LONGEST_STOP_SECONDS = 1.0
 _RENEWALS_PER_LEASE = 4
 _LONGEST_PAUSE_SECONDS = 0.25
 
-#: See `kubevip.abc.SupportsFitness`.
+#: The fitness of a node that serves no clients, and the lowest of a node that serves all; see `SupportsFitness`.
 _SERVES_NONE = 1
 _SERVES_ALL = 50
 
-#: Terms of this process: an instance that is opened again must not repeat those of its predecessor.
+#: A term numbers one period of leading a group. The counter is global, so a reopened election repeats no term.
 _terms = count(1)
 
 
+def _rank_for(fitness: int) -> int | None:
+    """Return the rank of this node's routes: None if it serves all clients, 0 if it serves none, else its fitness."""
+    if fitness >= _SERVES_ALL:
+        return None
+    return 0 if fitness <= _SERVES_NONE else fitness
+
+
 class _GroupState:
-    """The state of one candidacy. `term` is 0 while it does not lead."""
+    """This node's state in one group. `term` is 0 while the node does not lead the group."""
 
     def __init__(self, candidacy: Candidacy) -> None:
         self.candidacy = candidacy
@@ -64,7 +76,7 @@ class AnycastElection:
         self._lease_seconds = float(config.lease)
         self._lease = Lease(current_time() + config.lease)
         self._groups: set[_GroupState] = set()
-        self._leading = Latest(0)  # how many groups
+        self._leading = Latest(0)  # how many groups this node leads
         self._is_stopping = False
 
     def reconfigure(self, config: AnycastConfig) -> bool:
@@ -137,13 +149,12 @@ class AnycastElection:
             group.leaving_since = math.inf
             if not group.term or group.lease is not self._lease:
                 self._set_term(group, next(_terms))
-            rank: int | None = fitness
-            if fitness >= _SERVES_ALL:
-                rank = None
-            elif fitness <= _SERVES_NONE:
-                rank = 0
-            self._report_leading(group, rank)
+            self._report_leading(group, _rank_for(fitness))
             return math.inf
+        return self._report_leaving(group, now)
+
+    def _report_leaving(self, group: _GroupState, now: float) -> float:
+        """Report the current step of leaving a group; return the time of the next step."""
         group.leaving_since = min(group.leaving_since, now)
         linger = min(self._config.linger, _LONGEST_STOP_SECONDS) if self._is_stopping else self._config.linger
         withdraw_at = group.leaving_since + _DEMOTED_SHARE * linger
@@ -151,7 +162,7 @@ class AnycastElection:
         if group.term and group.lease is self._lease and now < end_at:
             self._report_leading(group, 0, is_draining=now >= withdraw_at)
             return end_at if now >= withdraw_at else withdraw_at
-        candidacy.report(Following(valid_until=self._lease.valid_until))
+        group.candidacy.report(Following(valid_until=self._lease.valid_until))
         self._set_term(group, 0)
         return math.inf
 

@@ -1,4 +1,9 @@
-"""Turns a peer's settings into a session: finds the router, the source and the next hops, and reads the password."""
+"""Resolves the configuration of a BGP peer (a router) into a `Session`, which has every value that ExaBGP needs.
+
+The configuration may give little more than the router's address and AS. This module asks the kernel for the source
+address, chooses the next hops and the router ID, and reads the password file. For an unnumbered peer, which is
+configured only by an interface, `find_neighbour` discovers the router's link-local address.
+"""
 
 from __future__ import annotations
 
@@ -71,7 +76,8 @@ def make_session(
     elif peer.asn == "internal":
         asn = local_asn
     default_ttl = _HIGHEST_TTL if asn == local_asn else 1
-    if not (next_hops := _find_next_hops(peer, source, machine)):
+    next_hops = _find_next_hops(peer, source, machine)
+    if not next_hops:
         raise AnnounceError(f"the device of {source} has no IPv6 address for the routes; set nextHops")
     return Session(
         name=peer.title,
@@ -100,9 +106,9 @@ def try_to_listen(session: Session) -> None:
     """
     try:
         family = socket.AF_INET6 if ":" in session.source else socket.AF_INET
-        with socket.socket(family) as trial:
-            trial.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            trial.bind((session.source, session.port))
+        with socket.socket(family) as sock:
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            sock.bind((session.source, session.port))
     except OSError as error:
         raise AnnounceError(f"cannot listen on {session.source} port {session.port}: {error.strerror}") from error
 
@@ -110,13 +116,13 @@ def try_to_listen(session: Session) -> None:
 def _find_source(peer: PeerConfig, address: IPAddress) -> IPAddress:
     """Ask the kernel from which address it would reach the router."""
     try:
-        with socket.socket(socket.AF_INET6 if address.version == 6 else socket.AF_INET, socket.SOCK_DGRAM) as trial:
+        with socket.socket(socket.AF_INET6 if address.version == 6 else socket.AF_INET, socket.SOCK_DGRAM) as sock:
             if peer.interface:
-                trial.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, peer.interface.encode())
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, peer.interface.encode())
             if peer.source is not None:
-                trial.bind((str(peer.source), 0))
-            trial.connect((str(address), peer.port))
-            source = ip_address(trial.getsockname()[0].partition("%")[0])
+                sock.bind((str(peer.source), 0))
+            sock.connect((str(address), peer.port))
+            source = ip_address(sock.getsockname()[0].partition("%")[0])
     except OSError as error:
         way = "".join(f" {word} {it}" for word, it in (("from", peer.source), ("on", peer.interface)) if it)
         raise AnnounceError(f"this node cannot reach {address}{way}: {error.strerror}") from error
@@ -129,10 +135,12 @@ def _find_next_hops(peer: PeerConfig, source: IPAddress, machine: Callable[[], M
     """Return the next hop of each family that has one."""
     device = None
     if peer.address is not None and peer.carried != (f"ipv{source.version}",):
-        device = (devices := machine()).interface(devices.device_of(source))
+        devices = machine()
+        device = devices.interface(devices.device_of(source))
+    # Host addresses (/32, /128) are skipped, because they may be virtual IPs.
     own = [it for it in device.addresses if it.network.prefixlen < it.max_prefixlen] if device is not None else []
     choices = [*peer.next_hops, source, *(it.ip for it in own if not it.is_link_local)]
-    found = {f"ipv{it.version}": str(it) for it in reversed(choices)}
+    found = {f"ipv{it.version}": str(it) for it in reversed(choices)}  # the first choice of each family wins
     if source.version == 6:
         found.setdefault("ipv4", found["ipv6"])
     return {family: found[family] for family in peer.carried if family in found}
@@ -166,17 +174,17 @@ async def find_neighbour(device: str) -> IPv6Address:
     :raises OSError: when the link cannot be asked.
     """
     found = set[IPv6Address]()
-    with socket.socket(socket.AF_INET6, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.IPPROTO_ICMPV6) as asking:
-        asking.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, device.encode())
-        asking.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, 255)
-        asking.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_LOOP, 0)
+    with socket.socket(socket.AF_INET6, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.IPPROTO_ICMPV6) as icmp:
+        icmp.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, device.encode())
+        icmp.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, 255)
+        icmp.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_LOOP, 0)
         for message, group in _PROBES:
-            asking.sendto(message, (group, 0))
+            icmp.sendto(message, (group, 0))
         with move_on_after(_ANSWER_SECONDS):
             while len(found) < 2:
-                await wait_readable(asking)
+                await wait_readable(icmp)
                 with suppress(BlockingIOError):
-                    answer, sender = asking.recvfrom(1)
+                    answer, sender = icmp.recvfrom(1)
                     address = IPv6Address(sender[0].partition("%")[0])
                     if answer[0] in (_ECHO_REPLY, _ROUTER_ADVERTISEMENT) and address.is_link_local:
                         found.add(address)

@@ -1,4 +1,9 @@
-"""The sockets of BFD sessions: one hop (RFC 5881) and several (RFC 5883)."""
+"""The UDP sockets of BFD, the protocol that detects a broken path to a router faster than BGP's hold timer.
+
+`_protocol/bfd.py` has the state machine, and this module does its I/O, for one hop (RFC 5881) or several (RFC 5883). A
+*path* is one BFD session with its sockets; a `Session` is the BGP session that the path protects. The event loop in
+`speaker.py` calls `BfdPaths.receive` when a socket is readable, and `BfdPaths.step` when `next_at` has come.
+"""
 
 from __future__ import annotations
 
@@ -46,12 +51,12 @@ class BfdPath:
         self.bfd = BfdSession(settings, rng)
         self.port = MULTIHOP_PORT if settings.is_multihop else SINGLE_HOP_PORT
         self.device = find_device(session, is_multihop=settings.is_multihop)  # RFC 5881 3
-        self._end = session.source, self.device, self.port
-        self._seen = State.DOWN, 0
+        self._local_endpoint = session.source, self.device, self.port
+        self._last_state = State.DOWN, 0  # the state and the count of failures at the last `take_change`
         with ExitStack() as opened:
             self._sender = opened.enter_context(self._open())
             self._bind_sender(rng)
-            shared = next((it.receiver for it in others if it._end == self._end), None)
+            shared = next((it.receiver for it in others if it._local_endpoint == self._local_endpoint), None)
             self.receiver = shared or opened.enter_context(self._open())
             if shared is None:
                 self.receiver.bind((session.source, self.port))
@@ -64,16 +69,18 @@ class BfdPath:
 
     def take_change(self) -> tuple[bool, bool]:
         """Return whether the path has failed since the last call, and whether it has come back from a failure."""
-        state, failures = self._seen
-        self._seen = (self.bfd.state, self.bfd.failures)
-        return self.bfd.failures > failures, self.bfd.state is State.UP and state is not State.UP and failures > 0
+        state, failures = self._last_state
+        self._last_state = (self.bfd.state, self.bfd.failures)
+        has_failed = self.bfd.failures > failures
+        is_back = self.bfd.state is State.UP and state is not State.UP and failures > 0
+        return has_failed, is_back
 
     def fits(self, session: Session) -> bool:
         """Return whether these sockets can serve a session. An interface that was recreated needs new sockets."""
         if session.bfd is None or self.session.bfd is None or self.bfd.state is State.ADMIN_DOWN:
             return False
-        ends = [(it.selector, it.interface) for it in (session, self.session)]
-        if ends[0] != ends[1] or session.bfd.is_multihop != self.session.bfd.is_multihop:
+        has_same_endpoints = (session.selector, session.interface) == (self.session.selector, self.session.interface)
+        if not has_same_endpoints or session.bfd.is_multihop != self.session.bfd.is_multihop:
             return False
         if self.bfd.state is State.UP:
             return True
@@ -106,6 +113,7 @@ class BfdPath:
         return opened
 
     def _bind_sender(self, rng: Random) -> None:
+        """Bind the sending socket to a random source port, trying several if they are in use."""
         *tries, last = rng.sample(_SOURCE_PORTS, 20)
         for port in tries:
             try:
@@ -138,7 +146,7 @@ class BfdPaths:
         return min((self._review_at, *(it.bfd.next_at for it in self._open)))
 
     def set_sessions(self, sessions: Sequence[Session], now: float) -> None:
-        """Open, change and end paths."""
+        """Make the paths match `sessions`: keep those that still fit, shut down the others, and open new ones."""
         before: Mapping[str, BfdPath] = {it.session.selector: it for it in self.by_name.values()}
         self._sessions = sessions
         self._review_at = now + _RETRY_SECONDS
@@ -149,7 +157,8 @@ class BfdPaths:
         for session in sessions:
             if session.bfd is None:
                 continue
-            if (kept := self.by_name.get(session.name)) is not None:
+            kept = self.by_name.get(session.name)
+            if kept is not None:
                 kept.session = session
                 kept.bfd.change(session.bfd)
             else:
@@ -157,7 +166,8 @@ class BfdPaths:
 
     def step(self, now: float) -> bool:
         """Send the packets that are due; return whether `refused` may have changed."""
-        if is_due := now >= self._review_at:
+        is_due = now >= self._review_at
+        if is_due:
             self.set_sessions(self._sessions, now)
         for path in tuple(self._open):
             path.step(now)
