@@ -1,4 +1,15 @@
-"""Tracks which backends of a listener may have open connections, and ends those connections after the drain time."""
+"""Tracks which backends of a listener (a balanced port) may have connections, and ends them after the drain time.
+
+With NAT, the kernel keeps forwarding a connection even after its backend has left the rules. So `Drainer` ends such
+connections itself. The listener calls `plan` after each change, and the task `run` acts when a deadline passes:
+
+- A backend that was removed keeps its connections for the drain time.
+- A backend that is down loses them at once, if the listener asks for that.
+- A backend whose address DNS no longer returns, but whose name is still configured, is *spared*: it keeps its
+  connections until they end by themselves.
+
+An `End` is a backend's address and port.
+"""
 
 from __future__ import annotations
 
@@ -51,7 +62,7 @@ class Drainer:
         self._settle = settle
         self.used_backends = read_backends(before)
         """The backends that may have connections."""
-        self._ends_at: dict[End, float] = {}  # when the connections to some of them end
+        self._deadlines: dict[End, float] = {}  # when the connections to each draining backend end
         self._spared: set[End] = set()  # backends whose connections are only checked at that time, not ended
         self._may_have_refused = False
         self._drains_until = -math.inf
@@ -76,17 +87,17 @@ class Drainer:
         :param keeps_connections: returns whether a backend that is no longer in `known` keeps its connections anyway.
         """
         now = current_time()
-        before = self._ends_at
-        self._ends_at = {}
+        before = self._deadlines
+        self._deadlines = {}
         self._spared = set()
         for end in self.used_backends.keys() - used.keys():
             if end in closing:
-                self._ends_at[end] = now
+                self._deadlines[end] = now
             elif end not in known:
                 if keeps_connections(self.used_backends[end]):
                     self._spared.add(end)
                 seconds = NAMED_SECONDS if end in self._spared else drain_seconds
-                self._ends_at[end] = min(before.get(end, math.inf), now + seconds)
+                self._deadlines[end] = min(before.get(end, math.inf), now + seconds)
         self.used_backends.update(used)
         self._has_changed.set()
 
@@ -106,10 +117,11 @@ class Drainer:
                 self._may_have_refused = False
                 await self._end_refused()
             now = current_time()
-            if over := [end for end, when in self._ends_at.items() if when <= now]:
-                await self._end_those_to(over)
+            over = [end for end, when in self._deadlines.items() if when <= now]
+            if over:
+                await self._end_connections_to(over)
                 continue
-            with move_on_after(min(self._ends_at.values(), default=math.inf) - now):
+            with move_on_after(min(self._deadlines.values(), default=math.inf) - now):
                 await self._has_changed.wait()
 
     def set_drain(self, seconds: float) -> None:
@@ -122,36 +134,39 @@ class Drainer:
         :param is_cancelled: returns whether the listener is active again, in which case its connections are kept.
         """
         self.set_drain(drain_seconds)
-        mine = await self._connections() if self.used_backends else []
-        while any(not one.is_over for one in mine) and current_time() < self._drains_until:
+        connections = await self._connections() if self.used_backends else []
+        while any(not it.is_over for it in connections) and current_time() < self._drains_until:
             await sleep(min(POLL_SECONDS, self._drains_until - current_time()))
-            began = {one.tuple_ for one in mine}  # a successor may have others
-            mine = [one for one in await self._connections() if one.tuple_ in began]
+            began = {it.tuple_ for it in connections}  # a new listener on this port may have other connections
+            connections = [it for it in await self._connections() if it.tuple_ in began]
         if not is_cancelled():
             self.used_backends = {}
-            self._ends_at = {}
-            await self._closer.end(mine)
+            self._deadlines = {}
+            await self._closer.end(connections)
 
-    async def _end_those_to(self, over: Collection[End]) -> None:
+    async def _end_connections_to(self, over: Collection[End]) -> None:
+        """End the connections to these backends. A spared backend that is still in use gets a new deadline instead."""
         spared = {end: self.used_backends[end] for end in over if end in self._spared}
         for end in over:
-            del self._ends_at[end], self.used_backends[end]  # until it is used again
+            del self._deadlines[end], self.used_backends[end]  # until it is used again
         await self._settle()  # otherwise the clients would get the same backend again
-        connections = [one for one in await self._closer.connections(self._balanced) if one.backend in over]
-        for end in spared.keys() & {one.backend for one in connections if not one.is_over} - self.used_backends.keys():
+        connections = [it for it in await self._closer.connections(self._balanced) if it.backend in over]
+        still_in_use = {it.backend for it in connections if not it.is_over} - self.used_backends.keys()
+        for end in spared.keys() & still_in_use:
             self.used_backends[end] = spared[end]
-            self._ends_at[end] = current_time() + NAMED_SECONDS
+            self._deadlines[end] = current_time() + NAMED_SECONDS
             self._spared.add(end)
-        await self._closer.end([one for one in connections if one.backend not in spared])
+        await self._closer.end([it for it in connections if it.backend not in spared])
 
     async def _end_refused(self) -> None:
+        """Delete the flows to this listener that got no backend; see `forget_refused`."""
         await self._settle()
         refused = await self._closer.connections(self._balanced, is_translated=False)
         if self._balanced.address is None:  # flows to the same port of other machines are listed, too
-            own = await to_thread.run_sync(lambda: {*filter(is_local, {one.listener[0] for one in refused})})
-            refused = [one for one in refused if one.listener[0] in own]
+            own = await to_thread.run_sync(lambda: {*filter(is_local, {it.listener[0] for it in refused})})
+            refused = [it for it in refused if it.listener[0] in own]
         await self._closer.end(refused)
 
     async def _connections(self) -> list[Connection]:
         """Return this listener's connections. On a wildcard address, other programs may translate some too."""
-        return [one for one in await self._closer.connections(self._balanced) if one.backend in self.used_backends]
+        return [it for it in await self._closer.connections(self._balanced) if it.backend in self.used_backends]

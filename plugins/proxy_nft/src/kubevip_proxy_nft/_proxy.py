@@ -1,4 +1,9 @@
-"""The proxy in the control process: programs the kernel, and relays no traffic itself."""
+"""The proxy "nft": makes the kernel balance TCP and UDP ports with nf_tables, and relays no traffic itself.
+
+kubevip's core calls `serve` for a listener (one balanced port) that is to work now, and `stand_by` for a listener that
+is to be ready for a failover. Each listener becomes a `TranslatingListener` (NAT) or a `DirectListener` (direct server
+return). `run` does the work that all listeners share, such as reading the kernel's counters.
+"""
 
 from __future__ import annotations
 
@@ -42,9 +47,12 @@ COUNT_PAUSE = 100
 class NftProxy:
     """A `kubevip.abc.Proxy` for TCP and UDP.
 
+    :param table: the table for NAT.
+    :param closer: ends connections.
+    :param direct: the tables and tasks for direct server return.
     :param pool: checks the backends.
     :param machine: reads the interfaces of this machine.
-    :param before: the state that the previous version handed over.
+    :param before: the state that the previous version of kubevip handed over in an upgrade.
     """
 
     handover_format = 2
@@ -72,14 +80,15 @@ class NftProxy:
         """Run the tasks that all listeners share, until cancelled."""
         async with create_task_group() as tg:
             tg.start_soon(self._settings.run)
-            tg.start_soon(self._count)
+            tg.start_soon(self._poll_counters)
             tg.start_soon(self._follow_repairs)
             tg.start_soon(self._direct.flows.run)
             tg.start_soon(self._direct.probes.run)
             for table in self._tables:
-                tg.start_soon(self._follow_problem, table)
+                tg.start_soon(self._watch_problem, table)
 
-    async def _follow_problem(self, table: KeptTable) -> None:
+    async def _watch_problem(self, table: KeptTable) -> None:
+        """Make all listeners report their health whenever a table fails or recovers."""
         problem = ""
         while True:
             problem = await table.problem.wait_for_change(problem)
@@ -89,27 +98,30 @@ class NftProxy:
         return [it for it in self._served if isinstance(it, TranslatingListener)]
 
     async def _follow_repairs(self) -> None:
+        """After the table was written again, give backends to the UDP clients that arrived without rules."""
         repairs = 0
         while True:
             repairs = await self._table.repairs.wait_for_change(repairs)
             for served in self._list_translating():
                 served.retry_refused_udp()
 
-    async def _count(self) -> None:
+    async def _poll_counters(self) -> None:
+        """Read the counters of the NAT listeners periodically. Only the first failure in a row is logged at INFO."""
         limiter = CapacityLimiter(1)
-        is_refused = False
+        has_failed = False
         while True:
             took = 0.0
-            if listeners := frozenset(served.key for served in self._list_translating()):
+            listeners = frozenset(served.key for served in self._list_translating())
+            if listeners:
                 try:
                     read = partial(read_counts, self._table.name, listeners)
                     counts, took = await to_thread.run_sync(read, limiter=limiter)
                     async for served in in_turns(self._list_translating()):
                         served.count(counts.get(served.key, {}))
-                    is_refused = False
+                    has_failed = False
                 except OSError as error:  # while the table is made again
-                    log.log(logging.DEBUG if is_refused else logging.INFO, "connections are not counted: %s", error)
-                    is_refused = True
+                    log.log(logging.DEBUG if has_failed else logging.INFO, "connections are not counted: %s", error)
+                    has_failed = True
             await sleep(max(COUNT_SECONDS, took * COUNT_PAUSE))
 
     def _notify_all(self) -> None:
@@ -125,7 +137,7 @@ class NftProxy:
                 reserve_datagrams(listener)
             elif listener.address is None:  # it does not listen: the kernel refuses clients while there is no backend
                 stack.callback(close_sockets, await reserve_port(listener))
-            async with self._prepared(listener, report, listens=True) as served:
+            async with self._open_listener(listener, report, listens=True) as served:
                 served.relay()
                 yield served
 
@@ -133,12 +145,13 @@ class NftProxy:
         self, listener: Listener, report: Callable[[ListenerHealth], None]
     ) -> AbstractAsyncContextManager[Standby]:
         """Check the backends, and keep the rules ready, while the body runs; see `kubevip.abc.SupportsStandby`."""
-        return self._prepared(listener, report, listens=False)
+        return self._open_listener(listener, report, listens=False)
 
     @asynccontextmanager
-    async def _prepared(
+    async def _open_listener(
         self, listener: Listener, report: Callable[[ListenerHealth], None], *, listens: bool
     ) -> AsyncGenerator[KernelListener]:
+        """Keep a listener's checks and rules while the body runs. With `listens`, also activate the rules at once."""
         before = self._before.pop(key_of(bare_listener(listener)).hex(), ())
         served: KernelListener
         if options_of(listener).direct:

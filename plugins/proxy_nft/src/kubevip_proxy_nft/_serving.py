@@ -1,7 +1,12 @@
-"""One listener in the kernel: its backends, and its health.
+"""The base class of a listener (one balanced port) whose connections the kernel distributes with nf_tables.
 
-A listener that stands by checks its backends, and has its rules in the kernel already. So a failover waits neither for
-a check nor for a transaction.
+`KernelListener` follows the health checks of the backends, chooses the *targets* (the backends that get new
+connections), and reports the listener's health to kubevip's core. The subclasses, for NAT and for direct server
+return, turn the targets into rules.
+
+The calls come in this order: `enter` starts the checks and installs the rules, `listen` activates them when this node
+has won the virtual IP, `close` deactivates them, and `leave` removes them. So a standby node has checked its backends
+and has its rules in the kernel already, and a failover waits neither for a check nor for a transaction.
 """
 
 from __future__ import annotations
@@ -34,7 +39,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("kubevip.nft")
 
-#: How long a listener that is left waits for the kernel: a transaction takes milliseconds.
+#: How long a listener that is being removed waits for the kernel; a transaction takes milliseconds.
 SETTLE_SECONDS = 5.0
 #: For backends of TCP without a `healthCheck`. The kernel tries no second backend, so one failure takes a backend out.
 #: The timeout leaves room for a lost SYN, which is sent again after a second (RFC 6298 2.1).
@@ -42,12 +47,15 @@ DEFAULT_CHECK = BackendCheck(type="tcp", timeout=Duration(1.8), fall=1)
 
 
 class KernelListener(ABC):
-    """A listener that the kernel balances. A `kubevip.Standby` that takes edits.
+    """A listener that the kernel balances. It implements `kubevip.Standby`, and can be edited while it runs.
 
-    :raises ProxyError: when the listener has options of another provider.
+    :param pool: the processes that run the health checks.
+    :param is_bound: the listener serves only while this node holds its virtual IP, so its connections do not drain.
+    :raises ProxyError: when the listener has the options of another proxy plugin.
     """
 
     is_direct: ClassVar[bool]
+    """Whether the subclass uses direct server return instead of NAT."""
 
     def __init__(
         self,
@@ -70,11 +78,11 @@ class KernelListener(ABC):
         self._drain_seconds = 0.0 if is_bound else listener.drain_seconds
         self._is_listening = self._is_leaving = False
         self._backends: Sequence[Backend] = ()
-        self._down: dict[str, str] = {}
-        # These follow from the backends, or from the counters. The result of a check changes none of them.
+        self._down: dict[str, str] = {}  # why each backend is down, by `str(backend)`
+        # Caches, which depend on the list of backends or on the counters, but not on the results of checks.
         self._backends_source: Mapping[str, Backend] | None = None
         self._known: dict[End, Backend] = {}  # the backends whose addresses are known
-        self._used: set[str] = set()
+        self._used: set[str] = set()  # the backends with a weight above 0
         self._traffic: dict[str, Traffic] | None = None
 
     # Calls from the core
@@ -86,7 +94,7 @@ class KernelListener(ABC):
 
     @abstractmethod
     def set_drain(self, seconds: float) -> None:
-        """Let open connections stay open for `seconds` once the listener is left, or from now on if it is leaving."""
+        """Let connections stay open for `seconds` after the listener's removal, or from now if that has begun."""
 
     def edit(self, listener: Listener) -> bool:
         """Apply the edited `listener` in one transaction; see `kubevip.abc.SupportsEdits`."""
@@ -112,12 +120,12 @@ class KernelListener(ABC):
         self._is_listening = True
 
     def relay(self) -> None:
-        """Note that the address is there."""
+        """Log that balancing has begun. The core calls this when the virtual IP has been assigned."""
         log.info("balancing listener=%r on=%s backends=%d", self._listener.name, self._on, len(self._listener.backends))
 
     @abstractmethod
     async def close(self) -> None:
-        """Balance no more; returns when it is done, also when cancelled."""
+        """Stop balancing. Returns only when that is done, even if the task is cancelled."""
 
     # Calls from the proxy
 
@@ -171,7 +179,7 @@ class KernelListener(ABC):
             warning=self._find_warning(),
         )
 
-    # The parts that differ
+    # Methods for the subclasses to override
 
     def _begin(self) -> None:  # noqa: B027 -- not every listener needs that
         """Activate the rules."""
@@ -205,7 +213,9 @@ class KernelListener(ABC):
             self._read_backends()
         targets, is_waiting = self._choose_targets()
         self._balanced = evolve(self._balanced, targets=targets, is_waiting=is_waiting and not targets)
-        if not (is_waiting and self._table.has_inherited(self.key)):  # else the previous version's backends go on
+        # After an upgrade, the previous version's rules stay until the first checks have a result.
+        keeps_old_rules = is_waiting and self._table.has_inherited(self.key)
+        if not keeps_old_rules:
             self._apply(targets)
         self._publish_health()
 
@@ -228,12 +238,17 @@ class KernelListener(ABC):
         down = {key: reason for key, reason in watch.down().items() if key not in unchecked}
         down = self._find_unusable() | down
         targets, self._down = select(checked, down, watch.address, self._balanced.versions)
-        has_main = any(it.weight and not it.is_backup and str(it) not in self._down for it in checked)
-        awaited = (it for it in self._backends if it.weight and str(it) in unchecked)
-        if has_main or not any(not (it.is_backup and targets) for it in awaited):
+
+        has_primary = any(it.weight and not it.is_backup and str(it) not in self._down for it in checked)
+        # An unchecked backend is worth waiting for, unless it is a backup and there are targets already.
+        pending = (it for it in self._backends if it.weight and str(it) in unchecked)
+        is_worth_waiting = any(not (it.is_backup and targets) for it in pending)
+        if has_primary or not is_worth_waiting:
             return targets, False
-        out = {end for end, it in self._known.items() if str(it) in self._down or not it.weight}
-        return tuple(it for it in self._balanced.targets if (it.address, it.port) not in out), True
+
+        # Until the check completes, keep those of the previous targets that are still usable.
+        unusable = {end for end, it in self._known.items() if str(it) in self._down or not it.weight}
+        return tuple(it for it in self._balanced.targets if (it.address, it.port) not in unusable), True
 
     @property
     def _closes_when_down(self) -> bool:
@@ -259,7 +274,7 @@ def bare_listener(listener: Listener) -> Balanced:
 def options_of(listener: Listener) -> NftOptions:
     """Return the options of a listener.
 
-    :raises ProxyError: when they are those of another provider.
+    :raises ProxyError: when they are those of another proxy plugin.
     """
     options = listener.options if listener.options is not None else NftOptions()
     if not isinstance(options, NftOptions):

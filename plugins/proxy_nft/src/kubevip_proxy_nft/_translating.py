@@ -1,4 +1,11 @@
-"""A listener that the kernel balances with NAT. A standby node has the rules too; a control packet activates them."""
+"""A listener (a balanced port) whose connections the kernel forwards to backends with destination NAT.
+
+The base class checks the backends and chooses the *targets*, which get new connections. This class writes the targets
+into the nftables table, and tells a `Drainer` which connections to end when a backend is removed or goes down.
+
+A standby node has the rules too, but they are inactive. When the node wins the virtual IP, `_begin` activates them with
+a control packet on `lo`, which needs no transaction. `close` deactivates them in the same way.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +30,7 @@ if TYPE_CHECKING:
 
     from anyio.abc import TaskGroup
 
-    from kubevip import Listener, ListenerHealth
+    from kubevip import Backend, Listener, ListenerHealth
     from kubevip_dataplane.pool import Traffic, WorkerPool
     from kubevip_proxy_nft._draining import Described
     from kubevip_proxy_nft._kernel.closer import ConnectionCloser
@@ -58,11 +65,11 @@ class TranslatingListener(KernelListener):
         super().__init__(table, pool, listener, report, is_bound=is_bound)
         self._translations = table
         self._settings = settings
-        self._versions = set[int]()
+        self._versions = set[int]()  # the IP versions that have a target
         self.drainer = Drainer(closer, bare_listener(listener), table.settle, before)
         self.tasks: TaskGroup | None = None
-        """The proxy's task group for this listener, until the listener is left."""
-        self._closed = Event()  # of the last tenure: `close` need not wait any longer
+        """The proxy's task group for this listener, until the listener is removed."""
+        self._closed = Event()  # set when `close` need not wait any longer; each activation makes a new one
         refuse_own_server(listener)
 
     def set_drain(self, seconds: float) -> None:
@@ -71,13 +78,13 @@ class TranslatingListener(KernelListener):
         self.drainer.set_drain(seconds)
 
     def relay(self) -> None:
-        """Note that the address is there."""
+        """Begin to track connections, because the virtual IP has been assigned to this node."""
         self._plan_draining(self._balanced.targets)
         self.retry_refused_udp()
         super().relay()
 
     async def close(self) -> None:
-        """Balance no more, and end the connections or let them drain; returns when it is done, also when cancelled."""
+        """Stop balancing, and end the connections after the drain time. Finishes even if the task is cancelled."""
         if not self._is_listening:
             return
         self._is_listening = False
@@ -144,16 +151,19 @@ class TranslatingListener(KernelListener):
         self._table.put(self.key, self, make_elements)
 
     def _plan_draining(self, targets: Sequence[Target]) -> None:
+        """Tell the drainer which backends are in use, and which lose their connections."""
         known = self._known
         is_udp = self._listener.protocol == "udp"
-        backends = (
-            self.drainer.used_backends | known if self._is_listening else {}
-        )  # on standby others may lead connections
-        ends = ((it.address, it.port) for it in targets if backends)
+        in_use: dict[End, Backend] = {}
+        if self._is_listening:  # on standby, the connections to the targets may be those of another program
+            backends = self.drainer.used_backends | known
+            ends = ((it.address, it.port) for it in targets)
+            in_use = {end: backends[end] for end in ends if end in backends}
+        closing = {end for end, it in known.items() if str(it) in self._down} if self._closes_when_down else ()
         self.drainer.plan(
-            {end: backend for end in ends if (backend := backends.get(end)) is not None},
+            in_use,
             known,
-            {end for end, it in known.items() if str(it) in self._down} if self._closes_when_down else (),
+            closing,
             lambda backend: not is_udp and self._watch.is_still_named(backend),
             self._listener.drain_seconds,
         )

@@ -1,7 +1,12 @@
-"""Tracks DSR flows: counts them, removes those whose backend is gone, and replicates them to standby nodes.
+"""Maintains the flows of direct server return (DSR): the kernel's records of which backend has each connection.
 
-The holder publishes its flows as `kubevip.Notes`, and each standby node copies them into its own kernel. So a
-connection keeps its backend after a failover, even if the set of backends has changed since it was opened.
+About once a second, a *round* reads all flows from the kernel. It counts them, deletes those whose backend is gone, and
+replicates the rest: the node that holds the virtual IP publishes its flows as `kubevip.Notes`, and each standby node
+copies them into its own kernel. So a connection keeps its backend after a failover, even if the set of backends has
+changed since it was opened.
+
+A flow is a byte string that starts with the transport protocol, and ends with the four-byte number of its backend. When
+a TCP flow is deleted, its client gets a "tickle" ACK, which makes the client send a packet and notice the loss at once.
 """
 
 from __future__ import annotations
@@ -61,10 +66,16 @@ class FlowOwner(Protocol):
 
 
 class _Round(NamedTuple):
+    """The result of one round."""
+
     own: frozenset[bytes]
+    """The flows that this node publishes."""
     ended: list[bytes]
+    """The addresses and ports of the TCP connections whose backend is gone."""
     counts: Mapping[bytes, Mapping[bytes, Counted]]
+    """By the listener's key and the backend's number."""
     seconds: float
+    """The CPU time that the round took."""
 
 
 class Flows:
@@ -75,6 +86,7 @@ class Flows:
         self._notes = notes
         self._send_tickles = send_tickles
         self.owners: dict[bytes, FlowOwner] = {}
+        """The listeners (balanced ports), by their keys."""
         self._wake = Event()
         self._requested = 0
         self._done = Latest(0)
@@ -104,6 +116,7 @@ class Flows:
             policies = {key: it.get_flow_policy() async for key, it in in_turns(tuple(self.owners.items()))}
             for table in self._tables.values():
                 await table.settle()  # or a tickled client would meet its old backend again
+            # A table that was repaired since the last round is empty, so this node's flows must be added again.
             repaired = sum(table.repairs.value for table in self._tables.values())
             lost = last.own if repaired != repairs else frozenset[bytes]()
             try:
@@ -127,7 +140,8 @@ class Flows:
     ) -> _Round:
         """Add and delete flows in the kernel.
 
-        `lost` holds this node's flows from before another program replaced its table.
+        :param received: the flows that other nodes have published.
+        :param lost: this node's flows from before another program replaced its table.
         """
         began = time.thread_time()
         own = list[bytes]()
@@ -141,18 +155,20 @@ class Flows:
             open_flows = Counter[tuple[bytes, bytes]]()
             missing = [it for it in (received | lost) - present if len(it) == _FLOW_BYTES[version]]
             for flow in chain(present, lost.intersection(missing)):
-                policy = policies.get(key := listener_of(flow))
-                if policy is None and table.has_listener(key):  # it is new, or still the previous version's
+                key = listener_of(flow)
+                backend_number = flow[-4:]
+                policy = policies.get(key)
+                if policy is None and table.has_listener(key):  # the listener is new, or still the previous version's
                     continue
-                if policy is None or flow[-4:] not in policy.numbers:
+                if policy is None or backend_number not in policy.numbers:  # the listener or the backend is gone
                     gone.append(flow)
                     if policy is not None and policy.is_listening and flow[0] == TRANSPORTS["tcp"]:
                         address, own_port, client, port = split_flow(flow)
                         ended.append(address + client + own_port + port)
                 elif policy.is_source:
                     own.append(flow)
-                    open_flows[key, flow[-4:]] += 1
-                elif flow not in received:
+                    open_flows[key, backend_number] += 1
+                elif flow not in received:  # a copy of a flow that its source no longer publishes
                     gone.append(flow)
             wanted = (it for it in missing if _is_wanted(it, policies.get(listener_of(it)), was_own=it in lost))
             with suppress(PermissionError):  # without CAP_NET_RAW; the listeners report that

@@ -1,4 +1,14 @@
-"""One DSR listener. A standby node has the same rules as the holder, so connections survive a failover."""
+"""One listener (a balanced port) with direct server return (DSR), where backends answer their clients directly.
+
+The base class checks the backends. This class decides which backends the kernel's rules know. There are two kinds:
+
+- The *targets* get new connections.
+- The *kept* backends may still have connections. For example, a backend that was removed from the configuration is no
+  longer a target, but stays kept until its drain time is over.
+
+A *flow* is the kernel's record of which backend has a connection. A standby node has the same rules as the node that
+holds the virtual IP, and copies of its flows, so connections survive a failover.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +45,7 @@ FIRST_CHECKS_SECONDS = 5.0
 
 @frozen
 class DirectReturn:
-    """The parts that the listeners with DSR share."""
+    """The objects that all DSR listeners share. `tables` has one table for each IP version."""
 
     tables: Mapping[int, DirectTable]
     flows: Flows
@@ -65,16 +75,16 @@ class DirectListener(KernelListener):
         super().__init__(self._direct, pool, listener, report, is_bound=True)
         self._shared = shared
         self._address = listener.address
-        self._kept = read_backends(before)  # the backends whose connections go on
-        self._ends_at: dict[End, float] = {}  # of those among them that are not configured any more
-        self._dead: set[str] = set()
+        self._kept = read_backends(before)  # the backends that may still have connections, by address and port
+        self._drain_deadlines: dict[End, float] = {}  # of the kept backends that are no longer configured
+        self._dead: set[str] = set()  # the backends that, by the probes, have lost their connections
         self._counts: Mapping[bytes, Counted] = {}
-        self._lingers_until = current_time() + LINGER_SECONDS  # an upgraded holder begins on standby
+        self._publishes_until = current_time() + LINGER_SECONDS  # an upgraded holder begins on standby
         self._drains_until = -math.inf
-        self._waits_until: float | None = current_time() + FIRST_CHECKS_SECONDS
+        self._first_checks_deadline: float | None = current_time() + FIRST_CHECKS_SECONDS
 
     def set_drain(self, seconds: float) -> None:
-        """Let open connections stay open for `seconds` once the listener is left, or from now on if it is leaving."""
+        """Let connections stay open for `seconds` after the listener's removal, or from now if that has begun."""
         self._drain_seconds = seconds
         self._drains_until = current_time() + seconds
 
@@ -86,10 +96,10 @@ class DirectListener(KernelListener):
         super().enter()
 
     async def close(self) -> None:
-        """Note that the address leaves. The connections go on through its next holder."""
+        """Note that the virtual IP leaves this node. The connections continue through the next node."""
         if self._is_listening:
             self._is_listening = False
-            self._lingers_until = current_time() + LINGER_SECONDS
+            self._publishes_until = current_time() + LINGER_SECONDS
 
     async def leave(self) -> None:
         """End the checks, let the connections drain if the address stays, and remove the rules."""
@@ -101,7 +111,7 @@ class DirectListener(KernelListener):
         with CancelScope(shield=True):  # bounded by the drain
             is_ending = self._is_listening and self._drain_seconds > 0
             if is_ending and flows.owners.get(self.key) is self:
-                self._put(())
+                self._queue_rules(())
                 with move_on_after(SETTLE_SECONDS):
                     await flows.settle()
                 while self._traffic_counter.connections and current_time() < self._drains_until:
@@ -122,10 +132,10 @@ class DirectListener(KernelListener):
     def get_flow_policy(self) -> FlowPolicy:
         """Return which flows to keep; see `FlowOwner`."""
         now = current_time()
-        if any(at is not None and at <= now for at in (self._waits_until, *self._ends_at.values())):
+        if any(at is not None and at <= now for at in (self._first_checks_deadline, *self._drain_deadlines.values())):
             self._update()
         numbers = {rules.number_of(address) for address, _ in self._kept}
-        return FlowPolicy(numbers, self._is_listening, self._is_listening or now < self._lingers_until)
+        return FlowPolicy(numbers, self._is_listening, self._is_listening or now < self._publishes_until)
 
     def count(self, counts: Mapping[bytes, Counted]) -> None:
         """Record the kernel's counters, by the numbers of backends."""
@@ -135,12 +145,17 @@ class DirectListener(KernelListener):
     def _choose_targets(self) -> tuple[tuple[Target, ...], bool]:
         """Choose no backends until the first checks are done, because a partial set would hash unlike other nodes."""
         chosen = super()._choose_targets()
-        if self._waits_until is not None and self._watch.unchecked() and current_time() < self._waits_until:
+        if (
+            self._first_checks_deadline is not None
+            and self._watch.unchecked()
+            and current_time() < self._first_checks_deadline
+        ):
             return (), True
-        self._waits_until = None
+        self._first_checks_deadline = None
         return chosen
 
     def _find_unusable(self) -> dict[str, str]:
+        """Return why backends cannot serve with DSR: a probe has failed, or the backend has another port."""
         known = {end: it for end, it in self._known.items() if end[0].version == self._address.version}
         probes = {str(it): (self._address.packed, port, address.packed) for (address, port), it in known.items()}
         self._shared.probes.follow(self._update, probes.values())
@@ -154,24 +169,36 @@ class DirectListener(KernelListener):
         return {key: verdict.reason for key, verdict in verdicts.items()} | others
 
     def _apply(self, targets: Sequence[Target]) -> None:
-        now = current_time()
-        known = self._known
+        """Work out which backends are kept, and queue the rules."""
         before = self._kept
+        self._kept = self._find_usable_backends()
+        self._keep_draining_backends(before)
+        self._queue_rules(targets)
+        if before.keys() - self._kept.keys():  # delete the flows to these backends now
+            self._shared.flows.request_round()
+
+    def _find_usable_backends(self) -> dict[End, Backend]:
+        """Return the configured backends whose connections stay open."""
         closed = self._dead | self._down.keys() if self._closes_when_down else self._dead
-        usable = {end: it for end, it in known.items() if end[0].version == self._address.version}
-        self._kept = {end: it for end, it in usable.items() if str(it) not in closed and end[1] == self._listener.port}
-        drained_at = now + self._listener.drain_seconds
-        self._ends_at = {end: self._ends_at.get(end, drained_at) for end in before.keys() - known.keys()}
-        for end, at in tuple(self._ends_at.items()):
-            if at <= now and self._keeps_connections(end, before[end]):
-                at = self._ends_at[end] = now + LINGER_SECONDS
-            if at > now:
+        return {
+            (address, port): backend
+            for (address, port), backend in self._known.items()
+            if address.version == self._address.version and port == self._listener.port and str(backend) not in closed
+        }
+
+    def _keep_draining_backends(self, before: Mapping[End, Backend]) -> None:
+        """Add the backends of `before` that are no longer configured to `_kept`, until their drain time is over."""
+        now = current_time()
+        removed = before.keys() - self._known.keys()
+        new_deadline = now + self._listener.drain_seconds
+        self._drain_deadlines = {end: self._drain_deadlines.get(end, new_deadline) for end in removed}
+        for end, deadline in tuple(self._drain_deadlines.items()):
+            if deadline <= now and self._keeps_connections(end, before[end]):
+                deadline = self._drain_deadlines[end] = now + LINGER_SECONDS
+            if deadline > now:
                 self._kept[end] = before[end]
             else:
-                del self._ends_at[end]
-        self._put(targets)
-        if before.keys() - self._kept.keys():
-            self._shared.flows.request_round()
+                del self._drain_deadlines[end]
 
     def _keeps_connections(self, end: End, backend: Backend) -> bool:
         """Return whether a backend that DNS no longer returns is still configured by name and has connections."""
@@ -179,7 +206,7 @@ class DirectListener(KernelListener):
         is_used = not self._is_listening or (counted is not None and counted.connections > 0)
         return is_used and self._listener.protocol == "tcp" and self._watch.is_still_named(backend)
 
-    def _put(self, targets: Sequence[Target]) -> None:
+    def _queue_rules(self, targets: Sequence[Target]) -> None:
         kept = {address for address, _ in self._kept}
         pool = self._direct.use_pool(self, tuple(it for it in targets if it.address in kept))
         self._direct.put(self.key, self, rules.elements_of(self._balanced, pool, kept, is_leaving=self._is_leaving))

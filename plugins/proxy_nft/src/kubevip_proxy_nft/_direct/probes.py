@@ -1,4 +1,7 @@
-"""Probes whether DSR backends have the virtual IP. A health check cannot, because it uses a backend's own address.
+"""Probes whether backends are set up for direct server return (DSR), which needs the virtual IP on each backend.
+
+A health check cannot tell, because it uses a backend's own address. Listeners register their probes with `follow`, and
+read the result with `evaluate`.
 
 A probe is a SYN to the virtual IP, sent with the backend as the next hop, followed by a RST. The reply comes from the
 virtual IP, so this node's stack would drop it; the nftables table records it instead. A second probe goes to the
@@ -60,8 +63,8 @@ class Verdict(NamedTuple):
 @define
 class _Result:
     answer: str = ""  # the last one: one of `ANSWERS`, or "routed" for a backend that is no neighbour
-    timeouts: int = 0  # since then
-    probed_in: int = -1  # the number of the round
+    timeouts: int = 0  # unanswered probes since that answer
+    probed_in: int = -1  # the number of the last round that sent this probe
 
 
 class Probes:
@@ -85,15 +88,16 @@ class Probes:
     def evaluate(self, probe: Probe, *, is_tcp: bool) -> Verdict | None:
         """Return the fault of a backend; None while none is known."""
         address, port, backend = probe
-        path, own = (self._results.get(it) or _Result() for it in (probe, (backend, port, backend)))
-        is_there = bool(own.answer) and own.timeouts < FALL
-        if path.answer == "routed":
+        via_vip = self._results.get(probe) or _Result()
+        via_own_address = self._results.get((backend, port, backend)) or _Result()
+        is_machine_up = bool(via_own_address.answer) and via_own_address.timeouts < FALL
+        if via_vip.answer == "routed":
             return Verdict("it is behind a router, and direct return needs it on a segment of this node")
-        if path.timeouts >= FALL and is_there:
+        if via_vip.timeouts >= FALL and is_machine_up:
             return Verdict(f"it does not answer for {ip_address(address)}: put that on its lo, as `kubevip plan` shows")
-        if path.timeouts >= FALL and path.answer:
+        if via_vip.timeouts >= FALL and via_vip.answer:
             return Verdict("it does not answer any more")
-        if is_tcp and is_there and (path.answer, own.answer) == ("refused", "accepted"):
+        if is_tcp and is_machine_up and (via_vip.answer, via_own_address.answer) == ("refused", "accepted"):
             return Verdict(f"its server does not listen on {ip_address(address)}", ends_connections=False)
         return None
 
@@ -107,35 +111,39 @@ class Probes:
                 self._has_probes = Event()
                 await self._has_probes.wait()
             await sleep(REST_SECONDS)
-            number = number + 1
-            results = self._results
-            self._results = results = {
-                it: results.get(it) or _Result() for ours in self._wanted.values() for it in ours
-            }
-            due = _choose(results)
-            began = time.monotonic()
-            before = self.problem
-            try:
-                answers = await in_background(partial(self._send, due), limiter)
-                await sleep(WAIT_SECONDS)
-                received = await in_background(partial(self._read, due), limiter)
-                self.problem = ""
-            except PermissionError:
-                answers = {}
-                received = {}
-                self.problem = "backends are not probed: kubevip lacks CAP_NET_RAW"
-            except OSError as error:  # while a table is made again
-                log.debug("backends cannot be probed: %s", error)
-                continue
-            # A missing reply proves nothing if the recorded replies have expired, or if no backend replied at all,
-            # because this node may be cut off.
-            counts = bool(received) and time.monotonic() - began < ANSWER_SECONDS
-            answers = answers | received
-            is_new = before != self.problem
-            changed = {it for it in due if _record(results[it], answers.get(it, ""), number, counts_timeout=counts)}
-            concerned = [it for it, own in self._wanted.items() if is_new or not changed.isdisjoint(own)]
-            async for notify in in_turns(concerned):
-                notify()
+            number += 1
+            await self._run_round(number, limiter)
+
+    async def _run_round(self, number: int, limiter: CapacityLimiter) -> None:
+        """Send the probes that are due, record the replies, and notify the listeners whose results have changed."""
+        wanted = (probe for probes in self._wanted.values() for probe in probes)
+        results = self._results = {probe: self._results.get(probe) or _Result() for probe in wanted}
+        due = _choose_probes(results)
+        began = time.monotonic()
+        old_problem = self.problem
+        try:
+            answers = await in_background(partial(self._send, due), limiter)
+            await sleep(WAIT_SECONDS)
+            received = await in_background(partial(self._read, due), limiter)
+            self.problem = ""
+        except PermissionError:
+            answers = {}
+            received = {}
+            self.problem = "backends are not probed: kubevip lacks CAP_NET_RAW"
+        except OSError as error:  # while a table is made again
+            log.debug("backends cannot be probed: %s", error)
+            return
+
+        # A missing reply proves nothing if the recorded replies have expired, or if no backend replied at all,
+        # because this node may be cut off.
+        is_conclusive = bool(received) and time.monotonic() - began < ANSWER_SECONDS
+        answers = answers | received
+        changed = {it for it in due if _record(results[it], answers.get(it, ""), number, counts_timeout=is_conclusive)}
+
+        problem_changed = old_problem != self.problem
+        callbacks = [it for it, probes in self._wanted.items() if problem_changed or not changed.isdisjoint(probes)]
+        async for notify in in_turns(callbacks):
+            notify()
 
     def _send(self, probes: Sequence[Probe]) -> dict[Probe, str]:
         """Send the probes; return the answers of those that need not be sent."""
@@ -144,7 +152,8 @@ class Probes:
         with closing(RawSender()) as sender:
             for own_port, probe in enumerate(probes, _FIRST_PORT):
                 address, port, backend = probe
-                if (route := routes[backend]) is None:
+                route = routes[backend]
+                if route is None:
                     continue
                 if route.is_local or route.has_gateway:
                     answers[probe] = "accepted" if route.is_local else "routed"
@@ -156,6 +165,7 @@ class Probes:
         return answers
 
     def _read(self, probes: Sequence[Probe]) -> dict[Probe, str]:
+        """Return the replies that the nftables tables have recorded, by probe."""
         keys = {
             words(address, struct.pack("!H", port), struct.pack("!H", own_port)): (address, port, backend)
             for own_port, (address, port, backend) in enumerate(probes, _FIRST_PORT)
@@ -168,7 +178,7 @@ class Probes:
         return self._tables[4 if len(address) == 4 else 6]
 
 
-def _choose(results: Mapping[Probe, _Result]) -> list[Probe]:
+def _choose_probes(results: Mapping[Probe, _Result]) -> list[Probe]:
     """Return the probes of a round: recently failed ones first, then the oldest, plus probes of their own addresses."""
     paths = ((address, port, backend) for address, port, backend in results if address != backend)
     due = nsmallest(PROBES_PER_ROUND, paths, lambda it: (not 0 < results[it].timeouts < FALL, results[it].probed_in))

@@ -1,7 +1,11 @@
-"""Keeps an nf_tables table in sync with the listeners, and batches their changes into transactions.
+"""Keeps an nf_tables table in sync with the listeners (the balanced ports), and batches their changes.
+
+Each listener calls `put` with the set elements that it needs, for example after a backend went down. The task `run`
+compares the wanted elements with those in the kernel, and commits the differences of many listeners in one
+transaction. A listener that must know the result awaits `settle`.
 
 While nothing changes, no transaction is made. If another program flushes the table or loads a saved copy, the table is
-written again.
+written again. During an upgrade without downtime, the new version of kubevip adopts the table as it is.
 """
 
 from __future__ import annotations
@@ -36,9 +40,9 @@ log = logging.getLogger("kubevip.nft")
 MAX_ELEMENTS = 4000
 RETRY_SECONDS = 1.0
 #: How often the ruleset's generation number is read. After a firewall flush, clients get no backend for up to this
-#: long. If other programs change rules all the time, the pause is CHECK_PAUSE times as long as the check took.
+#: long. If other programs change rules all the time, the pause is CHECK_PAUSE_FACTOR times as long as the check took.
 CHECK_SECONDS = 0.2
-CHECK_PAUSE = 50
+CHECK_PAUSE_FACTOR = 50
 
 #: After an upgrade, the listeners that this version has not taken over by then are removed.
 ADOPTION_SECONDS = 30.0
@@ -48,11 +52,12 @@ LAYOUT = 1
 #: The key of a group of elements. A listener's key consists of its transport, address and port. Elements that listeners
 #: share have a key whose length is a multiple of four plus one.
 EntryKey = bytes
+#: The elements of one entry, by the name of their set.
 Wanted = dict[str, "Elements"]
 
 
 class KeptTable(ABC):
-    """One table of an instance of kubevip. It is installed with its first listener at the latest.
+    """One table, whose rules a subclass supplies. It is installed with its first listener at the latest.
 
     :raises OSError: where there is no nf_tables.
     """
@@ -62,17 +67,17 @@ class KeptTable(ABC):
         self._family = family
         self._netlink = WriterSocket(name)
         self._is_installed = False
-        self._secret = new_secret()
-        # the generation of the last check
-        self._checked_in = 0
+        self._secret = new_secret()  # authenticates the control packets that change sets without a transaction
+        self._checked_generation = 0  # the ruleset's generation number at the last check
         self._pause = CHECK_SECONDS
         self._chains: set[str] = set()
-        self._present: dict[EntryKey, Wanted] = {}
+        self._present: dict[EntryKey, Wanted] = {}  # what the kernel has
+        # Each entry has its owner and its elements. The owner is None for an entry of the previous version.
         self._wanted: dict[EntryKey, tuple[object, Wanted | Callable[[], Wanted]]] = {}
-        self._due: dict[EntryKey, None] = {}
+        self._due: dict[EntryKey, None] = {}  # the entries that changed since the last transaction
         self._wake = Event()
-        self._requested = 0
-        self._done = Latest(0)
+        self._requested = 0  # counts the queued changes
+        self._done = Latest(0)  # the value of `_requested` that the last transaction covered
         self.problem = Latest("")
         """The reason why the kernel lacks the wanted rules."""
         self.repairs = Latest(0)
@@ -95,20 +100,20 @@ class KeptTable(ABC):
         it. So building the elements of a thousand backends does not block the event loop.
         """
         self._wanted[entry_key] = owner, elements
-        self._change(entry_key)
+        self._queue(entry_key)
 
     def remove(self, entry_key: EntryKey, owner: object) -> None:
         """Queue the removal of the listener at `entry_key`, unless another owner of this version has replaced it."""
         if entry_key in self._wanted and self._wanted[entry_key][0] in (owner, None):
             del self._wanted[entry_key]
-            self._change(entry_key)
+            self._queue(entry_key)
 
     async def settle(self) -> None:
         """Return when the kernel has all queued changes, or `problem` says why not."""
         requested = self._requested
         await self._done.wait_until(lambda done: done >= requested)
 
-    def _change(self, entry_key: EntryKey) -> None:
+    def _queue(self, entry_key: EntryKey) -> None:
         self._due[entry_key] = None
         self._requested += 1
         self._wake.set()
@@ -169,42 +174,51 @@ class KeptTable(ABC):
                 self._is_installed = False
             elif not self._wake.is_set():
                 continue
-            is_new = not self._is_installed
-            if is_new:
-                self._due |= dict.fromkeys(self._wanted)
-            self._wake = Event()
+
             requested = self._requested
-            due = {entry_key: self._wanted.get(entry_key, (None, {}))[1] for entry_key in self._due}
-            self._due.clear()
-            try:
-                with CancelScope(shield=True):
-                    await to_thread.run_sync(self._build_and_write, due, limiter=limiter)
-                if is_new:
-                    self._repeat_orders()
-                problem = ""
-            except OSError as error:
-                problem = self._explain(error)
-            if problem != self.problem.value:
-                level = logging.WARNING if problem else logging.INFO
-                log.log(level, "table %s: %s", self.name, problem or "is up to date again")
-                self.problem.set(problem)
+            problem = await self._write_due(limiter)
+            self._report_problem(problem)
             self._done.set(requested)
             if is_repair:
                 self.repairs.set(self.repairs.value + 1)
-            if problem:  # retry all listeners, and the removals
-                for entry_key in (*due, *self._wanted):
-                    self._due[entry_key] = None
-                self._wake.set()
+            if problem:
                 await sleep(RETRY_SECONDS)
+
+    async def _write_due(self, limiter: CapacityLimiter) -> str:
+        """Write the changed entries, or all entries of a new table. Return why that failed; "" after success."""
+        is_new = not self._is_installed
+        if is_new:
+            self._due |= dict.fromkeys(self._wanted)
+        self._wake = Event()
+        due = {entry_key: self._wanted.get(entry_key, (None, {}))[1] for entry_key in self._due}
+        self._due.clear()
+        try:
+            with CancelScope(shield=True):
+                await to_thread.run_sync(self._build_and_write, due, limiter=limiter)
+            if is_new:
+                self._repeat_orders()
+        except OSError as error:
+            for entry_key in (*due, *self._wanted):  # retry all listeners, and the removals
+                self._due[entry_key] = None
+            self._wake.set()
+            return self._explain(error)
+        return ""
+
+    def _report_problem(self, problem: str) -> None:
+        """Log and publish a problem, or its end, unless that has been done already."""
+        if problem != self.problem.value:
+            level = logging.WARNING if problem else logging.INFO
+            log.log(level, "table %s: %s", self.name, problem or "is up to date again")
+            self.problem.set(problem)
 
     async def _was_changed(self, limiter: CapacityLimiter) -> bool:
         """Return whether another program has changed the table. A thread is used only if the ruleset has changed."""
         try:
             generation = self._netlink.generation()
             self._pause = CHECK_SECONDS
-            if generation == self._checked_in:
+            if generation == self._checked_generation:
                 return False
-            self._checked_in = generation
+            self._checked_generation = generation
             self._repeat_orders()  # control packets change the dynamic sets, so their sizes cannot be compared
             return not await to_thread.run_sync(self._is_intact, limiter=limiter)
         except OSError as error:
@@ -214,14 +228,15 @@ class KeptTable(ABC):
     def _is_intact(self) -> bool:
         began = time.thread_time()
         is_intact = self._netlink.is_intact(self._sizes)
-        self._pause = max(CHECK_SECONDS, CHECK_PAUSE * (time.thread_time() - began))
+        self._pause = max(CHECK_SECONDS, CHECK_PAUSE_FACTOR * (time.thread_time() - began))
         return is_intact
 
     def _sizes(self) -> Sizes:
+        """Return how many elements each set should have."""
         sizes = Counter[tuple[int, str]]()
         for elements in self._present.values():
-            for title, keys in elements.items():
-                sizes[self._family, title] += len(keys)
+            for set_name, keys in elements.items():
+                sizes[self._family, set_name] += len(keys)
         return sizes
 
     def open(self) -> None:
@@ -260,16 +275,17 @@ class KeptTable(ABC):
         )
 
     def _write_changes(self, due: Mapping[EntryKey, Wanted]) -> None:
+        """Commit the entries in transactions of about `MAX_ELEMENTS`. An entry without elements is removed."""
         if not self._is_installed:
             self._present = {}
             self._chains = set()
         # The list is processed from its end. Shared elements are added before their listeners, and removed after them.
-        left = sorted(due.items(), key=lambda it: (bool(it[1]), _is_shared(it[0]) == bool(it[1])))
-        while left or not self._is_installed:
+        remaining = sorted(due.items(), key=lambda it: (bool(it[1]), _is_shared(it[0]) == bool(it[1])))
+        while remaining or not self._is_installed:
             draft = self._draft()
             done = list[tuple[EntryKey, Wanted]]()
-            while left and (not done or draft.size < MAX_ELEMENTS):
-                entry_key, elements = left.pop()
+            while remaining and (not done or draft.size < MAX_ELEMENTS):
+                entry_key, elements = remaining.pop()
                 draft.replace(self._present.get(entry_key, {}), elements)
                 done.append((entry_key, elements))
             self._commit(draft.changes())
@@ -291,6 +307,7 @@ class KeptTable(ABC):
 
 
 def _is_shared(entry_key: EntryKey) -> bool:
+    """Return whether the key belongs to elements that several listeners share; see `EntryKey`."""
     return len(entry_key) % 4 == 1
 
 

@@ -1,4 +1,11 @@
-"""The table that translates connections, and the lifetime of all tables of the proxy."""
+"""The proxy's nftables table for NAT, and the functions that create, lock and remove all of the proxy's tables.
+
+`KeptTable` writes the listeners (the balanced ports) into the kernel. `Table` adds the set of *served* addresses: the
+rules of a listener are active only while its virtual IP is in that set. An *order* is a control packet on `lo` that
+adds an address to the set or removes it. So a failover needs no transaction, which could wait for other programs.
+
+An *instance* is one named kubevip daemon; several may run on a machine, each with its own tables.
+"""
 
 from __future__ import annotations
 
@@ -46,8 +53,8 @@ class Table(KeptTable):
         self.has_flowtable = False
         self._orders = OrderSocket(INET)
         self._orders.use(self._secret)
-        self._served: dict[IPAddress, set[object]] = {}  # the listeners that listen at each address
-        self._can_refuse = True
+        self._served: dict[IPAddress, set[object]] = {}  # each address's listeners; None: the previous version
+        self._can_refuse = True  # whether the kernel has nft_reject_inet
 
     def serve(self, address: IPAddress, owner: object) -> None:
         """Activate the listeners at `address` immediately.
@@ -61,7 +68,8 @@ class Table(KeptTable):
 
     def stop_serving(self, address: IPAddress, owner: object) -> None:
         """Undo `serve`. The address is deactivated immediately if no other owner is left."""
-        if (owners := self._served.get(address)) is not None:
+        owners = self._served.get(address)
+        if owners is not None:
             owners -= {owner, None}
             if not owners:
                 del self._served[address]
@@ -69,6 +77,7 @@ class Table(KeptTable):
                     self._order(address)
 
     def _order(self, address: IPAddress) -> None:
+        """Tell the kernel whether `address` is served."""
         body = order(address, is_served=address in self._served)
         try:
             self._orders.order(body)
@@ -155,11 +164,12 @@ async def open_table(
     The same holds for the instance's tables of other families, which the body may maintain with `keep_table`.
 
     :param devices: see `Table`.
-    :param before: the previous version's description of the table that it left at work.
+    :param before: the previous version's description of the table that it left in the kernel.
     :raises ProxyError: when this machine cannot, naming the remedy.
     """
     name = rules.table_name(host.instance)
     with lock_table(host.instance):
+        # Register a cleanup action, which removes the tables if this process crashes.
         host.will(will.ORDER, will.FUNCTION, name.encode())
         try:
             async with keep_table(host, partial(Table, name, devices), before) as table:
@@ -177,7 +187,7 @@ async def keep_table(
         table = make()
     except OSError as error:
         raise ProxyError(explain(error)) from error
-    let_go = host.keep_open(table.fileno())  # closing it makes the kernel wait for other programs' transactions
+    release_socket = host.keep_open(table.fileno())  # closing it makes the kernel wait for other programs' transactions
     try:
         try:
             if before is not None and before["layout"] == LAYOUT:
@@ -196,7 +206,7 @@ async def keep_table(
     finally:
         with CancelScope(shield=True):  # the kernel needs some 20 ms
             await to_thread.run_sync(table.close)
-        let_go()
+        release_socket()
 
 
 def cleanup(instance: str) -> Sequence[str]:

@@ -1,4 +1,8 @@
-"""The rules of nf_tables with which the table's chains handle a packet.
+"""Builds the nf_tables rules that balance connections with NAT. `table.py` describes the sets that they look up.
+
+A new connection to a listener (a balanced port) passes three steps: `rules_of_destinations` find the listener, the
+listener's selection chain translates the destination to a backend, and `rules_of_sources` masquerade the client. A rule
+is a concatenation of encoded expressions, and ends at the first test that fails. A "word" is a four-byte register.
 
 A selection chain picks a bucket for a new connection. Its name, such as `draw4_at_tcp_random_10_all`, encodes the IP
 version, the scope (`at` one address or `any`), the transport, the algorithm, the number of buckets, and whether all
@@ -62,12 +66,12 @@ def _selection_rules(ip: str, scope: str, transport: str, draws: str, count: str
         unknown = to.is_not_in(f"sources{version}_{scope}_{transport}")
         rules.append(to.is_ip(version) + key + unknown + nft.verdict(nft.ACCEPT))
     if draws == "source":
-        drawn = to.load_payload(word + 1, nft.NETWORK, family.source, family.size)
-        drawn += to.digest(word, word + 1, family.size, buckets, SEED)
+        pick_bucket = to.load_payload(word + 1, nft.NETWORK, family.source, family.size)
+        pick_bucket += to.digest(word, word + 1, family.size, buckets, SEED)
     else:
-        drawn = to.draw(word, buckets, is_random=draws == "random")
-    leads = to.look_up(f"backends{version}_{scope}", 0) + to.lead_to(family.protocol, 0, family.words)
-    return [*rules, to.is_ip(version) + loads + drawn + leads]
+        pick_bucket = to.draw(word, buckets, is_random=draws == "random")
+    translate = to.look_up(f"backends{version}_{scope}", 0) + to.lead_to(family.protocol, 0, family.words)
+    return [*rules, to.is_ip(version) + loads + pick_bucket + translate]
 
 
 def rules_of_destinations() -> Iterator[bytes]:
@@ -86,7 +90,7 @@ def order(address: IPv4Address | IPv6Address, *, is_served: bool) -> bytes:
 
 
 def rules_for_orders() -> Iterator[bytes]:
-    """Yield the rules that carry out an `order`."""
+    """Yield the rules that apply a control packet from `order`. This activates listeners without a transaction."""
     for (version, family), is_served in product(FAMILIES.items(), (False, True)):
         is_asked = load_word(nft.INET, 0) + nft.equals(bytes((0, 0, version, is_served)))
         change = sets.change_set(sets.ADD if is_served else sets.DELETE, f"served{version}")
@@ -99,7 +103,7 @@ def rules_of_sources() -> Iterator[bytes]:
     yield to.is_translated(is_so=False) + nft.verdict(nft.ACCEPT)
     yield ACCEPT_IN_A_COPY
     for (version, family), transport in product(FAMILIES.items(), TRANSPORTS):
-        start = _is(version, transport)
+        start = _is_protocol(version, transport)
         for scope in ("at", "any"):
             key, word = _load_original_key(version, scope)
             yield start + key + to.is_in(f"forwarded{version}_{scope}")
@@ -116,7 +120,7 @@ def rules_that_count(what: str, then: bytes) -> Iterator[bytes]:
     for scope, version, transport in product(("at", "any"), FAMILIES, TRANSPORTS):
         loads, word = _load_original_key(version, scope)
         loads += _load_backend(version, word)
-        yield _is(version, transport) + loads + to.is_in(f"{what}{version}_{scope}") + then
+        yield _is_protocol(version, transport) + loads + to.is_in(f"{what}{version}_{scope}") + then
 
 
 def rules_that_refuse() -> Iterator[bytes]:
@@ -125,15 +129,16 @@ def rules_that_refuse() -> Iterator[bytes]:
     yield unserved + ACCEPT_IN_A_COPY
     for version, transport in product(FAMILIES, TRANSPORTS):
         has_port = _is_served(version) + _load_key(version, "at")[0] + to.is_in(f"ports{version}_at")
-        yield unserved + _is(version, transport) + has_port + to.reject(is_tcp=transport == "tcp")
+        yield unserved + _is_protocol(version, transport) + has_port + to.reject(is_tcp=transport == "tcp")
 
 
 def _is_served(version: int) -> bytes:
+    """End the rule unless this node has activated the listeners at the packet's destination address."""
     family = FAMILIES[version]
     return nft.load(nft.NETWORK, family.destination, family.size) + nft.is_in(f"served{version}")
 
 
-def _is(version: int, transport: str) -> bytes:
+def _is_protocol(version: int, transport: str) -> bytes:
     return to.is_ip(version) + nft.meta_is(nft.META_L4PROTO, bytes((TRANSPORTS[transport],)))
 
 

@@ -1,24 +1,36 @@
-"""The tables for DSR, of the families ip and ip6: only these have `dup`, which sends a packet to a neighbour.
+"""Builds the nf_tables rules for direct server return (DSR), as netlink bytes. No I/O.
+
+With DSR, this node forwards a client's packet to a backend without changing its addresses, and the backend answers the
+client directly. A *listener* is one balanced port, such as tcp 192.0.2.1:80. Its *targets* are the backends that may
+get new connections. A *flow* records which backend has a client's connection. A packet for a listener goes this way:
+
+1. A hash of the client selects one of 256 buckets, and the bucket names a backend. All nodes get the same result.
+2. If the client has a flow to that backend, or to any other backend, the packet follows the flow.
+3. Otherwise the rules record a flow to the backend of the hash, and send the packet there.
+
+A rule is a concatenation of encoded expressions. It reads from left to right, and ends at the first test that fails.
+There is one table for the family ip and one for ip6, because only these have `dup`, which sends a packet to a
+neighbour. Each table has these maps and sets:
 
     map listeners    transport, address and port of a listener -> the chain that handles its packets
-    map pools        the same -> the number of its pool; listeners with the same targets share one
-    map backends     a pool and a bucket -> the number of a backend; all nodes fill it alike
-    map addresses    a listener and such a number -> the address of each backend whose connections go on
-    set connections  the same: counts new connections
-    map members      a listener and a count from 0 -> the number of each of these backends
+    map pools        listener -> the number of its pool; listeners with the same targets share one
+    map backends     pool and bucket -> the number of a backend; all nodes fill it alike
+    map addresses    listener and backend number -> the address of each backend that may still have connections
+    set connections  listener and backend number: counts new connections
+    map members      listener and an index from 0 -> the number of each backend in `addresses`
     set sources_tcp  address, port, and ranges of clients: the only clients that are let in, if any
     set flows_tcp    address and port of a listener and of a client, and the number of their backend
-    set closed       the same, for a minute after the client's FIN or RST
-    map errors       an address -> the chain that copies an error of ICMP to all backends of the address
-    map everybody    the same, and a count from 0 -> the address of a backend
-    sets reached, refused, accepted    the answers to probes
+    set closed       flows, for a minute after the client's FIN or RST
+    map errors       virtual IP -> the chain that copies an ICMP error to all backends of the address
+    map everybody    virtual IP and an index from 0 -> the address of a backend
+    sets reached, refused, accepted    the answers to the TCP probes that test whether a backend is set up for DSR
 
-A packet goes to the backend of its flow. If there is no flow, as on a node that has just got the virtual IP, a hash of
-the client picks the bucket, and every node picks the same backend. So flows matter only after the set of backends has
-changed, and a full set of flows affects only that case.
+A node that has just got the virtual IP has no flows, but its hash picks the same backends as on the previous node. So
+flows matter only after the set of backends has changed, and a full set of flows affects only that case.
 
-The rules run after the fence and before connection tracking, on whichever node has the virtual IP. A node that is also
-a backend recognizes packets forwarded by another node by their TTL, so no packet is forwarded twice.
+The rules run after the fence (which drops a virtual IP's traffic unless this node has the lease) and before connection
+tracking. A node that is also a backend recognizes packets forwarded by another node by their TTL, so no packet is
+forwarded twice.
 
 nft(8) has to list and load every rule. It cannot use the result of a map in a key, so the number of the backend goes
 through the packet's mark, which is cleared before the packet leaves. Version 1.0.6 aborts at a rule that writes to a
@@ -61,7 +73,7 @@ _MIN_PASSED_HOPS = 160
 #: How long a flow is kept after its last packet (by transport), after its first packet, and after the client's FIN or
 #: RST.
 _FLOW_MS = {"tcp": 3_600_000, "udp": 120_000}
-_FIRST_MS = 5_000
+_NEW_FLOW_MS = 5_000
 _CLOSED_MS = 60_000
 #: The sets for probe replies: a RST for the ACK, a RST for the SYN, and a SYN-ACK. A later entry overrides an earlier
 #: one.
@@ -121,7 +133,8 @@ def elements_of(
     """Return the elements of each set that a listener needs.
 
     :param pool: the number of the pool that has its targets.
-    :param kept: the backends whose connections go on, its targets among them.
+    :param kept: the backends that may still have connections, including its targets.
+    :param is_leaving: the listener is being removed, and forwards only its existing connections.
     """
     key = key_of(balanced)
     transport = TRANSPORT_NAMES[balanced.transport]
@@ -131,9 +144,11 @@ def elements_of(
         draws = "waiting"
     else:
         draws = balanced.draws
+    clients = "some" if balanced.sources else "all"
+    chain = f"direct_{transport}_{draws}_{clients}_{_round_up(kept)}"  # `DirectRules.rules_of` parses this name
     addresses = {key + number_of(it): it.packed for it in kept}
     return {
-        "listeners": {key: f"direct_{transport}_{draws}_{'some' if balanced.sources else 'all'}_{_round_up(kept)}"},
+        "listeners": {key: chain},
         "members": {key + struct.pack("=I", count): it for count, it in enumerate(sorted(map(number_of, kept)))},
         "pools": {key: pool},
         "addresses": addresses,
@@ -203,8 +218,11 @@ class DirectRules:
         self._version = version
         self._family = to.FAMILIES[version]
         self._listener_words = 2 + self._family.words
-        self._listener = to.load_meta(0, nft.META_L4PROTO) + self._load_end(1, is_client=False)
-        self._flow = self._load_end(0, is_client=False) + self._load_end(1 + self._family.words, is_client=True)
+        # These expressions load the lookup keys of a packet: its listener, its flow, and its listener with a backend.
+        self._listener = to.load_meta(0, nft.META_L4PROTO) + self._load_endpoint(1, is_client=False)
+        self._flow = self._load_endpoint(0, is_client=False) + self._load_endpoint(
+            1 + self._family.words, is_client=True
+        )
         self._flow += to.load_meta(2 + 2 * self._family.words, nft.META_MARK)
         self._backend = self._listener + to.load_meta(self._listener_words, nft.META_MARK)
 
@@ -212,62 +230,95 @@ class DirectRules:
         """Fill a new table with its sets and chains, without listeners. It accepts control packets with `secret`."""
         protocol = self._family.protocol
         changes = [sets.add_set(protocol, table, *it) for it in self._sets()]
-        takes = is_order(INET, secret) + nft.verdict(nft.GOTO, "orders")
+        to_orders = is_order(INET, secret) + nft.verdict(nft.GOTO, "orders")
         for name, rules, hooked in (
             ("pass", [self._backend + self._dup("addresses") + _DROP], b""),
-            ("close", [self._change(sets.UPDATE, "closed"), self._change(sets.DELETE, "flows_tcp"), _PASS], b""),
+            (
+                "close",
+                [self._change_flow(sets.UPDATE, "closed"), self._change_flow(sets.DELETE, "flows_tcp"), _PASS],
+                b"",
+            ),
             *((f"follow_{it}", self._follow_flow(it), b"") for it in TRANSPORTS),
             ("orders", self._rules_for_orders(), b""),
-            ("take_orders", [takes], nft.hook("filter", _OUTPUT, PRIORITY)),
-            ("prerouting", self._rules_of_arrivals(secret), nft.hook("filter", _PREROUTING, PRIORITY)),
+            ("take_orders", [to_orders], nft.hook("filter", _OUTPUT, PRIORITY)),
+            ("prerouting", self._prerouting_rules(secret), nft.hook("filter", _PREROUTING, PRIORITY)),
         ):
             changes += nft.add_chain(protocol, table, name, rules, hooked)
         return changes
 
     def rules_of(self, chain: str) -> list[bytes]:
-        """Return the rules of a chain that an element names."""
+        """Return the rules of a chain that a map element jumps to. The chain's name describes the rules.
+
+        For example, "direct_tcp_source_all_4" serves TCP, hashes only the client's address, admits all clients, and
+        has rules for up to 4 backends. "errors_4" copies an ICMP error to up to 4 backends.
+        """
         kind, *parts = chain.split("_")
         rules = [to.is_for_others() + _ACCEPT, ACCEPT_IN_A_COPY]
         if kind == "errors":
-            address = to.load_payload(0, nft.NETWORK, self._family.destination, self._family.size)
-            key = address + to.load_meta(self._family.words, nft.META_MARK)
-            copies = (to.put_mark(count) + key + self._dup("everybody") for count in range(int(parts[0])))
-            return [*rules, *self._pass_once(), *copies, to.put_mark(0)]
-        transport, draws, clients, count = parts
-        refuse = _is(transport) + to.reject(is_tcp=transport == "tcp", version=self._version)
-        if clients == "some":
-            client = to.load_payload(1 + self._family.words, nft.NETWORK, self._family.source, self._family.size)
-            rules.append(self._load_end(0, is_client=False) + client + to.is_not_in(f"sources_{transport}") + refuse)
-        follow = nft.verdict(nft.JUMP, f"follow_{transport}")
-        choose = self._choose(by_source=draws == "source")
-        rules += [*self._pass_once(), choose + follow]
-        rules += (to.put_mark(it) + self._backend + to.mark_by("members") + follow for it in range(int(count)))
-        rules.append(to.put_mark(0))
-        if draws == "leaving":  # a successor may want new clients
-            return rules
-        if draws == "waiting":
-            return [*rules, _DROP]
-        # An element keeps the timeout that it was made with, and nft cannot load one that expires after it.
-        begins = b"".join(self._change(sets.UPDATE, f"flows_{transport}", it) for it in (0, _FIRST_MS))
-        rules += [choose + self._backend + to.is_in("connections") + begins, _PASS]
-        if transport == "tcp" and int(count):  # every backend is down or drained, but may still have this connection
-            return [*rules, _has_flags(_SYN, _SYN) + to.reject(is_tcp=True), _DROP]
-        return [*rules, refuse]
+            return rules + self._copy_to_all_backends(int(parts[0]))
 
-    def _rules_of_arrivals(self, secret: bytes) -> Iterator[bytes]:
+        transport, draws, clients, count = parts
+        max_backends = int(count)
+        choose = self._choose_by_hash(by_source=draws == "source")
+        if clients == "some":
+            rules.append(self._refuse_other_clients(transport))
+        rules += self._forward_only_once()
+        rules += self._forward_known_flows(transport, choose, max_backends)
+        if draws == "leaving":  # new clients are left alone, because another listener may take over the port
+            return rules
+        if draws == "waiting":  # the first health check is still running, and the client will retransmit
+            return [*rules, _DROP]
+        return rules + self._forward_new_flows(transport, choose, max_backends)
+
+    def _copy_to_all_backends(self, max_backends: int) -> list[bytes]:
+        """Return the rules that send a copy of an ICMP error to every backend of its destination address."""
+        address = to.load_payload(0, nft.NETWORK, self._family.destination, self._family.size)
+        key = address + to.load_meta(self._family.words, nft.META_MARK)
+        copies = (to.put_mark(index) + key + self._dup("everybody") for index in range(max_backends))
+        return [*self._forward_only_once(), *copies, to.put_mark(0)]
+
+    def _refuse_other_clients(self, transport: str) -> bytes:
+        """Return the rule that refuses a client outside the listener's source ranges."""
+        client = to.load_payload(1 + self._family.words, nft.NETWORK, self._family.source, self._family.size)
+        key = self._load_endpoint(0, is_client=False) + client
+        return key + to.is_not_in(f"sources_{transport}") + self._refuse(transport)
+
+    def _forward_known_flows(self, transport: str, choose: bytes, max_backends: int) -> list[bytes]:
+        """Return the rules that look for the packet's flow: first at the backend of the hash, then at each backend."""
+        follow = nft.verdict(nft.JUMP, f"follow_{transport}")
+        try_each = (to.put_mark(it) + self._backend + to.mark_by("members") + follow for it in range(max_backends))
+        return [choose + follow, *try_each, to.put_mark(0)]
+
+    def _forward_new_flows(self, transport: str, choose: bytes, max_backends: int) -> list[bytes]:
+        """Return the rules that record a flow to the backend of the hash, and refuse the client if there is none."""
+        # Create the element with the set's long timeout, then shorten its expiry. An element keeps the timeout that it
+        # was made with, and nft(8) cannot load an element that expires later than that.
+        record = b"".join(self._change_flow(sets.UPDATE, f"flows_{transport}", it) for it in (0, _NEW_FLOW_MS))
+        rules = [choose + self._backend + to.is_in("connections") + record, _PASS]
+        if transport == "tcp" and max_backends:
+            # Every backend is down or drained, but one may still have this connection. So only a SYN gets a reset.
+            return [*rules, _has_flags(_SYN, _SYN) + to.reject(is_tcp=True), _DROP]
+        return [*rules, self._refuse(transport)]
+
+    def _refuse(self, transport: str) -> bytes:
+        return _is_transport(transport) + to.reject(is_tcp=transport == "tcp", version=self._version)
+
+    def _prerouting_rules(self, secret: bytes) -> Iterator[bytes]:
+        """Yield the rules for every received packet: dispatch to listeners, copy ICMP errors, record probe answers."""
         family = self._family
-        yield nft.meta_is(nft.META_IIF, struct.pack("=I", 1)) + _ACCEPT  # lo; so arrives a packet for this very node
+        yield nft.meta_is(nft.META_IIF, struct.pack("=I", 1)) + _ACCEPT  # from lo: this node is the backend
         yield self._listener + to.goes_by("listeners")
         icmp, first, last = _ERRORS[self._version]
         is_error = nft.meta_is(nft.META_L4PROTO, icmp) + nft.load(nft.TRANSPORT, 0, 1) + nft.is_between(first, last)
         yield is_error + nft.load(nft.NETWORK, family.destination, family.size) + nft.goes_by("errors")
         sequence = probe_sequence(secret)
-        key = self._load_end(0, is_client=True) + to.load_payload(1 + family.words, nft.TRANSPORT, 2, 2)
-        for name, (flag, at, more) in zip(ANSWERS, ((_RST, 4, 0), (_RST, 8, 1), (_SYN, 8, 1)), strict=True):
-            answers = nft.load(nft.TRANSPORT, at, 4) + nft.equals(struct.pack("!I", sequence + more))
+        key = self._load_endpoint(0, is_client=True) + to.load_payload(1 + family.words, nft.TRANSPORT, 2, 2)
+        # An answer repeats the probe's number as its sequence number (offset 4), or acknowledges it (offset 8, plus 1).
+        for name, (flag, offset, increment) in zip(ANSWERS, ((_RST, 4, 0), (_RST, 8, 1), (_SYN, 8, 1)), strict=True):
+            answers = nft.load(nft.TRANSPORT, offset, 4) + nft.equals(struct.pack("!I", sequence + increment))
             yield _has_flags(flag, flag) + answers + key + sets.change_set(sets.UPDATE, name) + _DROP
 
-    def _pass_once(self) -> list[bytes]:
+    def _forward_only_once(self) -> list[bytes]:
         """Return the rules that deliver an already forwarded packet locally, and mark other packets as forwarded."""
         at = _HOPS_AT[self._version]
         hops = bytes((PASSED_HOPS,))
@@ -278,16 +329,16 @@ class DirectRules:
         """Yield the rules that pass a packet to the backend of its mark, if its flow leads there."""
         flows = f"flows_{transport}"
         if transport == "tcp":  # a SYN begins another connection from the same port
-            forget = self._change(sets.DELETE, flows) + self._change(sets.DELETE, "closed")
+            forget = self._change_flow(sets.DELETE, flows) + self._change_flow(sets.DELETE, "closed")
             yield _has_flags(_SYN, _SYN) + forget + nft.verdict(nft.RETURN)
             yield _has_flags(_FIN | _RST, None) + self._flow + to.is_in(flows) + nft.verdict(nft.JUMP, "close")
         for name in (flows, "closed") if transport == "tcp" else (flows,):
-            yield self._flow + to.is_in(name) + self._change(sets.UPDATE, name) + _PASS
+            yield self._flow + to.is_in(name) + self._change_flow(sets.UPDATE, name) + _PASS
 
-    def _choose(self, *, by_source: bool) -> bytes:
+    def _choose_by_hash(self, *, by_source: bool) -> bytes:
         """Mark the packet with the backend that the hash of its client chooses; end the rule if there is none."""
         family = self._family
-        client = self._load_end(2, is_client=True)
+        client = self._load_endpoint(2, is_client=True)
         length = family.size + 4
         if by_source:
             client = to.load_payload(2, nft.NETWORK, family.source, family.size)
@@ -296,6 +347,7 @@ class DirectRules:
         return pool + client + to.digest(1, 2, length, BUCKETS, SEED) + to.mark_by("backends")
 
     def _rules_for_orders(self) -> Iterator[bytes]:
+        """Yield the rules that add or delete a flow when kubevip sends a control packet (an "order"); see `order`."""
         yield ACCEPT_IN_A_COPY
         for name, number in TRANSPORTS.items():
             for is_added in (False, True):
@@ -304,15 +356,16 @@ class DirectRules:
                 rule += nft.expression(
                     "meta", nft.number(_NFTA_META_KEY, nft.META_MARK), nft.number(_NFTA_META_SREG, _NFT_REG_1)
                 )
-                yield rule + self._change(sets.UPDATE if is_added else sets.DELETE, f"flows_{name}")
+                yield rule + self._change_flow(sets.UPDATE if is_added else sets.DELETE, f"flows_{name}")
         yield _DROP
 
-    def _load_end(self, word: int, *, is_client: bool) -> bytes:
+    def _load_endpoint(self, word: int, *, is_client: bool) -> bytes:
+        """Load the client's or the listener's address and port into the 4-byte registers from number `word` on."""
         family = self._family
         address = to.load_payload(word, nft.NETWORK, family.source if is_client else family.destination, family.size)
         return address + to.load_payload(word + family.words, nft.TRANSPORT, 0 if is_client else 2, 2)
 
-    def _change(self, operation: int, name: str, milliseconds: int = 0) -> bytes:
+    def _change_flow(self, operation: int, name: str, milliseconds: int = 0) -> bytes:
         """Change the element of a set for the packet's flow to the backend of its mark."""
         return self._flow + sets.change_set(operation, name, milliseconds)
 
@@ -351,6 +404,7 @@ class DirectRules:
 def _set(
     name: str, keys: Iterable[tuple[int, int]], value: tuple[int, int] | None = None, flags: int = 0, more: bytes = b""
 ) -> tuple[str, int, int, int, bytes]:
+    """Return the arguments of `add_set`. Each field is a type and a size; with a `value`, the set is a map."""
     kinds, sizes = zip(*keys, strict=True)
     if value is not None:
         data_type, data_length = value
@@ -359,7 +413,7 @@ def _set(
     return name, to.type_of(kinds), sum(size + -size % 4 for size in sizes), flags, more
 
 
-def _is(transport: str) -> bytes:
+def _is_transport(transport: str) -> bytes:
     return nft.meta_is(nft.META_L4PROTO, bytes((TRANSPORTS[transport],)))
 
 
@@ -379,4 +433,4 @@ def _has_flags(mask: int, value: int | None) -> bytes:
         nft.number(_NFTA_CMP_OP, _NFT_CMP_NEQ if value is None else _NFT_CMP_EQ),
         nft.nested(_NFTA_CMP_DATA, attribute(_NFTA_DATA_VALUE, bytes((value or 0,)))),
     )
-    return _is("tcp") + nft.load(nft.TRANSPORT, _TCP_FLAGS_AT, 1) + masked + compared
+    return _is_transport("tcp") + nft.load(nft.TRANSPORT, _TCP_FLAGS_AT, 1) + masked + compared

@@ -1,27 +1,32 @@
-"""The table of nf_tables that balances, and every change of it as a transaction.
+"""Builds the nf_tables table that balances connections with NAT, and the transactions that change it. No I/O.
+
+A *listener* is one balanced port, such as tcp 192.0.2.1:80. All listeners share the same rules, and differ only in the
+elements of maps and sets. For a new connection, `listeners4_at` selects a chain, the chain picks a bucket (say 3), and
+`backends4_at` maps "tcp 192.0.2.1:80, bucket 3" to the backend 10.0.0.7:8080. `install` creates the empty table,
+`elements_of` computes one listener's elements, and `TransactionDraft` turns their differences into changes.
 
 The table is called `kubevip_balance_INSTANCE`, of the family inet. For each version of IP it has
 
-    map listeners4_at    transport, address and port of a listener -> the chain that picks a bucket for it
-    map backends4_at     the same, and a bucket -> a backend and its port
+    map listeners4_at    listener (transport, address and port) -> the chain that picks a bucket for it
+    map backends4_at     listener and bucket -> a backend and its port
     set sources4_at_tcp  address, port, and ranges of clients: the only clients that are let in, if any
-    set masquerade4_at   transport, address and port, where backends answer to this machine
-    set hairpins4_at     the same, and a backend's address twice: without masquerade, a backend that is its own client
-    set forwarded4_at    the same: counts new connections that leave this machine
-    set ports4_at        the same: clients that got no backend are refused, and reach no server of this machine
-    set connections4_at  the same, a backend and its port: counts connections
-    set bytes4_at        the same: counts bytes
+    set masquerade4_at   listeners whose backends see this machine as the client
+    set hairpins4_at     listener and a backend's address twice: masquerades a backend that connects to itself
+    set forwarded4_at    listener: counts new connections that leave this machine
+    set ports4_at        listener: clients that got no backend are refused, and reach no server of this machine
+    set connections4_at  listener, backend and its port: counts connections
+    set bytes4_at        listener, backend and its port: counts bytes
 
 and the same without the address, called `..._any`, for listeners on every address of this machine; there the masquerade
 has the backends, too, and `ports` is not needed. A connection costs the same however many listeners there are, and a
-change sends only the elements that differ. Packets of connections that began are translated by the kernel's connection
+change sends only the elements that differ. Packets of existing connections are translated by the kernel's connection
 tracking: they survive every change.
 
 A standby node has all of these in the kernel too. A listener on an address is active only while the address is in the
 set `served4`, and only for traffic to this machine. Control packets ("orders", see `kubevip_netfilter.nftables_orders`)
 change that set without a transaction. So a node that loses an address stops balancing for it immediately.
 
-A saved copy of the table balances nothing; `kubevip_netfilter.nftables_writer` says how.
+A copy that was saved and restored with nft(8) is inactive; `kubevip_netfilter.nftables_writer` says how.
 """
 
 from __future__ import annotations
@@ -86,7 +91,7 @@ _ACCEPT = nft.verdict(nft.ACCEPT)
 
 @frozen
 class RangeEnd:
-    """The last key of an element that is a range, and begins with its key."""
+    """The upper end of a set element that is a range. The element's own key is the lower end."""
 
     key: bytes
 
@@ -102,11 +107,16 @@ def table_name(instance: str) -> str:
 
 def install(table: str, secret: bytes) -> list[Change]:
     """Fill a new table with its sets and chains, without listeners. It accepts control packets with `secret`."""
+    return [*_add_sets(table), *_add_balancing_chains(table, secret), *_add_counting_chains(table)]
+
+
+def _add_sets(table: str) -> list[Change]:
+    """Return the changes that create all sets and maps, empty."""
     changes: list[Change] = []
-    for title, keys, data, more in _sets():
+    for set_name, keys, data, more in _sets():
         if data:
             flags = nft.SET_MAP
-        elif title.startswith("sources"):
+        elif set_name.startswith("sources"):
             flags = nft.SET_INTERVAL | nft.SET_FIELDS
         else:
             flags = 0
@@ -117,18 +127,30 @@ def install(table: str, secret: bytes) -> list[Change]:
             values = nft.number(_NFTA_SET_DATA_TYPE, to.type_of(kind for kind, _ in data))
             values += nft.number(_NFTA_SET_DATA_LEN, _length(data))
         key_type = to.type_of(kind for kind, _ in keys)
-        changes.append(sets.add_set(INET, table, title, key_type, _length(keys), flags, values + more))
+        changes.append(sets.add_set(INET, table, set_name, key_type, _length(keys), flags, values + more))
     for version, family in to.FAMILIES.items():
         changes.append(sets.add_set(INET, table, f"served{version}", family.kind, family.size, sets.DYNAMIC))
+    return changes
+
+
+def _add_balancing_chains(table: str, secret: bytes) -> list[Change]:
+    """Return the changes that create the chains for control packets, destination NAT and masquerading."""
+    changes: list[Change] = []
     changes += nft.add_chain(INET, table, chains.WAITING, [nft.verdict(nft.DROP)])
     changes += nft.add_chain(INET, table, "orders", chains.rules_for_orders())
-    takes = is_order(INET, secret) + nft.verdict(nft.GOTO, "orders")
-    changes += nft.add_chain(INET, table, "take_orders", [takes], nft.hook("filter", _OUTPUT, _ORDERS_PRIORITY))
+    to_orders = is_order(INET, secret) + nft.verdict(nft.GOTO, "orders")
+    changes += nft.add_chain(INET, table, "take_orders", [to_orders], nft.hook("filter", _OUTPUT, _ORDERS_PRIORITY))
     for chain, hook in (("prerouting", _PREROUTING), ("output", _OUTPUT)):
         hooked = nft.hook("nat", hook, DESTINATION_PRIORITY)
         changes += nft.add_chain(INET, table, chain, chains.rules_of_destinations(), hooked)
     hooked = nft.hook("nat", _POSTROUTING, SOURCE_PRIORITY)
     changes += nft.add_chain(INET, table, "postrouting", chains.rules_of_sources(), hooked)
+    return changes
+
+
+def _add_counting_chains(table: str) -> list[Change]:
+    """Return the changes that create the chains which count each backend's connections and bytes."""
+    changes: list[Change] = []
     changes += nft.add_chain(INET, table, "count_new", chains.rules_that_count("connections", nft.verdict(nft.RETURN)))
     counting = [to.is_first() + nft.verdict(nft.JUMP, "count_new"), *chains.rules_that_count("bytes", _ACCEPT)]
     changes += nft.add_chain(INET, table, "count", counting)
@@ -146,7 +168,7 @@ def install_refusals(table: str) -> list[Change]:
 def install_flowtable(table: str, devices: Iterable[str]) -> list[Change]:
     """Add a flowtable: established connections go from one of `devices` to another, past the rules and the routing.
 
-    It takes in the connections of this table only: those that Docker or kube-proxy translate still pass their rules.
+    It offloads only the connections of this table. Those that Docker or kube-proxy translate still pass their rules.
     """
     hooked = nft.nested(_NFTA_FLOWTABLE_HOOK_DEVS, *(nft.text(_NFTA_DEVICE_NAME, interface) for interface in devices))
     hook = nft.nested(
@@ -165,9 +187,10 @@ def install_flowtable(table: str, devices: Iterable[str]) -> list[Change]:
 
 
 class TransactionDraft:
-    """The changes of one transaction, beginning with a table that has the chains `chains`.
+    """Collects changed elements into one transaction, and adds or deletes the chains that they jump to.
 
-    :param rules_of: returns the rules of a chain that an element names.
+    :param chains: the names of such chains that the table already has.
+    :param rules_of: returns the rules of such a chain, given its name.
     """
 
     def __init__(
@@ -185,27 +208,28 @@ class TransactionDraft:
         self._old_chains: dict[str, None] = {}
         self.size = 0
         """The number of elements that the transaction changes."""
-        self._gone: defaultdict[str, dict[bytes, RangeEnd | None]] = defaultdict(dict)
+        self._removed: defaultdict[str, dict[bytes, RangeEnd | None]] = defaultdict(dict)
         self._added: defaultdict[str, dict[bytes, str | bytes | RangeEnd | None]] = defaultdict(dict)
 
     def replace(self, before: Mapping[str, Elements], after: Mapping[str, Elements]) -> None:
         """Replace the elements `before` of one listener by `after`."""
-        for title in before.keys() | after.keys():
-            old = before.get(title, {})
-            new = after.get(title, {})
+        for set_name in before.keys() | after.keys():
+            old = before.get(set_name, {})
+            new = after.get(set_name, {})
             self.size += len(old) + len(new)
             for key, value in old.items():
                 if key not in new or new[key] != value:
-                    self._gone[title][key] = value if isinstance(value, RangeEnd) else None
+                    self._removed[set_name][key] = value if isinstance(value, RangeEnd) else None
                     if isinstance(value, str) and chains.is_of_one_listener(value):
                         self._old_chains[value] = None
             for key, value in new.items():
                 if key not in old or old[key] != value:
-                    self._added[title][key] = value
+                    self._added[set_name][key] = value
                     if isinstance(value, str):
-                        self._use(value)
+                        self._ensure_chain(value)
 
-    def _use(self, chain: str) -> None:
+    def _ensure_chain(self, chain: str) -> None:
+        """Keep a chain that a new element jumps to, or create the chain if the table lacks it."""
         self._old_chains.pop(chain, None)
         if chain not in self.chains and chain != chains.WAITING:
             self.chains.add(chain)
@@ -213,7 +237,7 @@ class TransactionDraft:
 
     def changes(self) -> list[Change]:
         """Return the changes of the transaction."""
-        changes = [*self._new_chains, *self._elements(nft.DELSETELEM, self._gone)]
+        changes = [*self._new_chains, *self._elements(nft.DELSETELEM, self._removed)]
         for chain in self._old_chains:
             self.chains.discard(chain)
             names = nft.text(_NFTA_CHAIN_TABLE, self._table) + nft.text(_NFTA_CHAIN_NAME, chain)
@@ -221,12 +245,12 @@ class TransactionDraft:
         return [*changes, *self._elements(nft.NEWSETELEM, self._added)]
 
     def _elements(self, kind: int, found: Mapping[str, Elements]) -> Iterator[Change]:
-        for title, elements in found.items():
-            yield from nft.change_elements(kind, self._family, self._table, title, list(_encode(elements)))
+        for set_name, elements in found.items():
+            yield from nft.change_elements(kind, self._family, self._table, set_name, list(_encode(elements)))
 
 
 def elements_of(balanced: Balanced, order: Callable[[Sequence[Target]], Sequence[int]]) -> dict[str, Elements]:
-    """Return the elements of each set that `balanced` needs.
+    """Return the elements that the listener `balanced` needs, by the name of their set.
 
     :param order: returns the index of the target of each bucket.
     """
@@ -258,17 +282,22 @@ def elements_of(balanced: Balanced, order: Callable[[Sequence[Target]], Sequence
             found[f"masquerade{version}_{scope}"] = dict.fromkeys(keys)
         else:  # a backend would drop a packet that comes from its own address
             found[f"hairpins{version}_{scope}"] = dict.fromkeys(key + target.address.packed * 2 for target in targets)
+    return {**found, **_counter_elements(balanced, key, scope)}
+
+
+def _counter_elements(balanced: Balanced, key: bytes, scope: str) -> Mapping[str, Elements]:
+    """Return the elements that count the traffic of a listener's current and former backends."""
     counters: dict[str, dict[bytes, None]] = {}
     for target in (*balanced.targets, *balanced.former):
         counted = key + end_of(target.address, target.port)
-        for title in ("connections", "bytes"):
-            counters.setdefault(f"{title}{target.address.version}_{scope}", {})[counted] = None
-    return {**found, **counters}
+        for set_name in ("connections", "bytes"):
+            counters.setdefault(f"{set_name}{target.address.version}_{scope}", {})[counted] = None
+    return counters
 
 
 def sources_of(balanced: Balanced, version: int) -> Elements:
     """Return the elements for the clients that a listener lets in."""
-    key = key_of(balanced)[4:]
+    key = key_of(balanced)[4:]  # without the transport, which is part of the set's name
     return {key + first: RangeEnd(key + last) for first, last in _ranges(balanced.sources, version)}
 
 
@@ -280,7 +309,7 @@ def describe_elements(found: Mapping[str, Elements]) -> dict[str, dict[str, obje
             return {"last": value.key.hex()}
         return {"value": value.hex()} if isinstance(value, bytes) else value
 
-    return {title: {key.hex(): describe(it) for key, it in elements.items()} for title, elements in found.items()}
+    return {set_name: {key.hex(): describe(it) for key, it in elements.items()} for set_name, elements in found.items()}
 
 
 def read_elements(described: Mapping[str, Mapping[str, str | dict[str, str] | None]]) -> dict[str, Elements]:
@@ -291,14 +320,16 @@ def read_elements(described: Mapping[str, Mapping[str, str | dict[str, str] | No
             return value
         return RangeEnd(bytes.fromhex(value["last"])) if "last" in value else bytes.fromhex(value["value"])
 
-    return {title: {bytes.fromhex(key): read(it) for key, it in keys.items()} for title, keys in described.items()}
+    return {
+        set_name: {bytes.fromhex(key): read(it) for key, it in keys.items()} for set_name, keys in described.items()
+    }
 
 
 def _ranges(networks: Iterable[IPv4Network | IPv6Network], version: int) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the first and the last address of each range of a version; none meets another."""
-    old = (it for it in networks if isinstance(it, IPv4Network))
-    new = (it for it in networks if isinstance(it, IPv6Network))
-    for network in collapse_addresses(old) if version == 4 else collapse_addresses(new):
+    """Yield the first and the last address of each network of an IP version, after merging those that overlap."""
+    ipv4 = (it for it in networks if isinstance(it, IPv4Network))
+    ipv6 = (it for it in networks if isinstance(it, IPv6Network))
+    for network in collapse_addresses(ipv4) if version == 4 else collapse_addresses(ipv6):
         yield network.network_address.packed, network.broadcast_address.packed
 
 
@@ -309,7 +340,7 @@ def key_of(balanced: Balanced) -> bytes:
 
 
 def end_of(address: IPv4Address | IPv6Address, port: int) -> bytes:
-    """Return a backend as keys and maps have it."""
+    """Encode a backend's address and port for use in keys and map values."""
     return to.words(address.packed, struct.pack("!H", port))
 
 
@@ -338,12 +369,12 @@ def _sets() -> Iterator[tuple[str, _Fields, _Fields, bytes]]:
             yield f"forwarded{version}_{scope}", key, (), to.counts()
             if scope == "at":
                 yield f"ports{version}_at", key, (), b""
-            for title in ("connections", "bytes"):
-                yield f"{title}{version}_{scope}", ends, (), to.counts()
+            for set_name in ("connections", "bytes"):
+                yield f"{set_name}{version}_{scope}", ends, (), to.counts()
 
 
 def _length(fields: _Fields) -> int:
-    """Return how many bytes keys of such fields have: each takes whole words."""
+    """Return how many bytes keys of such fields have: each field is padded to a multiple of four."""
     return sum(-(-size // 4) * 4 for _, size in fields)
 
 
