@@ -1,4 +1,11 @@
-"""Builds the agents' nftables tables, as lists of changes. Pure.
+"""Builds the nftables tables of two firewall features, as lists of netlink changes. No I/O.
+
+- `egress` rewrites the source address of selected outgoing connections, so that a Pod connects from its virtual IP.
+- `port-filter` drops new connections to a virtual IP except at its open ports, for example all but tcp/443. It can also
+  limit ARP answers to some interfaces, and reset connections that began on another node before a failover.
+
+kubevip runs each feature as an *agent*, a background task, which writes these changes to the kernel. A rule is a
+concatenation of encoded expressions. It reads from left to right, and ends at the first test that fails.
 
 Every `inet` table has the set `alive`, with one element that expires. The rules have no effect without that element. So
 the table of a killed or hung process does no harm for long, and neither does a saved copy. An order, which is a control
@@ -74,9 +81,9 @@ def sizes_of(changes: Iterable[Change]) -> Sizes:
     for change in changes:
         if change.kind == nft.NEWSETELEM:
             found = attributes_of(change.attributes, 0)
-            sizes[change.family, found[uapi.NFTA_SET_ELEM_LIST_SET][:-1].decode()] += len(
-                [*nft.keys_of(found[uapi.NFTA_SET_ELEM_LIST_ELEMENTS])]
-            )
+            set_name = found[uapi.NFTA_SET_ELEM_LIST_SET][:-1].decode()
+            keys = list(nft.keys_of(found[uapi.NFTA_SET_ELEM_LIST_ELEMENTS]))
+            sizes[change.family, set_name] += len(keys)
     return sizes
 
 
@@ -84,56 +91,74 @@ def egress_table(table: str, config: EgressConfig) -> list[Change]:
     """Return the changes that fill the table of the agent `egress`; none if it has no rules."""
     if not config.rules:
         return []
-    changes = _begin(table)
+    changes = _alive_set(table)
     inside = [_goes_to(network) + nft.verdict(nft.ACCEPT) for network in config.cluster]
     # DNAT has already given a connection to a Service its Pod's address, which may be in any network.
     changes += nft.add_chain(nft.INET, table, "inside", [to.is_translated() + nft.verdict(nft.ACCEPT), *inside])
     # A Pod in the host's network has the node's address, and the node's own connections must keep that.
-    first = [_is_from_this_host() + nft.verdict(nft.ACCEPT)]
+    dispatch = [_is_from_this_host() + nft.verdict(nft.ACCEPT)]
     for position, rule in enumerate(config.rules):
         chain = f"rule{position}"
         changes += nft.add_chain(nft.INET, table, chain, _egress_rules(rule))
-        first += (_comes_from(source) + nft.verdict(nft.JUMP, chain) for source in rule.sources)
-    return changes + _hooked(table, first, nft.hook("nat", _NF_INET_POST_ROUTING, _EGRESS_PRIORITY))
+        dispatch += (_comes_from(source) + nft.verdict(nft.JUMP, chain) for source in rule.sources)
+    return changes + _guarded_chains(table, dispatch, nft.hook("nat", _NF_INET_POST_ROUTING, _EGRESS_PRIORITY))
 
 
 def port_filter_table(table: str, config: PortFilterConfig) -> list[Change]:
     """Return the changes that fill the table of the agent `port-filter`; none if it has no addresses."""
     if not config.open and not config.devices and not config.reset_unknown:
         return []
-    changes = _begin(table) + _arp_table(table, config.devices)
+    changes = _alive_set(table) + _arp_table(table, config.devices)
     rules = list[bytes]()
-    early = list[bytes]()
-    for version, (_, size, address_kind, _, destination) in FAMILIES.items():
-        opened = {address.packed: ports for address, ports in config.open.items() if address.version == version}
-        keys = {
-            to.words(bytes([transport]), port.to_bytes(2, "big"), packed)
-            for packed, ports in opened.items()
-            for transport, port in map(read_port, ports)
-        }
-        kind = to.type_of((_TYPE_TRANSPORT, _TYPE_PORT, address_kind))
-        changes += _set(table, f"addresses{version}", address_kind, size, list(opened))
-        changes += _set(table, f"open{version}", kind, 8 + size, sorted(keys))
-        is_open = to.load_meta(0, nft.META_L4PROTO) + to.load_payload(1, nft.TRANSPORT, 2, 2)
-        is_open += to.load_payload(2, nft.NETWORK, destination, size) + to.is_in(f"open{version}")
-        is_filtered = nft.load(nft.NETWORK, destination, size) + nft.is_in(f"addresses{version}")
-        rules.append(to.is_ip(version) + is_open + nft.verdict(nft.ACCEPT))
-        # New connections only: neighbour discovery and the errors of ICMP pass.
-        rules.append(to.is_ip(version) + is_filtered + to.is_new() + nft.verdict(nft.DROP))
-        if listed := sorted({it.packed for it in config.before_nat if it.version == version}):
-            changes += _set(table, f"early{version}", address_kind, size, listed)
-            is_listed = to.is_ip(version) + nft.load(nft.NETWORK, destination, size) + nft.is_in(f"early{version}")
-            early.append(is_listed + _if_alive())
-    changes += _hooked(table, rules, nft.hook("filter", _NF_INET_LOCAL_IN, 0))
-    if early:
-        changes += nft.add_chain(
-            nft.INET, table, "early", early, nft.hook("filter", _NF_INET_PRE_ROUTING, _BEFORE_NAT_PRIORITY)
-        )
+    early_rules = list[bytes]()
+    for version, family in FAMILIES.items():
+        changes += _port_sets(table, config, version)
+        rules += _port_rules(version)
+        # These addresses are also filtered before destination NAT, which closes their NodePorts and hostPorts.
+        before_nat = sorted({it.packed for it in config.before_nat if it.version == version})
+        if before_nat:
+            changes += _set(table, f"early{version}", family.kind, family.size, before_nat)
+            is_listed = nft.load(nft.NETWORK, family.destination, family.size) + nft.is_in(f"early{version}")
+            early_rules.append(to.is_ip(version) + is_listed + _goto_rules_if_alive())
+
+    changes += _guarded_chains(table, rules, nft.hook("filter", _NF_INET_LOCAL_IN, 0))
+    if early_rules:
+        hooked = nft.hook("filter", _NF_INET_PRE_ROUTING, _BEFORE_NAT_PRIORITY)
+        changes += nft.add_chain(nft.INET, table, "early", early_rules, hooked)
     return changes + _reset_chain(table, config.reset_unknown)
 
 
+def _port_sets(table: str, config: PortFilterConfig, version: int) -> list[Change]:
+    """Return the changes that create the set of filtered addresses and the set of open ports, for one IP version."""
+    family = FAMILIES[version]
+    opened = {address.packed: ports for address, ports in config.open.items() if address.version == version}
+    keys = {
+        to.words(bytes([transport]), port.to_bytes(2, "big"), packed)
+        for packed, ports in opened.items()
+        for transport, port in map(read_port, ports)
+    }
+    key_type = to.type_of((_TYPE_TRANSPORT, _TYPE_PORT, family.kind))
+    return [
+        *_set(table, f"addresses{version}", family.kind, family.size, list(opened)),
+        *_set(table, f"open{version}", key_type, 8 + family.size, sorted(keys)),
+    ]
+
+
+def _port_rules(version: int) -> list[bytes]:
+    """Return the rules that accept packets to open ports, and drop other connections to the filtered addresses."""
+    family = FAMILIES[version]
+    is_open = to.load_meta(0, nft.META_L4PROTO) + to.load_payload(1, nft.TRANSPORT, 2, 2)
+    is_open += to.load_payload(2, nft.NETWORK, family.destination, family.size) + to.is_in(f"open{version}")
+    is_filtered = nft.load(nft.NETWORK, family.destination, family.size) + nft.is_in(f"addresses{version}")
+    return [
+        to.is_ip(version) + is_open + nft.verdict(nft.ACCEPT),
+        # Only new connections are dropped, so that neighbour discovery and ICMP errors pass.
+        to.is_ip(version) + is_filtered + to.is_new() + nft.verdict(nft.DROP),
+    ]
+
+
 def _reset_chain(table: str, addresses: Sequence[IPAddress]) -> list[Change]:
-    """Return the changes that reset the connections which a previous holder of `addresses` has translated.
+    """Return the changes that reset the connections which another node translated before a failover of `addresses`.
 
     Connection tracking treats their next segment as a new connection, and kube-proxy may send it to a Pod on the dead
     node, so the client would wait forever. The rule sees only forwarded packets after destination NAT. So it does not
@@ -141,18 +166,8 @@ def _reset_chain(table: str, addresses: Sequence[IPAddress]) -> list[Change]:
     """
     changes = list["Change"]()
     rules = list[bytes]()
-    mask = nft.nested(uapi.NFTA_BITWISE_MASK, attribute(uapi.NFTA_DATA_VALUE, _SYN))
-    zero = nft.nested(uapi.NFTA_BITWISE_XOR, attribute(uapi.NFTA_DATA_VALUE, b"\0"))
     lacks_syn = nft.meta_is(nft.META_L4PROTO, _TCP) + nft.load(nft.TRANSPORT, _TCP_FLAGS, 1)
-    lacks_syn += nft.expression(
-        "bitwise",
-        nft.number(uapi.NFTA_BITWISE_SREG, uapi.NFT_REG_1),
-        nft.number(uapi.NFTA_BITWISE_DREG, uapi.NFT_REG_1),
-        nft.number(uapi.NFTA_BITWISE_LEN, 1),
-        mask,
-        zero,
-    )
-    lacks_syn += nft.equals(b"\0")
+    lacks_syn += _bitwise_and(_SYN) + nft.equals(b"\0")
     for version, family in FAMILIES.items():
         if listed := sorted({it.packed for it in addresses if it.version == version}):
             changes += _set(table, f"reset{version}", family.kind, family.size, listed)
@@ -175,16 +190,17 @@ def _arp_table(table: str, devices: Mapping[IPv4Address, tuple[str, ...]]) -> li
     rules = [sets.ACCEPT_IN_A_COPY]
     for number, (names, addresses) in enumerate(by_devices.items()):
         changes += _set(table, f"addresses{number}", FAMILIES[4].kind, 4, addresses, family=nft.ARP)
-        asks = nft.load(nft.NETWORK, _ARP_OPERATION, 2) + nft.equals(_ARP_REQUEST)
-        asks += nft.load(nft.NETWORK, _ARP_TARGET, 4) + nft.is_in(f"addresses{number}")
+        is_request = nft.load(nft.NETWORK, _ARP_OPERATION, 2) + nft.equals(_ARP_REQUEST)
+        is_request += nft.load(nft.NETWORK, _ARP_TARGET, 4) + nft.is_in(f"addresses{number}")
         for name in names:
             is_named = nft.meta_is(_META_IIFNAME, name.encode().ljust(DEVICE_NAME_BYTES, b"\0"))
-            rules.append(asks + is_named + nft.verdict(nft.ACCEPT))
-        rules.append(asks + nft.verdict(nft.DROP))
+            rules.append(is_request + is_named + nft.verdict(nft.ACCEPT))
+        rules.append(is_request + nft.verdict(nft.DROP))
     return changes and changes + nft.add_chain(nft.ARP, table, "input", rules, nft.hook("filter", _NF_ARP_IN, 0))
 
 
 def _egress_rules(rule: EgressRule) -> Iterator[bytes]:
+    """Yield the nftables rules of one egress rule: skip the excluded destinations, then apply source NAT."""
     if not rule.internal:
         yield nft.verdict(nft.JUMP, "inside")
     for network in rule.denied:
@@ -224,20 +240,22 @@ def _comes_from(address: IPAddress) -> bytes:
 
 
 def _goes_to(network: IPv4Network | IPv6Network) -> bytes:
-    version = network.version
-    size = FAMILIES[network.version].size
-    mask = nft.nested(uapi.NFTA_BITWISE_MASK, attribute(uapi.NFTA_DATA_VALUE, network.netmask.packed))
-    zero = nft.nested(uapi.NFTA_BITWISE_XOR, attribute(uapi.NFTA_DATA_VALUE, bytes(size)))
-    masked = nft.expression(
+    """End the rule unless the destination is in `network`."""
+    family = FAMILIES[network.version]
+    masked = nft.load(nft.NETWORK, family.destination, family.size) + _bitwise_and(network.netmask.packed)
+    return to.is_ip(network.version) + masked + nft.equals(network.network_address.packed)
+
+
+def _bitwise_and(mask: bytes) -> bytes:
+    """Clear the bits of the loaded value that are not in `mask`."""
+    return nft.expression(
         "bitwise",
         nft.number(uapi.NFTA_BITWISE_SREG, uapi.NFT_REG_1),
         nft.number(uapi.NFTA_BITWISE_DREG, uapi.NFT_REG_1),
-        nft.number(uapi.NFTA_BITWISE_LEN, size),
-        mask,
-        zero,
+        nft.number(uapi.NFTA_BITWISE_LEN, len(mask)),
+        nft.nested(uapi.NFTA_BITWISE_MASK, attribute(uapi.NFTA_DATA_VALUE, mask)),
+        nft.nested(uapi.NFTA_BITWISE_XOR, attribute(uapi.NFTA_DATA_VALUE, bytes(len(mask)))),
     )
-    loaded = nft.load(nft.NETWORK, FAMILIES[version].destination, size)
-    return to.is_ip(version) + loaded + masked + nft.equals(network.network_address.packed)
 
 
 def _goes_to_port(transport: int, port: int) -> bytes:
@@ -245,7 +263,8 @@ def _goes_to_port(transport: int, port: int) -> bytes:
     return is_transport + nft.load(nft.TRANSPORT, 2, 2) + nft.equals(port.to_bytes(2, "big"))
 
 
-def _begin(table: str) -> list[Change]:
+def _alive_set(table: str) -> list[Change]:
+    """Return the changes that create the set `alive` with its one expiring element."""
     return _set(table, "alive", nft.TYPE_MARK, 4, [_ALIVE], sets.DYNAMIC, sets.lasting(ALIVE_SECONDS * 1000))
 
 
@@ -253,15 +272,15 @@ def _is_alive() -> bytes:
     return nft.constant(1) + nft.is_in("alive")
 
 
-def _if_alive() -> bytes:
+def _goto_rules_if_alive() -> bytes:
     return _is_alive() + nft.verdict(nft.GOTO, "rules")
 
 
-def _hooked(table: str, rules: Iterable[bytes], hooked: bytes) -> list[Change]:
+def _guarded_chains(table: str, rules: Iterable[bytes], hooked: bytes) -> list[Change]:
     """Return the chain `rules`, and the base chain that leads there while the table is alive."""
     return [
         *nft.add_chain(nft.INET, table, "rules", rules),
-        *nft.add_chain(nft.INET, table, "entry", [_if_alive()], hooked),
+        *nft.add_chain(nft.INET, table, "entry", [_goto_rules_if_alive()], hooked),
     ]
 
 
@@ -276,5 +295,6 @@ def _set(
     *,
     family: int = nft.INET,
 ) -> list[Change]:
+    """Return the changes that create a set and fill it with `keys`. `kind` and `size` describe one key."""
     elements = nft.change_elements(nft.NEWSETELEM, family, table, name, [nft.element(key) for key in keys])
     return [sets.add_set(family, table, name, kind, size, flags, more), *elements]

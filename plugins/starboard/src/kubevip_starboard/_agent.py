@@ -1,4 +1,10 @@
-"""The agent's reconcile loop: keeps the bypass rules in sync with the addresses that kubevip serves."""
+"""Keeps the firewall rules that let virtual IPs bypass kube-proxy in sync with this machine's addresses.
+
+kube-proxy translates connections to a Service's address before kubevip's own load balancer can see them. The agent
+"starboard", a background task, prevents that for chosen address ranges. Its loop has two timers. One reads the
+machine's addresses, and computes which ranges should bypass kube-proxy. The other makes the `Backend` (nftables or
+iptables) check its rules, and repair them if another program has changed them.
+"""
 
 from __future__ import annotations
 
@@ -52,7 +58,7 @@ class Starboard:
         self._ranges: Latest[Ranges | None] = Latest(ranges if pools is None else None)
         self._choose = without_own if pools is None else held_in
         self._limiter = CapacityLimiter(1)  # a backend is used by one thread at a time
-        self._kept: Ranges | None = None
+        self._kept: Ranges | None = None  # the ranges that the backend was last given
         self._problem = ""
         self._pool_problems: tuple[str, ...] = ()
         self._is_removed = False  # an earlier process may have left rules
@@ -63,13 +69,14 @@ class Starboard:
             if self._pools is not None:
                 tg.start_soon(self._pools.run, self._on_pools)
             check_at = read_at = -math.inf
-            read: Ranges | None = None
+            last_ranges: Ranges | None = None
             wanted: Ranges = {}
             while True:
                 ranges = await self._ranges.wait_until(lambda ranges: ranges is not None)
-                if (began := current_time()) >= read_at or ranges is not read:
+                began = current_time()
+                if began >= read_at or ranges is not last_ranges:
                     wanted = await to_thread.run_sync(self._read_wanted, ranges, limiter=self._limiter)
-                    read = ranges
+                    last_ranges = ranges
                     read_at = began + max(POLL_SECONDS, PAUSE_PER_WORK * (current_time() - began))
                 if wanted != self._kept or current_time() >= check_at:
                     await self._keep(wanted, report)
@@ -90,7 +97,8 @@ class Starboard:
 
     def _on_pools(self, pools: Pools) -> None:
         self._pool_problems = tuple(str(problem) for problem in pools.problems if problem.severity is Severity.ERROR)
-        if (ranges := {key: pool.networks for key, pool in pools.pools.items()}) != self._ranges.value:
+        ranges = {key: pool.networks for key, pool in pools.pools.items()}
+        if ranges != self._ranges.value:
             self._ranges.set(ranges)
 
     def _read_wanted(self, ranges: Ranges | None) -> Ranges:
@@ -106,6 +114,8 @@ class Starboard:
                 log.error("the rules are not removed: %s", error)
 
     async def _keep(self, ranges: Ranges, report: Callable[[Health], None]) -> None:
+        """Write the rules for `ranges`, or remove all rules if there are no ranges. Report a failure once."""
+
         def work() -> bool:
             if any(ranges.values()):
                 self._is_removed = False
