@@ -39,8 +39,8 @@ class CheckStep:
     """
 
     send: Secret | None = field(default=None, repr=False)  # it may hold a password
-    """Text to send to the backend, at most 4 KiB. A step that sends nothing tests the same response as the step before
-    it.
+    """Text to send to the backend, at most 4 KiB. If a step sends nothing, its `expect` is compared with the response
+    that the previous step received.
     """
     send_hex: Secret | None = field(default=None, repr=False)
     """Bytes to send instead of `send`, as pairs of hexadecimal digits such as `"00 0a ff"`."""
@@ -91,7 +91,7 @@ class BackendCheck:
     """
     host: str | None = None
     """The `Host` header of the check's request. It is also the TLS server name, unless `backendTls` has a `serverName`.
-    The default is the backend's own name. A check of `type: tcp` cannot have this key.
+    The default is the backend's host name or address. A check of `type: tcp` cannot have this key.
     """
     path: str = "/"
     """The path that an `http` or `https` check requests."""
@@ -134,8 +134,9 @@ class BackendCheck:
     interval: Duration = field(default=Duration(2.0))
     """The time from one check of a backend to the next, from `100ms` to `1h`."""
     retry_interval: Duration | None = None
-    """The time until the next check while a backend may be changing its state, which is after a result that counts
-    towards `rise` or `fall`. The range is `100ms` to `1h`, and the default is `interval`.
+    """The time until the next check after a result that contradicts the backend's state: a healthy backend has failed a
+    check, or a backend that is down has passed one. A short time confirms the change sooner. The range is `100ms` to
+    `1h`, and the default is `interval`.
     """
     down_interval: Duration | None = None
     """The time until the next check of a backend that is down and has failed again. The range is `100ms` to `1h`, and

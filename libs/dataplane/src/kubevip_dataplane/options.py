@@ -68,8 +68,9 @@ class BackendLimit:
     """
 
     connections: int
-    """The maximum number of connections (in HTTP: requests) that one backend serves at a time, from 1 to 1000000. The
-    proxy's workers share this number, and each worker gets at least one.
+    """The maximum number of connections that one backend serves at a time, from 1 to 1000000. The proxy `http` counts
+    requests instead of connections. The number is divided among the proxy's worker processes, and each worker gets at
+    least one.
     """
     waiting: int = 1000
     """How many further clients may wait in the queue until a backend has room, from 0 to 1000000. When the queue is
@@ -99,8 +100,8 @@ class RelayOptions:
 
     connect_timeout: Duration = field(default=Duration(1.0))
     """How long a backend may take to accept a connection before the proxy tries the next backend. For an `https://`
-    backend of the proxy `http`, this includes the TLS handshake. If the first packet of a connection is lost, the
-    kernel needs one second to send it again.
+    backend of the proxy `http`, this includes the TLS handshake. The kernel resends a lost SYN packet only after one
+    second, so a connection survives such a loss only if this timeout is longer than that.
     """
     tries: int = 3
     """How many backends the proxy tries for one client, from 1 to 16. It tries each backend at most once. If none
@@ -109,8 +110,8 @@ class RelayOptions:
     idle_timeout: Duration = field(default=Duration(3600.0))
     """How long a connection may carry no data in either direction before the proxy resets it."""
     keepalive: Duration = field(default=Duration(30.0))
-    """How long a connection may be idle before the kernel sends TCP keepalive probes, in whole seconds. If the other
-    side does not answer for the same time again, the connection is dropped. The probes also keep firewalls from
+    """How long a connection may be idle before the kernel sends TCP keepalive probes, in whole seconds. If the probes
+    stay unanswered for the same length of time, the kernel drops the connection. The probes also keep firewalls from
     forgetting an idle connection.
     """
     max_connections: int = 10_000
@@ -119,15 +120,17 @@ class RelayOptions:
     """
     balance: Literal["roundRobin", "leastConnections"] = "roundRobin"
     """How the proxy chooses a backend. `roundRobin` uses the backends in turn, according to their weights.
-    `leastConnections` chooses the backend with the fewest connections (in HTTP: requests) relative to its weight, which
-    suits connections of very different lengths. Each worker counts only its own connections.
+    `leastConnections` chooses the backend with the fewest connections relative to its weight, which suits connections
+    of very different lengths. The proxy `http` counts requests instead of connections. Each worker process counts only
+    its own traffic.
     """
     backups: Literal["all", "first"] = "all"
     """Which backup backends get the clients while all other backends are down. With `all`, the backups share the
     clients. With `first`, only the first backup that is up gets them.
     """
     backend_limit: BackendLimit | None = None
-    """Limits how many connections (in HTTP: requests) each backend gets at a time, and makes further clients wait. By
+    """Limits how many connections each backend gets at a time, and makes further clients wait in a queue. The proxy
+    `http` counts requests instead of connections, and answers with the status 503 when it turns a request away. By
     default there is no limit.
     """
     slow_start: Duration = field(default=Duration(0.0))
@@ -135,9 +138,9 @@ class RelayOptions:
     backends that need to warm up. Clients with a sticky session keep their backend. `0s` turns slow start off.
     """
     client_affinity: bool = False
-    """If true, the proxy uses sticky sessions by client address. All connections (in HTTP: requests) from one address
-    go to the same backend, as long as that backend is up and has room. All workers and all nodes choose the same
-    backend. Clients behind one NAT address share a backend.
+    """If true, the proxy uses sticky sessions by client address. All connections or HTTP requests from one address go
+    to the same backend, as long as that backend is up and below its `backendLimit`. All workers and all nodes choose
+    the same backend. Clients behind one NAT address share a backend.
     """
     proxy_protocol_from: tuple[IPv4Network | IPv6Network, ...] = ()
     """The networks of proxies in front of kubevip that use the PROXY protocol. A connection from these networks must
@@ -234,7 +237,9 @@ class WorkerTls(FrontTls):
 
     certificates: tuple[Certificate, ...] = ()
     """The server certificates. A client gets the certificate that contains the server name that it asks for (SNI). If
-    none contains that name, the client gets the first certificate.
+    none contains that name, the client gets the first certificate. One server name may have both an RSA and an ECDSA
+    certificate. `kubevip check` warns about a certificate that no client can get, for example because earlier
+    certificates have all its names.
     """
     certificate_folder: ServerCertificateFile | None = field(
         default=None, metadata={"key": "certificateDirectory", "old_key": "certificateFolder"}

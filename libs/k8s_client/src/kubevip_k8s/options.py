@@ -105,8 +105,8 @@ class ApiOptions:
     """The context to use from the kubeconfig. The default is the file's current context."""
     server: str | None = field(default=None, validator=_check_server)
     """The `https://` URL of the API server, instead of the one in the kubeconfig. On a control-plane node, use
-    `https://127.0.0.1:6443`. An election must never reach the API server through a virtual IP that depends on that
-    election.
+    `https://127.0.0.1:6443`. For an election, never use a virtual IP that the same election manages: no node could
+    reach the API server to win the address while the address is down.
     """
     tls_server_name: str | None = None
     """The name that the API server's certificate must contain, if it is not the host in the server's URL. With
@@ -154,8 +154,9 @@ class PoolPlaces:
     key, the ConfigMap that is listed first wins.
     """
     metallb: str | None = field(default=None, validator=_check_namespace)
-    """The namespace of MetalLB's objects. If you set it, kubevip also uses the pools, advertisements and peers that
-    these objects define. By default kubevip ignores MetalLB's objects.
+    """The namespace that contains MetalLB's custom resources, such as `metallb-system`. If you set this key, kubevip
+    also uses the address pools, advertisements and BGP peers that these resources define. By default kubevip ignores
+    MetalLB's resources.
     """
 
 

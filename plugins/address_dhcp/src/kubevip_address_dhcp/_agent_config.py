@@ -30,7 +30,8 @@ def _check_max_leases(_instance: object, _attribute: object, value: int) -> None
 class DhcpAgentConfig(ApiOptions):
     """The agent `dhcp` gets addresses from a DHCP server for Kubernetes Services that ask for the address 0.0.0.0.
 
-    Give the agent a `group`, so that it runs on only one node. It also needs the extra `k8s`.
+    Set the agent's key `group` to the name of a group of virtual IPs, so that the agent runs only on the node that
+    holds this group. The agent also needs the extra `k8s`.
     """
 
     interface: str = field(default="auto", validator=check_interface)
@@ -48,8 +49,9 @@ class DhcpAgentConfig(ApiOptions):
     """
     trust_annotations: bool = False
     """If true, a Service may choose its MAC address, IP address and interface with the annotations
-    `kube-vip.io/hwaddr`, `kube-vip.io/requestedIP` and `kube-vip.io/serviceInterface`. This keeps the DHCP leases that
-    kube-vip obtained. It also lets anybody who can write a Service take over the DHCP lease of any machine.
+    `kube-vip.io/hwaddr`, `kube-vip.io/requestedIP` and `kube-vip.io/serviceInterface`. After a migration from kube-vip,
+    the Services then keep their DHCP leases. The risk is that anybody who can write a Service can name another
+    machine's MAC address, and take over that machine's DHCP lease.
     """
     max_leases: int = field(default=100, validator=_check_max_leases, metadata={"old_key": "mostLeases"})
     """The maximum number of DHCP leases that the agent holds, 1 or more. Further Services wait for an address. The

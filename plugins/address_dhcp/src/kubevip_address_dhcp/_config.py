@@ -59,8 +59,8 @@ class LeasedIPConfig:
     """
     identify_by_name: bool = False
     """If true, the DHCP client identifier is the part of `hostName` before the first dot, as with kube-vip. If false,
-    it is the MAC address. If the address that DNS has for `hostName` is already leased under either identifier, kubevip
-    keeps that lease.
+    it is the MAC address. Whichever you choose, kubevip keeps an existing DHCP lease under the other identifier,
+    provided that `hostName` resolves to the leased address.
     """
 
 

@@ -44,24 +44,27 @@ class OnConflict(enum.Enum):
 class AddressConfig:
     """The announcer `address` assigns a virtual IP to a network interface of its holder.
 
-    It also sets up the fence: nftables rules that block the virtual IP as soon as the holder's lease expires. The fence
-    prevents a split brain even if kubevip hangs or is killed.
+    This announcer also sets up the fence: nftables rules that block the virtual IP as soon as the holder's lease
+    expires. The lease is the limited time for which the election lets a node hold the address. Because the kernel
+    enforces the fence, it prevents a split brain even if kubevip hangs or is killed.
     """
 
     fence: FencePolicy = FencePolicy.AUTO
     """Whether to use the fence, which blocks the virtual IP in the kernel when the holder's lease expires. `auto` uses
-    the fence if the kernel has nf_tables. With `required`, a node without nf_tables holds no addresses. With `off`,
-    only the lifetime of the address protects against a hung process, and the kernel may remove the address late.
-    Without a fence, no node takes over within 500 ms of the holder's last renewal.
+    the fence if the kernel has nf_tables. With `required`, a node without nf_tables holds no addresses. With `off`, the
+    node has no fence. If kubevip hangs on a node without the fence, the address stays until the kernel removes it, 2
+    seconds or more later. To give a slow holder time to remove the address itself, a failover without the fence waits
+    until 500 ms after the holder last renewed its lease.
     """
     lifetime: Duration = field(default=Duration(10.0))
     """How long the kernel keeps an address that kubevip has stopped renewing, in whole seconds and at least `2s`.
-    Without a fence the lifetime is always 2 seconds. With a fence, kubevip renews 100 addresses at a time, so it
-    lengthens the lifetime if there are more: tenfold for 1,000 addresses.
+    kubevip renews 100 addresses at a time, so it lengthens the lifetime on a node that holds more than 100. With 1,000
+    addresses, the lifetime is ten times as long. A node that does not use the fence (see `fence`) ignores this key, and
+    uses 2 seconds.
     """
     renew: Duration = field(default=Duration(3.0))
-    """How often kubevip renews the lifetime of the addresses, from `100ms` to half of `lifetime`. Without a fence it
-    always renews every 500 ms.
+    """How often kubevip renews the lifetime of the addresses, from `100ms` to half of `lifetime`. This key applies only
+    on a node that uses the fence (see `fence`). A node without the fence ignores this key, and renews every 500 ms.
     """
     probes: int = 3
     """How many times the node asks the network whether another machine already uses an address, before it assigns the
@@ -73,8 +76,8 @@ class AddressConfig:
     """How long the node waits for an answer to each of the `probes`, from `20ms` to `2s`."""
     tell_clients: bool = True
     """If true, a new holder tells the clients of a failed node that their TCP connections are gone, so that they
-    reconnect without waiting for a timeout. For this, the holder sends its list of open connections to the nodes that
-    could replace it. It works only with the election `raft`.
+    reconnect without waiting for a timeout. To make this possible, each holder keeps sending the list of its open
+    connections to the nodes that could replace it. This key works only with the election `raft`.
     """
 
     def __attrs_post_init__(self) -> None:

@@ -88,8 +88,8 @@ class BfdConfig:
     multiplier: int = 3
     """How many BFD packets in a row may be missing before the path counts as broken, from 2 to 255."""
     passive: bool = False
-    """If true, this node sends no BFD packets until it has received one from the router. This applies only to a peer
-    with `multihop`, because over a single hop neither side may wait.
+    """If true, this node sends no BFD packets until it has received one from the router. This key applies only to a
+    peer with `multihop`, because the BFD standard requires both sides of a single-hop session to send from the start.
     """
     minimum_ttl: int = 1
     """For a peer with `multihop`: the node drops BFD packets that arrive with a TTL below this number, from 1 to 255.
@@ -146,8 +146,9 @@ class PeerConfig:
     """
     next_hops: tuple[IPAddress, ...] = ()
     """The next hop to put into the routes, with at most one address for each family. By default the next hop is the
-    node's address in the session. For the other family, it is an address of the same interface. If that interface has
-    no IPv4 address, IPv4 routes get the IPv6 next hop (RFC 8950).
+    node's own address in the BGP session. If that address is of the wrong family, as for an IPv4 route in an IPv6
+    session, kubevip uses another address of the same interface. If the interface has no IPv4 address, IPv4 routes get
+    the IPv6 next hop (RFC 8950).
     """
     password: Secret = field(default="", repr=False, validator=_check_password)
     """The password that protects the session with TCP MD5 (RFC 2385), at most 80 bytes. By default the session has no
@@ -242,13 +243,14 @@ class PeerConfig:
 class BgpConfig:
     """The announcer `bgp` advertises routes to the virtual IPs of this node to BGP routers.
 
-    Use it as in `announce: [address, bgp]`. Unlike ARP, BGP does not need the nodes to share a network segment.
+    To use this announcer, give a virtual IP `announce: [address, bgp]`. Unlike ARP, BGP does not need the nodes to
+    share a network segment.
     """
 
     asn: int | None = field(default=None, validator=_check_asn)
     """The AS number of the nodes, from 1 to 4294967295, except the reserved number 23456. It is required unless every
-    peer has a `localAsn`. If all nodes share one AS, routers compare the MEDs of their routes, and therefore prefer the
-    new holder after a failover.
+    peer has a `localAsn`. Give all nodes the same AS number. After a failover, the new holder advertises a lower MED
+    (multi-exit discriminator) so that routers prefer it, and routers compare MEDs only between routes from the same AS.
     """
     router_id: IPv4Address | None = field(default=None, validator=_check_router_id)
     """The BGP router ID of the node, written as an IPv4 address. For a session over IPv4, the default is the node's
@@ -269,7 +271,7 @@ class BgpConfig:
     """
     watchdog: Duration = field(default=Duration(1.0))
     """How long the BGP speaker (ExaBGP) or kubevip's worker process for it may hang, from `500ms` to `10m`. After this
-    time both are killed, which ends their sessions and routes.
+    time kubevip kills both processes. The BGP sessions then end, so the routers drop the node's routes.
     """
 
     def __attrs_post_init__(self) -> None:
@@ -327,9 +329,10 @@ class Advertisement:
     is 100.
     """
     med: int | None = None
-    """The MED (multi-exit discriminator) of the route, from 0 to 1073741823. The router that receives the routes
-    prefers the lowest MED, and the choice affects only that router. By default a new holder sends a lower MED than the
-    previous holder, and a node of the election `anycast` sends none.
+    """The MED (multi-exit discriminator) of the route, from 0 to 1073741823. A router that gets this route from several
+    nodes prefers the lowest MED. Routers further away are not affected. By default a new holder sends a lower MED than
+    the previous holder, so that the router switches to the new holder. With the election `anycast`, the default is to
+    send no MED.
     """
     prepend: int = 0
     """How many extra times the node's AS appears in the AS path, from 0 to 10. Routers in all other ASes prefer the
@@ -357,13 +360,13 @@ class BgpOptions(Advertisement):
     """
 
     also: tuple[Advertisement, ...] = ()
-    """Further routes to this virtual IP, such as an aggregate for other peers. Each entry takes the same keys as the
-    first route, except `also` and `lastChoice`. If several routes have the same prefix and peer, their communities are
-    combined.
+    """Further routes to this virtual IP, for example a /24 route for some peers in addition to the /32 route for
+    others. Each entry takes the same keys as the virtual IP's `bgp` options, except `also` and `lastChoice`. If several
+    routes with the same prefix go to the same peer, kubevip combines their communities.
     """
     last_choice: bool = False
-    """If true, the node advertises the routes with the worst preference, as an unfit node does. Clients then come here
-    only if no other site advertises the address.
+    """If true, the node advertises this virtual IP with the worst preference, as it does when its health check fails.
+    Routers then send clients to this node only if no other site advertises the address.
     """
 
 
@@ -411,13 +414,13 @@ class AnycastConfig:
     """
 
     when_unfit: WhenUnfit = WhenUnfit.DEMOTE
-    """What happens to the routes of a node that cannot serve clients. With `demote`, the routes stay but get the worst
-    preference, so a check that fails on all nodes causes no outage. With `withdraw`, the routes are withdrawn, so that
-    another site can take over.
+    """What happens to the routes of a node that cannot serve clients. With `demote`, the node keeps advertising its
+    routes with the worst preference, so routers use the node only if no healthy node is left. A health check that fails
+    on all nodes then causes no outage. With `withdraw`, the routes are withdrawn, so that another site can take over.
     """
     linger: Duration = field(default=Duration(1.0))
-    """How long a drained node keeps answering clients while the routers switch to other nodes, from `0s` to `10m`. When
-    kubevip stops, it waits for at most 1 second.
+    """How long a drained node keeps answering clients while the routers switch to other nodes, from `0s` to `10m`. The
+    same wait applies when kubevip stops, but is then limited to 1 second.
     """
     lease: Duration = field(default=Duration(1.0))
     """How long the routes and addresses of a node stay if kubevip's control process hangs, from `200ms` to `10m`."""

@@ -16,8 +16,9 @@ if TYPE_CHECKING:
 class CloudProviderConfig(PoolOptions):
     """The agent `cloud-provider` gives each Kubernetes Service of type LoadBalancer an address from a pool.
 
-    Give the agent a `group`, so that it runs on only one node. Several agents at once never give out an address twice,
-    but each adds load on the API server.
+    Set the agent's key `group` to the name of a group of virtual IPs, so that the agent runs only on the node that
+    holds this group. Running the agent on several nodes is safe, because the agents never give out an address twice,
+    but each agent adds load on the API server.
     """
 
     load_balancer_class: str = "kube-vip.io/kube-vip-class"
@@ -29,14 +30,16 @@ class CloudProviderConfig(PoolOptions):
     too.
     """
     entries: bool = True
-    """If true, the agent also lists the addresses of each namespace in that namespace's ConfigMap `plndr`. A source
-    `k8s` with `mode: configmap` reads these lists. The agent needs the permissions that the option `--namespace-lists`
-    adds to the manifest.
+    """If true, the agent also keeps a ConfigMap `plndr` in each namespace, which lists the addresses of that
+    namespace's Services. A source `k8s` with `mode: configmap` reads this ConfigMap. To give the agent permission to
+    write it, pass `--namespace-lists` to `kubevip manifest`.
     """
     annotate: bool | None = None
-    """If true, the agent also writes each Service's addresses and interface into kube-vip's annotations, so that a
-    kube-vip can announce the addresses. By default it does so only if this process has no source `k8s`, or while that
-    source is waiting for kube-vip's Lease.
+    """If true, the agent also writes each Service's addresses and interface into the annotations that kube-vip reads.
+    You need these annotations only while kube-vip, rather than kubevip, announces the Services. If you leave this key
+    out and the same kubevip process runs a source `k8s`, the agent writes the annotations only during a migration,
+    while that source waits for kube-vip to release its Lease. If you leave the key out and the process runs no source
+    `k8s`, the agent always writes them.
     """
 
     @property

@@ -32,14 +32,16 @@ class ApiServerConfig:
     `kubernetes`.
     """
     ca_file: CaFile | None = None
-    """A PEM file with the CA that signed the API server's certificate. By default the check uses the CA file of
-    kubeadm, k3s, rke2 or k0s, or else the CA and the token of the Pod's service account. If the file does not exist
-    yet, the node is unfit until it appears. kubevip reads the file again after it has been renewed.
+    """A PEM file with the CA that signed the API server's certificate. By default the check looks for the CA file of
+    kubeadm, k3s, rke2 or k0s. If it finds none, it uses the CA and the token of the Pod's service account. While the CA
+    file does not exist yet, the node is unfit to hold the group. kubevip reads the file again after it has been
+    renewed.
     """
     cert_file: ClientCertificateFile | None = None
     """A client certificate, for an API server that refuses anonymous requests. It needs `keyFile` and `caFile`. With
-    kubeadm, the check uses no client certificate by default. With k3s, rke2 and k0s, it uses the administrator's
-    certificate, or else the one that `kubevip client-certificate` made for the Pod.
+    kubeadm, the check uses no client certificate by default. With k3s, rke2 and k0s, the default is the administrator's
+    certificate on the node. If the check finds none, it uses the certificate that the command
+    `kubevip client-certificate` made for kubevip's Pod.
     """
     key_file: Path | None = None
     """The private key of the client certificate in `certFile`. Set both keys or neither."""

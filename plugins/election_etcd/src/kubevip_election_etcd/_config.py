@@ -44,8 +44,9 @@ class EtcdConfig:
 
     endpoints: tuple[str, ...] | str = field(validator=_check_endpoints)
     """The URLs of the etcd members, such as `https://192.168.0.81:2379`. Give a list, or a single URL. Either all URLs
-    use `https`, or none does. kubevip uses the first endpoint as long as it responds, and then the next, so put the
-    nearest one first. Never use a virtual IP that depends on this election.
+    use `https`, or none does. Put the nearest endpoint first, because kubevip moves on to the next endpoint only when
+    the current one stops responding. Never use a virtual IP that this election manages, because the nodes have to reach
+    etcd while that address is down.
     """
     ca_file: CaFile | None = None
     """A PEM file with the CA that signed the certificates of the `https` endpoints. The default is the CAs that this
@@ -62,9 +63,10 @@ class EtcdConfig:
     password_file: Path | None = None
     """A file whose first line is the password of the etcd user in `username`."""
     ttl: Duration = field(default=Duration(5.0), validator=_check_ttl)
-    """How long the other nodes wait before they replace a lost holder, in whole seconds. Use at least four times etcd's
-    election timeout, which is 1 second by default. With less, the virtual IP may go down when etcd elects a new leader
-    of its own. kubevip refuses a TTL that etcd does not grant.
+    """How long the other nodes wait before they replace a lost holder, in whole seconds. This is the time to live (TTL)
+    of the holder's lease in etcd. Use at least four times etcd's election timeout, which is 1 second by default. With a
+    shorter TTL, the lease may run out while etcd elects a new leader of its own, and the virtual IP then goes down. If
+    the TTL is below etcd's own minimum, kubevip reports an error that says which value to set.
     """
     prefix: str = field(default="/kubevip", validator=_check_prefix)
     """The prefix of all keys that kubevip writes to etcd. It begins with a slash, and does not end with one.

@@ -43,36 +43,38 @@ class LeaseConfig(ApiOptions):
     """
 
     lease: str = field(default=DEFAULT_LEASE, converter=moved_with_pod, validator=_check_lease)
-    """The Lease, as `NAMESPACE/NAME`. Each election needs its own Lease: kubevip refuses two elections in one process
-    that name the same Lease, including the election that `sources.k8s` makes for itself. Other programs, such as those
-    that use client-go, may compete for the same Lease. kube-vip uses the names `plndr-cp-lock`, `plndr-svcs-lock` and
-    `plunder-lock`.
+    """The Lease, as `NAMESPACE/NAME`. Each entry in `elections` needs its own Lease, and kubevip refuses two entries
+    that name the same one. If a source `k8s` has the same Lease in its own key `lease`, the source uses this election
+    instead of making its own. Other programs, such as those that use client-go, may compete for the same Lease.
+    kube-vip uses the names `plndr-cp-lock`, `plndr-svcs-lock` and `plunder-lock`.
     """
     scope: Scope = Scope.LEASE
-    """Which groups share a Lease. With `lease`, all groups share one Lease, so they have one holder and need only one
-    renewal. With `service`, each group has its own Lease, named after `lease` and the group. The groups then spread
-    over the nodes, and each needs its own renewals. With `named`, `sources.k8s` names the Leases of each group, which
-    `leasePerService` needs.
+    """Which groups share a Lease. With `lease`, all groups share one Lease, so one node holds them all and renews only
+    that Lease. With `service`, each group has its own Lease, whose name is made of the key `lease` and the group's
+    name. The groups then spread over the nodes, but each Lease has to be renewed separately. With `named`, the source
+    `k8s` chooses the Leases of each group. Use `named` if that source has `leasePerService: true`.
     """
     leases: tuple[str, ...] = field(default=(), validator=validators.deep_iterable(_check_lease))
-    """With `scope: named`: the Leases, each as `NAMESPACE/NAME`, for every group whose source names no Leases. A node
-    has to hold all of these Leases to hold such a group.
+    """With `scope: named`, the source `k8s` chooses the Leases for the groups of its Services. This key lists the
+    Leases, each as `NAMESPACE/NAME`, for all other groups of this election. A node holds those groups only while it
+    holds all the listed Leases.
     """
     namespace: str | None = None
     """With `scope: named`: the only namespace in which kubevip watches Leases. The default is all namespaces."""
     may_patch: bool = True
-    """Set this to false if kubevip has permission to update Leases, but not to patch them. Other nodes then do not
-    learn which backends were drained on this node.
+    """Set this to false if kubevip has permission to update Leases, but not to patch them. kubevip patches the Lease to
+    tell the other nodes which backends you have drained on this node, so with `false` they do not learn of it.
     """
     lease_duration: Duration = field(default=Duration(5.0))
-    """How long the other nodes wait after the last renewal that they saw, before they take the Lease. Give whole
-    seconds. kube-vip's default is `15s`.
+    """How long the Lease must go without a renewal before another node takes it. Each node counts from the last renewal
+    that it saw. Give whole seconds. kube-vip's default is `15s`.
     """
     renew_deadline: Duration = field(default=Duration(3.0))
-    """How long the holder keeps its addresses after it sent its last successful renewal. It must be shorter than
-    `leaseDuration`, because the holder needs the difference to withdraw the addresses. When the API server fails, the
-    last renewal may already be `retryPeriod` old, so with the defaults the holder survives an API outage of 1.8
-    seconds. kube-vip's default is `10s`.
+    """How long the holder keeps its addresses if it cannot renew the Lease, counted from when it sent its last
+    successful renewal. This time must be shorter than `leaseDuration`, so that the holder withdraws the addresses
+    before another node takes the Lease. With the defaults, the holder survives an API server outage of 1.8 seconds.
+    That is less than `renewDeadline`, because the last renewal may already be `retryPeriod` old when the outage begins.
+    kube-vip's default is `10s`.
     """
     retry_period: Duration = field(default=Duration(1.0))
     """How often the holder renews the Lease. It must be less than `renewDeadline` divided by 1.2. kube-vip's default is
@@ -80,9 +82,10 @@ class LeaseConfig(ApiOptions):
     """
     control_plane: bool = False
     """Set this to true on a control-plane node. kubevip then connects to the node's own API server at
-    `https://127.0.0.1:6443`, with the server name `kubernetes`, whatever the kubeconfig says. Without `kubeconfig`,
-    kubevip logs in as the service account of its Pod. If there is none, it waits for kubeadm's `admin.conf`, or for the
-    kubeconfig of k3s or rke2. While the API server refuses `admin.conf`, kubevip uses `super-admin.conf`.
+    `https://127.0.0.1:6443`, with the server name `kubernetes`, whatever the kubeconfig says. If you do not set
+    `kubeconfig`, kubevip logs in as the service account of its Pod. If kubevip has no service account, it waits until
+    kubeadm's `admin.conf` or the kubeconfig of k3s or rke2 exists, and uses that file. While the API server rejects the
+    credentials in `admin.conf`, kubevip uses kubeadm's `super-admin.conf` instead.
     """
 
     def __attrs_post_init__(self) -> None:

@@ -30,7 +30,8 @@ class MemberConfig:
     """The node name of the machine: its host name, with or without the domain."""
     priority: int | None = None
     """The VRRP priority of the machine, from 1 to 255. The machine with the highest priority is chosen as the holder.
-    The default is the election's `priority`, raised according to the machine's position in the group's `prefer`.
+    The default is the election's `priority`. If the group lists the machine in `prefer`, kubevip raises that default,
+    and raises it most for the first machine in the list.
     """
     address: IPAddress | None = None
     """The machine's own IP address, from which it sends its advertisements. A machine also uses this address to find
@@ -68,7 +69,8 @@ class RouterConfig:
     """
     addresses: tuple[IPAddress, ...] = ()
     """The addresses that this router's advertisements list, at most 255. They must be all IPv4 or all IPv6. By default
-    they are the group's addresses; if the group has several routers, each lists the addresses on its own interface.
+    the router lists the virtual IPs of its group. If the group has several routers, each router lists only the virtual
+    IPs on its own interface.
     """
     peers: tuple[IPAddress, ...] = ()
     """Makes this router send its advertisements by unicast to these addresses, instead of by multicast. The list may
@@ -126,9 +128,9 @@ class VrrpConfig:
     weight: int = 0
     """Makes the group's health checks change the node's priority, like `weight` in keepalived. The range is -253 to
     253. A positive weight is added while all checks pass, and a negative weight lowers the priority while a check
-    fails. A failed check then moves the group only if another node has a higher priority and preempts (see the group's
-    `failBack`). Other faults still move the group to any fit node, and with a weight of 0 a failed check does too. A
-    priority of 255 is never changed by a weight.
+    fails. With a weight, a failed check moves the group only if another node then has a higher priority, and the
+    group's `failBack` lets that node take over. With the default of 0, a failed check moves the group to any fit node.
+    Other faults, such as a link that is down, do so whatever the weight is. A weight never changes a priority of 255.
     """
     unicast: bool = False
     """If true, the node sends its advertisements by unicast to the addresses in `members`, instead of by multicast. It
@@ -139,10 +141,10 @@ class VrrpConfig:
     `routers` the IPv6 routers always use version 3.
     """
     interval: Duration | None = None
-    """The time between advertisements. A lost holder is replaced after three to four intervals. Version 3 takes steps
-    of 10 ms up to `40.95s`, and its default is `100ms`. Version 2 takes whole seconds up to `255s`, needs the same
-    value on all machines, and its default is `1s`. With an interval of 200 ms or less, kubevip uses real-time
-    scheduling if it has permission.
+    """The time between advertisements. A lost holder is replaced after three to four intervals. With `version: 3`, the
+    default is `100ms`, and you can give any multiple of 10 ms up to `40.95s`. With `version: 2`, the default is `1s`,
+    and you can give whole seconds up to `255s`. Version 2 needs the same interval on all machines. With an interval of
+    200 ms or less, kubevip uses real-time scheduling if it has permission.
     """
     password: Secret = field(default="", repr=False)
     """The password for VRRP version 2, which keepalived calls `auth_pass`. Only the first 8 bytes are used. It gives no

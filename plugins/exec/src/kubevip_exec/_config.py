@@ -46,8 +46,8 @@ def _check_environment(_: object, __: object, variables: Mapping[str, str]) -> N
 class CheckConfig:
     """The check `exec` runs a command on this node, and passes if the command exits with status 0.
 
-    kubevip kills a command that runs longer than the check's `timeout`. Each run first starts a small Python process,
-    so the other types of check cost less CPU time.
+    kubevip kills a command that runs longer than the check's `timeout`. This check costs more CPU time than the other
+    types, because each run first starts a small Python process.
     """
 
     command: Words = field(validator=_check_command)
@@ -60,9 +60,9 @@ class CheckConfig:
     kubevip. It gets only these, `PATH`, and some variables that begin with `KUBEVIP_`.
     """
     privileged: bool = False
-    """If true, systemd runs the command with root's full permissions, outside the sandbox of kubevip's unit. Without
-    systemd, or with `User=` in the unit, the command gets the daemon's own capabilities instead. If false, the command
-    runs inside the sandbox and without capabilities.
+    """If false, the command runs without capabilities, inside the sandbox of kubevip's systemd unit. If true, systemd
+    runs the command outside the sandbox, with root's full permissions. That is not possible if kubevip runs without
+    systemd, or if its unit sets `User=`. In these cases `true` gives the command the same capabilities as kubevip.
     """
 
     def __attrs_post_init__(self) -> None:
@@ -88,10 +88,13 @@ class HookConfig:
 
     command: Words = field(default=(), validator=_check_command)
     """A command that runs for every event, after the event's own command such as `onGained`. The variable
-    `KUBEVIP_EVENT` tells it the event. If you set `arguments`, the command runs only when the keepalived state changes.
+    `KUBEVIP_EVENT` tells it the event. If you set `arguments` to use a keepalived script, the command runs only when
+    the node changes between keepalived's states `MASTER`, `BACKUP` and `FAULT`.
     """
     on_started: Words = field(default=(), validator=_check_command)
-    """The command to run when the hook sees a group for the first time, and this node does not hold the group."""
+    """The command to run once for each group when kubevip starts or the group is added. It runs only if this node does
+    not hold the group at that time.
+    """
     on_gained: Words = field(default=(), validator=_check_command)
     """The command to run when this node has become the holder of a group, and has announced its addresses."""
     on_lost: Words = field(default=(), validator=_check_command)
@@ -115,9 +118,10 @@ class HookConfig:
     hold the group.
     """
     arguments: Literal["none", "keepalived", "keepalived-group"] = "none"
-    """Lets you use a `notify` script of keepalived as `command`. With `keepalived`, the script gets the arguments of an
-    instance: `INSTANCE`, the name, the state and the priority. With `keepalived-group`, it gets those of a sync group:
-    `GROUP`, the name, the state and 0. With `none`, kubevip adds no arguments.
+    """Lets you use a `notify` script of keepalived as `command`. With `keepalived`, the script gets four arguments, as
+    for a VRRP instance: the word `INSTANCE`, the group's name, its state (such as `MASTER`) and the priority. With
+    `keepalived-group`, the arguments are those for a sync group: the word `GROUP`, the group's name, its state and 0.
+    With `none`, kubevip adds no arguments.
     """
     called_as: str = ""
     """The name that `command` gets as its second argument if you set `arguments`. The default is the name of the group.
@@ -130,17 +134,17 @@ class HookConfig:
     """
     when_late: Literal["kill", "continue"] = "kill"
     """What happens to a command that is still running after `timeout`. With `kill`, kubevip kills the command and its
-    process group. With `continue`, the command keeps running beside the next one, until 3 seconds after kubevip is
-    stopped at the latest.
+    process group. With `continue`, kubevip lets the command keep running, and starts the next command. When kubevip
+    itself stops, it gives such a command 3 more seconds and then kills it.
     """
     environment: Mapping[str, Secret] = field(factory=dict[str, str], validator=_check_environment, repr=False)
     """Environment variables for the commands. The commands inherit no variables from kubevip. They get only these,
     `PATH`, and variables that begin with `KUBEVIP_` and describe the event.
     """
     privileged: bool = False
-    """If true, systemd runs the commands with root's full permissions, outside the sandbox of kubevip's unit. Without
-    systemd, or with `User=` in the unit, the commands get the daemon's own capabilities instead. If false, they run
-    inside the sandbox and without capabilities.
+    """If false, the commands run without capabilities, inside the sandbox of kubevip's systemd unit. If true, systemd
+    runs the commands outside the sandbox, with root's full permissions. That is not possible if kubevip runs without
+    systemd, or if its unit sets `User=`. In these cases `true` gives the commands the same capabilities as kubevip.
     """
 
     def __attrs_post_init__(self) -> None:
@@ -162,12 +166,13 @@ class HookConfig:
 class AnnouncerConfig:
     """The announcer `exec` runs one command before a node takes a group, and another after it gives the group up.
 
-    Use it to start a service or to mount a disk together with the address. Unlike a hook, these commands delay the
-    failover until they have finished. List `exec` first in `announce`, for every virtual IP of the group. Each command
-    runs once for the whole group.
+    Use this announcer to start a service or to mount a disk on the node that holds a virtual IP. A failover waits until
+    the announcer's commands have finished, whereas it never waits for the hooks of the observer `exec`. List `exec`
+    first in `announce`, for every virtual IP of the group. Each command runs once for the whole group.
 
-    Set `before`, `after` or both. Each is a list of the program and its arguments, and no shell reads it. This
-    announcer is not storage fencing, because a holder that crashes or freezes cannot run `after` in time.
+    Set `before`, `after` or both. Each is a list of the program and its arguments, and no shell reads it. Do not rely
+    on this announcer to keep two nodes from writing to a shared disk, because a holder that crashes or freezes cannot
+    run `after` in time.
 
     Error messages may repeat a command's arguments, so put a password into `environment` instead.
     """
@@ -177,23 +182,25 @@ class AnnouncerConfig:
     to take the group.
     """
     after: Words = field(default=(), validator=_check_command)
-    """The command that runs when this node has withdrawn the group's addresses. The next holder waits for it. It also
-    runs after `before` has failed, and once when kubevip starts, so it must be safe to run twice.
+    """The command that runs when this node has withdrawn the group's addresses. The next holder waits for this command
+    to finish. The command must be safe to run twice, because kubevip also runs it once at startup, and whenever
+    `before` has failed.
     """
     timeout: Duration = field(default=Duration(30.0), validator=_check_timeout)
     """How long each command may run before kubevip kills it, from `100ms` to `1h`."""
     reserve: Duration = field(default=Duration(5.0))
-    """With the election `raft`: the longest time that the next holder waits for `after` to finish on the old holder, at
-    most `1m`. When a node is lost, the failover of all groups that it holds also takes this long.
+    """How long the next holder waits at most for the command `after` to finish on the old holder, up to `1m`. This key
+    applies only with the election `raft`. A node that has crashed cannot report that `after` has finished, so all
+    groups on that node wait this long before they fail over.
     """
     environment: Mapping[str, Secret] = field(factory=dict[str, str], validator=_check_environment, repr=False)
     """Environment variables for the commands. The commands inherit no variables from kubevip. They get only these,
     `PATH`, and variables that begin with `KUBEVIP_` and describe the group.
     """
     privileged: bool = False
-    """If true, systemd runs the commands with root's full permissions, outside the sandbox of kubevip's unit. Without
-    systemd, or with `User=` in the unit, the commands get the daemon's own capabilities instead. If false, they run
-    inside the sandbox and without capabilities.
+    """If false, the commands run without capabilities, inside the sandbox of kubevip's systemd unit. If true, systemd
+    runs the commands outside the sandbox, with root's full permissions. That is not possible if kubevip runs without
+    systemd, or if its unit sets `User=`. In these cases `true` gives the commands the same capabilities as kubevip.
     """
 
     def __attrs_post_init__(self) -> None:

@@ -68,10 +68,10 @@ class EgressRule:
 
 @frozen(kw_only=True)
 class EgressConfig:
-    """The agent `egress` gives connections that this node forwards a virtual IP as their source address (source NAT).
+    """The agent `egress` changes the source address of forwarded connections to a virtual IP (source NAT).
 
-    The source `k8s` configures this agent if it has `egress: true`. If you configure the agent yourself, give it a
-    `group`, so that it runs on the node that holds the addresses.
+    The source `k8s` configures this agent if it has `egress: true`. If you configure the agent yourself, set its key
+    `group` to the group of the virtual IPs in `rules`, so that the agent runs on the node that holds them.
     """
 
     rules: tuple[EgressRule, ...] = ()
@@ -96,8 +96,8 @@ class PortFilterConfig:
     """
     before_nat: tuple[IPAddress, ...] = ()
     """Addresses from `open` that are also filtered before destination NAT. This closes the NodePorts and hostPorts of
-    Kubernetes on these addresses too. With `onlyAllocated`, the source `k8s` lists every address here whose Services
-    have fewer than 100 ports.
+    Kubernetes on these addresses too. A source `k8s` that has `onlyAllocated: true` fills in this list itself, with
+    every address whose Services have fewer than 100 ports.
     """
     devices: Mapping[IPv4Address, tuple[str, ...]] = field(factory=dict[IPv4Address, tuple[str, ...]])
     """The only interfaces on which the kernel answers ARP requests for each IPv4 address, as in
@@ -105,9 +105,10 @@ class PortFilterConfig:
     fills this in from the `interfaces` of a pool.
     """
     reset_unknown: tuple[IPAddress, ...] = ()
-    """Addresses at which the node resets the TCP connections that it does not know, such as those that a previous
-    holder served. A segment gets a reset if it is not a SYN, and destination NAT would forward it as a new connection.
-    This needs the kernel module `nft_reject_inet`; without it kubevip logs a warning.
+    """Virtual IPs at which the node resets unknown TCP connections, so that the clients of a previous holder reconnect
+    at once after a failover. The node sends a reset when destination NAT would forward a packet as a new connection,
+    although the packet is not a SYN. This needs the kernel module `nft_reject_inet`; without the module, kubevip logs a
+    warning.
     """
 
     def __attrs_post_init__(self) -> None:

@@ -96,8 +96,8 @@ class Leftovers:
     plane.
     """
     on_loopback: bool = False
-    """If true, kubevip also removes leftover addresses from the interface `lo`. This is needed if routes announce the
-    addresses, because kubevip then has to assign them to `lo` itself.
+    """If true, kubevip also removes leftover addresses from the interface `lo`. Set this key if the addresses are
+    announced by BGP or a routing table, because kubevip then has to assign the same addresses to `lo` itself.
     """
 
 
@@ -113,8 +113,9 @@ class ManagerConfig(ApiOptions):
     group.
     """
     leases: tuple[str, ...] = field(default=(), validator=validators.deep_iterable(_check_lease))
-    """The Leases, each as `NAMESPACE/NAME`, that elect the holder of the control plane's group. `leftovers` watches
-    them to find out whether a kube-vip is still running on this node.
+    """The Leases, each as `NAMESPACE/NAME`, that elect the holder of the control plane's group. If you set `leftovers`,
+    kubevip watches these Leases before it removes an address, to find out whether kube-vip is still running on this
+    node.
     """
     host_name: HostName | None = None
     """Takes the virtual IP of the control plane from a DNS name. It needs `group`."""

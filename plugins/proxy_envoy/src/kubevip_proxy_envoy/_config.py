@@ -54,8 +54,9 @@ class EnvoyOptions:
     connect_timeout: Duration = field(default=Duration(1.0))
     """How long a backend may take to accept a connection before Envoy tries the next backend."""
     tries: int = 3
-    """How many backends Envoy tries for a request that no backend has received yet, from 1 to 16. The last try goes to
-    a backup backend, if there is one. If all tries fail, the client gets the status 503.
+    """How many backends Envoy tries for one request, from 1 to 16. Envoy tries another backend only if no backend has
+    received the request yet. The last try goes to a backup backend, if there is one. If all tries fail, the client gets
+    the status 503.
     """
     idle_timeout: Duration = field(default=Duration(300.0))
     """How long a request or a gRPC stream may carry no data before Envoy ends it. If the response has not begun by
@@ -78,8 +79,9 @@ class EnvoyOptions:
     `leastConnections` chooses the backend with the fewest active requests.
     """
     trusted_proxies: tuple[IPv4Network | IPv6Network, ...] = ()
-    """The networks of proxies in front of kubevip whose `X-Forwarded-*` and `Forwarded` headers are kept and appended
-    to. Envoy replaces these headers in requests from all other clients. No proxy is trusted over HTTP/3.
+    """The networks of trusted proxies in front of kubevip. If a request comes from one of these networks, Envoy keeps
+    its `X-Forwarded-*` and `Forwarded` headers and appends to them. Envoy replaces these headers in all other requests,
+    and in every request that arrives by HTTP/3.
     """
     tls: FrontTls | None = None
     """Makes the load balancer terminate TLS, so that clients use HTTPS. By default clients use plain HTTP."""

@@ -108,8 +108,9 @@ class HttpOptions(RelayOptions):
 
     tries: int = 3
     """How many backends the proxy tries for one request, from 1 to 16. It tries each backend at most once. If all tries
-    fail, the client gets the status 502. A request that a backend may already have received is retried only if its
-    method is idempotent, and its whole body arrived together with its headers.
+    fail, the client gets the status 502. If a backend may already have received the request, the proxy retries only
+    under two conditions. The method must be idempotent, such as GET or PUT, and the client must have sent the whole
+    body together with the headers.
     """
     header_timeout: Duration = field(default=Duration(10.0))
     """How long a client may take to send the headers of a request, counted from their first byte. A slower client gets
@@ -127,8 +128,8 @@ class HttpOptions(RelayOptions):
     """
     max_header_bytes: int = 32_768
     """The maximum size of the URL and the headers of a request together, from 1024 to 1048576 bytes. A larger request
-    gets the status 414 or 431. A request may also have at most 128 headers. The headers of a response may have this
-    size or 32 KiB, whichever is more; for a larger response the client gets the status 502.
+    gets the status 414 or 431. A request may also have at most 128 headers. The same limit applies to the headers of a
+    response, but is never less than 32 KiB there. If a backend sends larger headers, the client gets the status 502.
     """
     keep_alive_timeout: Duration | None = None
     """How long the proxy keeps a client's connection open between two requests. With `0s`, it closes the connection
@@ -145,14 +146,17 @@ class HttpOptions(RelayOptions):
     """
     routes: tuple[Route, ...] = ()
     """Rules that send requests to different backends, or treat them differently, according to their host, path or other
-    properties. A request that matches no route goes to the backends that no route names.
+    properties. A request that matches no route goes to the default backends: those of the load balancer's `backends`
+    that are not listed in any route.
     """
     route_order: Literal["specific", "written"] = "specific"
     """Which route serves a request that matches several routes. With `specific`, the route with the most specific host
     wins, and among those the route with the longest path. With `written`, the first matching route in the list wins.
     """
     error_pages: tuple[ErrorPage, ...] = ()
-    """Pages of your own for the errors that the proxy itself reports, such as 503."""
+    """Pages of your own for the errors that the proxy itself reports, such as 503. Each page needs either `file` or
+    `text`. Error responses that come from a backend are not changed.
+    """
     source_ranges: tuple[IPv4Network | IPv6Network, ...] = ()
     """The networks whose clients may send requests, such as `[192.168.0.0/24]`. All other clients get the status 403.
     By default every client is served. Behind a proxy in `trustedProxies` or `proxyProtocolFrom`, kubevip tests the
@@ -166,22 +170,29 @@ class HttpOptions(RelayOptions):
     """The port in the URLs to which `redirectToHttps` redirects."""
     request_headers: RequestHeaders = field(factory=RequestHeaders)
     """Changes to the headers of every request. They are applied after the proxy has added its own headers, such as
-    `X-Forwarded-For`.
+    `X-Forwarded-For`. Values are plain text, without variables. You can set `Host`, but not add or remove it. You
+    cannot change `Connection`, `Content-Length`, `Keep-Alive`, `TE`, `Transfer-Encoding` or `Upgrade`, because the
+    proxy writes these headers for each connection.
     """
     response_headers: Headers = field(factory=Headers)
-    """Changes to the headers of every response, including the responses that the proxy makes itself."""
+    """Changes to the headers of every response, including the responses that the proxy makes itself. Values are plain
+    text, without variables. You cannot change `Connection`, `Content-Length`, `Keep-Alive`, `TE`, `Transfer-Encoding`
+    or `Upgrade`, because the proxy writes these headers for each connection.
+    """
     trusted_proxies: tuple[IPv4Network | IPv6Network, ...] = ()
-    """The networks of proxies in front of kubevip whose forwarding headers are kept and appended to. These headers are
-    `Forwarded`, `X-Forwarded-For`, `X-Forwarded-Host`, `X-Forwarded-Port` and `X-Forwarded-Proto`. kubevip replaces
-    them in requests from all other clients. It takes the last address in `X-Forwarded-For` that is not a trusted proxy
-    as the client's address.
+    """The networks of trusted proxies in front of kubevip. If a request comes from one of these networks, kubevip keeps
+    its forwarding headers and appends to them. In all other requests, kubevip replaces these headers. The forwarding
+    headers are `Forwarded`, `X-Forwarded-For`, `X-Forwarded-Host`, `X-Forwarded-Port` and `X-Forwarded-Proto`. As the
+    client's address, kubevip uses the last address in `X-Forwarded-For` that is not a trusted proxy.
     """
     request_id: bool = False
     """If true, each request gets a header `X-Request-Id`. The same ID goes to the backend, to the client and into the
     access log. An ID that a proxy in `trustedProxies` has set is kept.
     """
     access_log: AccessLog | None = None
-    """Turns on the access log, which has one line for each request. By default no access log is written."""
+    """Turns on the access log, which has one line for each request, including the requests that the proxy refuses. By
+    default no access log is written.
+    """
     tls: FrontTls | None = None
     """Makes the load balancer terminate TLS, so that clients use HTTPS. By default clients use plain HTTP."""
     backend_tls: BackendTls = field(factory=BackendTls)

@@ -104,9 +104,9 @@ class Condition:
     contains: tuple[str, ...] = ()
     """The condition holds if the tested part contains one of these values."""
     has_labels: tuple[str, ...] = ()
-    """The condition holds if the tested part contains one of these values as whole labels. On each side of the value
-    there must be a `.`, `:`, `/` or `?`, or the end of the part. For example, `shop.org` matches `www.shop.org:80`, but
-    not `myshop.org`.
+    """Like `contains`, but a value matches only whole labels of the host name or other text that `of` selects. On each
+    side of the value there must be a `.`, `:`, `/` or `?`, or the start or end of the text. For example, `shop.org`
+    matches `www.shop.org:80`, but not `myshop.org`.
     """
     matches: tuple[str, ...] = ()
     """The condition holds if one of these regular expressions matches anywhere in the tested part. They use Python's
@@ -225,20 +225,24 @@ class Route:
     cannot contain wildcards; for a pattern, use `when`.
     """
     when: tuple[Condition, ...] = ()
-    """Further conditions that a request must meet, all of them. They need `routeOrder: written`."""
+    """Further conditions, such as `{of: path, ends: [.css, .js]}`. A request must meet all of them to match the route.
+    Each condition needs `of`, and exactly one of the keys `is`, `begins`, `ends`, `contains`, `hasLabels` and
+    `matches`. To use conditions, set `routeOrder: written`.
+    """
     backends: tuple[str, ...] = ()
-    """The backends that serve the route's requests, each as `HOST:PORT`. List such a backend in the load balancer's own
-    `backends` only if it needs a `weight`, a `url` or another key. By default the requests go to the backends that no
-    route names.
+    """The backends that serve the route's requests, each as `HOST:PORT`. You do not have to repeat them in the load
+    balancer's own `backends`, unless you want to give one a `weight`, a `url` or another key. Without this key, the
+    route uses those of the load balancer's `backends` that are not listed in any route.
     """
     answer: Answer | None = None
     """Makes the proxy answer the route's requests itself, for example with a redirect. It cannot be combined with
     `backends`, `replacePrefix` or `rewritePath`.
     """
     replace_prefix: str | None = None
-    """The prefix that replaces the route's `path` before the backend gets the request. `/` strips the route's path. The
-    proxy reverses the change in a `Location` header for the same host, but not in cookies. By default the path stays
-    unchanged.
+    """The prefix that replaces the route's `path` before the backend gets the request. For example, with `path: /api`
+    and `replacePrefix: /`, the backend gets `/api/users` as `/users`. If the backend redirects to the same host, the
+    proxy restores the original prefix in the `Location` header. The proxy does not change the paths in cookies. By
+    default the path stays unchanged.
     """
     rewrite_path: tuple[Rewrite, ...] = ()
     """Changes the path by regular expressions before the backend gets the request. Each entry works on the result of
@@ -254,11 +258,12 @@ class Route:
     `/.well-known/acme-challenge`. The default is the load balancer's `redirectToHttps`.
     """
     request_headers: RequestHeaders | None = None
-    """Changes to the headers of the route's requests. They are applied after the load balancer's own `requestHeaders`.
+    """Changes to the headers of the route's requests. They are applied after the load balancer's own `requestHeaders`,
+    and have the same restrictions.
     """
     response_headers: Headers | None = None
     """Changes to the headers of the route's responses. They are applied before the load balancer's own
-    `responseHeaders`.
+    `responseHeaders`, and have the same restrictions.
     """
     cookie_affinity: str | None = None
     """The name of the cookie that keeps a client on one of the route's backends (sticky sessions). The default is the

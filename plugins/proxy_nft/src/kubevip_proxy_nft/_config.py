@@ -51,8 +51,8 @@ class NftOptions:
     direct: bool = False
     """If true, the load balancer uses direct server return (DSR). The node forwards packets to the backends unchanged,
     and the backends reply directly to the clients, so connections survive the loss of a node. Each backend must have
-    the virtual IP itself, and share a network segment with the nodes. With this key, `masquerade` has no effect, and
-    `balance` cannot be changed.
+    the virtual IP itself, and share a network segment with the nodes. With `direct: true`, `masquerade` has no effect,
+    and `balance` must keep its default.
     """
 
     def __attrs_post_init__(self) -> None:

@@ -61,8 +61,8 @@ class Route:
     one route.
     """
     backends: tuple[str, ...]
-    """The backends that serve the route's connections, each as `HOST:PORT`. List such a backend in the load balancer's
-    own `backends` only if it needs a `weight` or another key.
+    """The backends that serve the route's connections, each as `HOST:PORT`. You do not have to repeat them in the load
+    balancer's own `backends`, unless you want to give one a `weight` or another key.
     """
     name: str = ""
     """The name of the route in the status and in metrics. The default is its `serverName`."""
@@ -93,7 +93,8 @@ class TcpOptions(RelayOptions):
     """
     routes: tuple[Route, ...] = ()
     """Rules that send TLS connections to different backends according to their server name (SNI). A connection that
-    matches no route goes to the backends that no route names.
+    matches no route goes to the default backends: those of the load balancer's `backends` that are not listed in any
+    route.
     """
     proxy_protocol: Literal["v1", "v2"] | None = None
     """Makes the proxy begin each connection to a backend with a PROXY protocol header of this version. The header tells

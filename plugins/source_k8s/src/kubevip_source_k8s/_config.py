@@ -44,17 +44,18 @@ def _check_path(_: object, __: object, path: Path) -> None:
 class K8sGroupConfig(ApiOptions):
     """The agent `k8s-group` tells the election `raft` which nodes the Kubernetes cluster has.
 
-    With this agent you do not have to list the raft members. It runs on every node, and writes the file that the
-    election names in `groupFile`.
+    With this agent you do not have to list the members of the election `raft`. The agent runs on every node, and writes
+    the cluster's nodes into a file. Name that file in the election's key `groupFile`.
     """
 
     secret: str = field(default="kube-system/kubevip-services", converter=moved_with_pod, validator=_check_secret)
-    """The Secret, as `NAMESPACE/NAME`, that stores the key that the nodes share and the list of voting members. The
-    first node fills the Secret, and also creates it if it has permission.
+    """The Secret, as `NAMESPACE/NAME`, that stores the list of voting raft members, and the private key with which the
+    nodes authenticate each other. The first node to start fills the Secret. If the Secret does not exist, that node
+    creates it, provided that it has permission.
     """
     file: OutputFile = field(default=Path("/var/lib/kubevip/group.json"), validator=_check_path)
     """The absolute path of the file that the agent writes. Give the election `raft` the same path as `groupFile`. The
-    agent stores the shared key in the same directory.
+    agent also copies the nodes' private key from `secret` into the same directory.
     """
 
     @property
@@ -158,7 +159,8 @@ class Share:
 class K8sSourceConfig(ApiOptions):
     """The source `k8s` turns the Services of type LoadBalancer in a Kubernetes cluster into virtual IPs.
 
-    Unless you set `election` or `group`, the source elects the holder with a Kubernetes Lease of its own.
+    By default the source uses a Kubernetes Lease to elect the node that holds these addresses. To use another election,
+    set `election` or `group`.
     """
 
     mode: Mode = Mode.SERVICES
@@ -167,7 +169,8 @@ class K8sSourceConfig(ApiOptions):
     """
     namespaces: tuple[str, ...] = field(default=(), validator=_check_namespaces)
     """The namespaces that the source reads. It needs permissions only in these. With `mode: services`, the default is
-    all namespaces. With `mode: configmap`, you can name only one, and the default is the namespace of kubevip's Pod.
+    all namespaces. With `mode: configmap`, you can name only one namespace, and the default is the namespace of
+    kubevip's Pod.
     """
     config_map: str = field(default=CONFIG_MAP, validator=_check_config_map)
     """With `mode: configmap`: the name of the ConfigMap to read. The entries are in its key `plndr-services`."""
@@ -185,18 +188,20 @@ class K8sSourceConfig(ApiOptions):
     only_class: bool = False
     """If true, the source ignores Services that have no `spec.loadBalancerClass`. If false, it serves them too."""
     addresses: tuple[IPv4Network | IPv6Network, ...] = ()
-    """The networks from which Services may get addresses, whether a Service asks for the address or has it in its
-    status from another load balancer. Anybody who can write a Service can take any of these addresses, so leave out
-    those of nodes, gateways and other kubevip instances. By default every address is allowed.
+    """The networks in which the addresses of Services must lie. The limit applies to an address that a Service asks
+    for, and to an address that another load balancer has written into the Service's status. Anybody who can write a
+    Service can take any allowed address, so leave out the addresses of nodes, gateways and other kubevip instances. By
+    default every address is allowed.
     """
     only_allocated: bool = False
     """If true, the source serves only addresses that the agent `cloud-provider` has allocated. A user who can write
     Services then cannot take any other address.
     """
     pools: PoolPlaces | None = None
-    """Makes the source read the address pools, so that named pools can choose the nodes, interfaces and routes for
-    their addresses. `pools: {}` reads them from the default place. The source then needs permission to read the pools
-    and the Nodes. By default it reads no pools. It needs `mode: services`.
+    """Makes the source read the ConfigMaps that define address pools. A named pool can then restrict the nodes,
+    interfaces and routes that its addresses use. Write `pools: {}` to use the default ConfigMaps in `kube-system`. The
+    source needs permission to read these ConfigMaps and the Nodes. This key needs `mode: services`. By default the
+    source reads no pools.
     """
     interface: str = field(default="auto", validator=_check_interface)
     """The network interface for the addresses of Services that name no interface themselves. `auto` chooses the
@@ -208,17 +213,17 @@ class K8sSourceConfig(ApiOptions):
     `{ipv4: 32, ipv6: 128}`, which adds no route.
     """
     share: Share | None = None
-    """Lets Services use the free ports of addresses that something else holds, such as the virtual IP of the control
-    plane. It needs `mode: services` and `balance: kube-proxy`. By default no such address is shared.
+    """Lets Services use the free ports of an address that this source does not manage, such as the virtual IP of the
+    control plane. It needs `mode: services` and `balance: kube-proxy`. By default no such address is shared.
     """
     announce: tuple[str, ...] = ("address", "arp")
     """The names of the announcers that make each address reachable on its holder, in the order in which they run. For
     BGP, use `[address, bgp]`.
     """
     bgp: Mapping[str, object] | None = field(default=None, repr=False)
-    """The settings of the announcer `bgp`, with the same keys as `announcers.bgp`. Write them here instead of there, so
-    that the source can add the labels of its Node, and the peers from `peerAnnotations`. It needs `mode: services`, and
-    `bgp` in `announce`.
+    """The settings of the announcer `bgp`, with the same keys as `announcers.bgp`. If you write the settings here
+    instead of in `announcers.bgp`, the source adds the labels of its Kubernetes Node to them, and the peers that
+    `peerAnnotations` finds. This key needs `mode: services`, and `bgp` in `announce`.
     """
     peer_annotations: str | None = None
     """The prefix of the Node annotations that name further BGP peers in kube-vip's format, such as `bgp.example.com`.
@@ -229,9 +234,10 @@ class K8sSourceConfig(ApiOptions):
     group of its own, called `services`.
     """
     election: str | None = None
-    """The name of the election that chooses the holders of the source's groups. This includes the separate group of
-    each Service with `externalTrafficPolicy: Local`. If you set `group`, the default is that group's election.
-    Otherwise the source uses a Lease of its own, which `lease` names.
+    """The name of the entry in `elections` that chooses which nodes hold the addresses of the Services. The same
+    election also chooses a holder for each Service with `externalTrafficPolicy: Local`, which has a group of its own.
+    If you leave this key out and set `group`, the source uses the election of that group. If you set neither key, the
+    source elects the holder with the Kubernetes Lease in `lease`.
     """
     lease: str | None = field(default=None, converter=converters.optional(moved_with_pod), validator=_check_lease)
     """The Lease, as `NAMESPACE/NAME`, with which the source elects the holder if you set neither `election` nor
@@ -241,39 +247,42 @@ class K8sSourceConfig(ApiOptions):
     lease_per_service: bool = False
     """If true, each Service has the Lease that kube-vip would give it: `kubevip-NAME` in the Service's namespace, or
     the Lease that its annotation `kube-vip.io/leaseName` names. If Services share an address, its holder takes the
-    Leases of all of them. `election` must name an election `k8s` with `scope: named`. It cannot be combined with
-    `formerLease` or `mode: configmap`.
+    Leases of all of them. To use this key, set `election` to an election of type `k8s` that has `scope: named`. This
+    key cannot be combined with `formerLease` or `mode: configmap`.
     """
     follow_local_pods: bool = True
     """If true, the address of a Service with `externalTrafficPolicy: Local` moves to a node that runs one of the
-    Service's Pods. Set it to false if `election` has one holder for all groups. That node then holds these addresses
-    too, and warns while it runs none of a Service's Pods.
+    Service's Pods. Set this key to false if the source's `election` always gives all groups to one node, as an election
+    `k8s` with `scope: lease` does. That node then holds the addresses of these Services too, and warns about each such
+    Service that has no Pod on the node.
     """
     spread: bool = False
-    """If true, the addresses are spread over the nodes, so that each node carries a share of the traffic. `election`
-    must name an election `raft`. It cannot be combined with `group` or `leasePerService`.
+    """If true, the addresses are spread over the nodes, so that each node carries a share of the traffic. To use this
+    key, set `election` to an election of type `raft`. This key cannot be combined with `group` or `leasePerService`.
     """
     former_lease: str | None = field(
         default=None, converter=converters.optional(moved_with_pod), validator=_check_lease
     )
-    """For a migration to `election` or `group`: the Lease, as `NAMESPACE/NAME`, with which the previous Pods elected
-    their holder. To prevent a split brain, this node holds no address while a previous Pod holds that Lease. Once the
-    Lease is free, the new nodes keep it for as long as one of them runs. With `pools.metallb`, they wait only for
-    previous Pods of kubevip, and leave the Lease to a kube-vip that runs beside them.
+    """Set this key when you migrate from Pods that elect their holder with a Lease to kubevip Pods that use `election`
+    or `group`. It names the Lease of the old Pods, as `NAMESPACE/NAME`. To prevent a split brain, a new Pod holds no
+    address while an old Pod holds that Lease. Once the Lease is free, the new Pods take it and keep it, so that no old
+    Pod can become the holder again. If you set `pools.metallb`, the new Pods wait only for old Pods of kubevip. If
+    kube-vip holds the Lease, they leave the Lease alone and run beside kube-vip.
     """
     former_local_leases: bool = False
-    """With `formerLease`: set this to true if the previous Pods had a separate Lease, named after `formerLease`, for
-    each Service with `externalTrafficPolicy: Local`. The source then needs permissions for all Leases in that
-    namespace.
+    """This key applies to a migration with `formerLease`. Set it to true if the old Pods used a separate Lease for each
+    Service with `externalTrafficPolicy: Local`. The names of those Leases are derived from `formerLease`. The source
+    then needs permissions for all Leases in the namespace of `formerLease`.
     """
     drain_when: tuple[NodeState, ...] = ()
-    """The states of its Kubernetes Node in which this node gives its addresses to other nodes. A Node is `cordoned`
-    after `kubectl cordon` or `kubectl drain`. It is `excluded` while it has the label
+    """Makes a node give its addresses to other nodes while its Kubernetes Node is in one of the listed states. A Node
+    is `cordoned` after `kubectl cordon` or `kubectl drain`. It is `excluded` while it has the label
     `node.kubernetes.io/exclude-from-external-load-balancers`. It cannot be combined with `group` or `mode: configmap`.
     """
     last_resort: bool = True
-    """With `drainWhen`: if true, an `excluded` node still holds the addresses that no other node can hold. If false,
-    those addresses are unreachable. A `cordoned` node always holds such addresses.
+    """Whether a node that `drainWhen` has drained in the state `excluded` still holds an address when no other node can
+    hold it. If true, the node holds the address. If false, the address is unreachable. A node that is only `cordoned`
+    always holds such an address, whatever this key says.
     """
     endpoints: EndpointsFrom = EndpointsFrom.SLICES
     """Where the source finds the endpoints of a Service. `slices` reads EndpointSlices, which need Kubernetes 1.21 or
@@ -292,9 +301,9 @@ class K8sSourceConfig(ApiOptions):
     kube-vip's role. kubevip then reads each Service before it updates the status.
     """
     egress: bool = False
-    """If true, the outgoing connections of a Service's Pods get the Service's address as their source, provided that
-    the Service has the annotation `kube-vip.io/egress: "true"`. This applies to the Pods on the node that holds the
-    address. It needs `mode: services`.
+    """If true, a Service can use the annotation `kube-vip.io/egress: "true"` to make its address the source address of
+    its Pods' outgoing connections. This works only for Pods on the node that holds the Service's address. This key
+    needs `mode: services`.
     """
     cluster_networks: tuple[IPv4Network | IPv6Network, ...] = ()
     """With `egress`: networks inside the cluster, in addition to the `podCIDRs` of the Nodes. Connections to these

@@ -22,11 +22,12 @@ class BackendKind(enum.Enum):
 class StarboardConfig(PoolOptions):
     """The agent `starboard` makes the traffic for Service addresses bypass kube-proxy, and reach kubevip's listeners.
 
-    You need it only if kubevip balances the Services itself, and kube-proxy would intercept their traffic first. That
-    happens before Kubernetes 1.30, and when another program writes the status of the Services. Do not run the agent
-    where kube-proxy balances.
+    You need this agent only if kubevip balances the Services itself (`balance: kubevip`), but kube-proxy intercepts
+    their traffic first. kube-proxy does so in Kubernetes versions before 1.30, and also when a program other than
+    kubevip writes the status of the Services. Do not run the agent if you want kube-proxy to balance the Services.
 
-    The agent runs on every node. It applies to the addresses from the pools that kubevip holds on that node.
+    The agent runs on every node. Traffic bypasses kube-proxy only if its destination is in an address pool, and kubevip
+    holds that address on the node.
     """
 
     backend: BackendKind = BackendKind.AUTO
@@ -39,4 +40,6 @@ class StarboardConfig(PoolOptions):
     addresses are exempt. If you set this key, the agent does not read the pools, and needs no access to the cluster.
     """
     keep_rules: bool = False
-    """If true, the rules stay in place when kubevip is stopped normally. After a crash they always stay."""
+    """If true, the agent's packet filter rules stay in place when kubevip is stopped normally. After a crash the rules
+    always stay.
+    """

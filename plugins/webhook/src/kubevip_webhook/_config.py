@@ -42,8 +42,8 @@ class WebhookConfig:
     """
     events: tuple[_EventName, ...] = ("gained", "lost", "unfit", "fit")
     """The events to post. `gained` and `lost` mean that this node has taken or given up a group. `unfit` and `fit` mean
-    that the node has become unable or able to hold the group. `started` means that the webhook first sees a group that
-    this node does not hold. `stopped` means that kubevip stops, or that the group was removed.
+    that the node has become unable or able to hold the group. `started` is posted when kubevip starts or a group is
+    added, if this node does not hold the group. `stopped` means that kubevip stops, or that the group was removed.
     """
     groups: tuple[GroupName, ...] = ()
     """The names of the groups whose events are posted. The default is all groups."""

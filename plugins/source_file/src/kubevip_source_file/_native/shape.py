@@ -59,8 +59,8 @@ class NativeGroup:
     """
     fail_back: Duration | Literal["never"] = "never"
     """How long a preferred node must have been healthy before the group moves back to it, such as `30s`. With `never`,
-    the group stays on its current holder. A duration needs `prefer`, or a `vrrp` election with priorities; there a node
-    of higher priority counts as preferred.
+    the group stays on its current holder. To use a duration, also list the preferred nodes in `prefer`. With a `vrrp`
+    election you can give the nodes priorities instead, and a node with a higher priority is then preferred.
     """
     weight: int = 1
     """How much this group counts when kubevip spreads groups over the nodes, from 1 to 256. A group of weight 2 counts
@@ -68,8 +68,8 @@ class NativeGroup:
     """
     health_check: Mapping[str, object] | tuple[Mapping[str, object], ...] | None = None
     """A check that a node has to pass to be fit to hold the group, such as `{type: http, port: 80}`. With a list of
-    checks, the node has to pass all of them. Each check has the keys that all health checks of groups share, and beside
-    them the keys of its `type`. By default the group has no check.
+    checks, the node has to pass all of them. A check takes the keys under "Health checks of groups", such as
+    `interval`, and the keys of its `type`, such as `port`. By default the group has no check.
     """
     when_unfit: Literal["demote", "withdraw"] = "demote"
     """What happens to a node that fails the group's `healthCheck`. With `demote`, the node gives the group to a fit
@@ -97,8 +97,9 @@ class NativeGroup:
 class NativeHealthCheck:
     """A health check of a group moves the group's virtual IPs away from a node whose service has failed.
 
-    Every node checks itself. A node is fit to hold the group while it passes all checks of the group. The first result
-    after kubevip starts takes effect at once, without waiting for `rise` or `fall`.
+    Every node checks itself. A node is fit to hold the group while it passes all checks of the group. Normally a node
+    changes between fit and unfit only after several results in a row (`rise` and `fall`). The first result after
+    kubevip starts takes effect at once.
 
     The keys here are the same for every type of check. Write the keys of the type beside them, as in
     `{type: http, port: 80, interval: 1s}`.
@@ -160,14 +161,14 @@ class NativeVirtualIP:
     name: str = field(validator=object_name)
     """The name of the virtual IP in `bindTo`, in commands and in the status. It must be unique, and cannot be `all`."""
     address: IPAddress = field(validator=virtual_address)
-    """The IPv4 or IPv6 address. It must not be a member's own address, or a loopback, multicast, reserved or broadcast
-    address. If the interface has no other address in the same subnet, add the prefix length, as in `192.168.0.75/24`.
-    The holder then also gets a route to that subnet.
+    """The IPv4 or IPv6 address. It must not be the own address of a node in the election's `members`, or a loopback,
+    multicast, reserved or broadcast address. If the interface has no other address in the same subnet, add the prefix
+    length, as in `192.168.0.75/24`. The holder then also gets a route to that subnet.
     """
     interface: str = field(default="auto", validator=interface_name)
     """The network interface that gets the address. `auto` chooses the interface whose subnet contains the address, or
-    else the interface of the default route. A link-local IPv6 address needs a named interface, and two virtual IPs may
-    have the same link-local address on different interfaces.
+    else the interface of the default route. For a link-local IPv6 address, you have to name the interface. Two virtual
+    IPs may have the same link-local address on different interfaces.
     """
     group: str | None = field(default=None, validator=optional(object_name))
     """The name of the group that this virtual IP belongs to. All virtual IPs of a group fail over together. By default
@@ -205,9 +206,9 @@ class NativeBackend:
     """The IP address or the host name of the backend. It needs `port`."""
     url: str | None = None
     """The backend as a URL that begins with `http://` or `https://`, instead of `address`. If the URL has no port,
-    kubevip uses `port`, or else 80 or 443. The URL cannot have a user, a password, a query or a fragment. The proxy
-    `http` puts a path in the URL before the path of each request, but not before the path of a health check. The proxy
-    `envoy` refuses a path.
+    kubevip uses `port`, or else 80 or 443. The URL cannot have a user, a password, a query or a fragment. If the URL
+    has a path such as `/app`, the proxy `http` sends a request for `/x` to `/app/x`. Health checks do not get this
+    prefix. The proxy `envoy` refuses a URL with a path.
     """
     members: str | None = None
     """The name of an election that lists `members`. The address of every member becomes a backend. It needs `port`."""
@@ -273,18 +274,19 @@ class NativeLoadBalancer:
     `envoy` for `type: http`. The default is the proxy with the same name as `type`, and `nft` for `udp`.
     """
     backends: tuple[NativeBackend, ...] = ()
-    """The servers that get the clients. At least one is required, unless the routes of the proxy name their own
-    backends, or the proxy answers requests itself with redirects or fixed responses.
+    """The servers that get the clients. At least one backend is required, with two exceptions. The list may be empty if
+    the `routes` in the proxy's options name their own backends. It may also be empty if the proxy answers all requests
+    itself, with redirects or fixed responses.
     """
     drain: Duration = field(default=Duration(10.0))
-    """How long open connections may continue after you remove their backend or their listener. If you set this key, it
-    also limits the connections that were open before an upgrade of kubevip. Otherwise those connections may continue
-    for an hour.
+    """How long open connections may continue after you remove their backend or their listener. After an upgrade of
+    kubevip without downtime, the connections that were already open may continue for an hour. If you set `drain`
+    explicitly, its value replaces that hour.
     """
     health_check: Mapping[str, object] | None = None
     """How kubevip checks the backends, such as `{type: http, path: /healthz}`. Without a check, the proxies `tcp` and
-    `http` skip a backend for 2 seconds after it has failed to accept a connection. The proxies `nft` and `envoy` then
-    test every 2 seconds that each TCP backend accepts a connection.
+    `http` skip a backend for 2 seconds after it has failed to accept a connection. The proxies `nft` and `envoy` have a
+    default check instead: every 2 seconds, they test that each TCP backend accepts a connection.
     """
 
 

@@ -125,9 +125,10 @@ class OriginalFile:
     the leader, and it does not override the state of an existing cluster.
     """
     add_peers_as_backends: bool = False
-    """If true, every peer becomes a backend of each load balancer that has a `backendPort`. The peers also become the
-    backends of a load balancer that has `bindToVip: true` and neither `backends` nor `backendPort`. They are then
-    reached on the load balancer's own `port`.
+    """If true, the machines in `localPeer` and `remotePeers` become backends of each load balancer that has a
+    `backendPort`, at that port. You can leave `backendPort` out if the load balancer has `bindToVip: true` and lists no
+    `backends`. The machines are then reached on the load balancer's own `port`. If false, a load balancer uses only the
+    `backends` that it lists.
     """
     enable_leader_election: bool = False
     """If true, the Kubernetes Lease `kube-system/plndr-cp-lock` elects the holder, instead of raft. kubevip logs in as
