@@ -265,9 +265,9 @@ class K8sSourceConfig(ApiOptions):
     )
     """Set this key when you migrate from Pods that elect their holder with a Lease to kubevip Pods that use `election`
     or `group`. It names the Lease of the old Pods, as `NAMESPACE/NAME`. To prevent a split brain, a new Pod holds no
-    address while an old Pod holds that Lease. Once the Lease is free, the new Pods take it and keep it, so that no old
-    Pod can become the holder again. If you set `pools.metallb`, the new Pods wait only for old Pods of kubevip. If
-    kube-vip holds the Lease, they leave the Lease alone and run beside kube-vip.
+    address while an old Pod holds that Lease. Once the Lease is free, the new Pods take it and keep it for as long as
+    one of them runs, so that no old Pod can become the holder again. If you set `pools.metallb`, the new Pods wait only
+    for old Pods of kubevip. If kube-vip holds the Lease, they leave the Lease alone and run beside kube-vip.
     """
     former_local_leases: bool = False
     """This key applies to a migration with `formerLease`. Set it to true if the old Pods used a separate Lease for each
