@@ -1,5 +1,7 @@
 """Reads which addresses a Service asks for, and which addresses it has been allocated.
 
+`read_claim` reduces a Kubernetes Service to a `Claim`, from which the allocator decides on the Service's addresses.
+
 The allocated addresses are stored in the status condition "kubevip.io/Allocated". A user who may edit Services can ask
 for any address in an annotation or in the spec, but cannot write the status. So an address in the status can be
 trusted. The API server records who wrote each field (`managedFields`), which tells a user's request from a value that
@@ -47,7 +49,7 @@ FINALIZER = "service.kubernetes.io/load-balancer-cleanup"
 #: The field that earlier releases wrote an address into.
 SPECIFIED = "spec.loadBalancerIP"
 
-#: The fields that others write as well, each with its path in `managedFields`.
+#: The fields that both kubevip and users or other controllers write, each with its path in `managedFields`.
 _SHARED_FIELDS = {
     ADDRESSES: ("f:metadata", "f:annotations", f"f:{ADDRESSES}"),
     INTERFACE: ("f:metadata", "f:annotations", f"f:{INTERFACE}"),
@@ -58,7 +60,7 @@ _SHARED_FIELDS = {
 #: The name by which the server records kubevip's writes. Without a `fieldManager` it takes the same from User-Agent.
 MANAGER = "kubevip"
 
-#: No more addresses are read of a field that users write.
+#: The maximum number of addresses that are read from one field that users can write.
 MAX_ADDRESSES = 16
 
 
@@ -68,7 +70,7 @@ Port = tuple[str, int]
 
 @frozen(kw_only=True)
 class Rules:
-    """The Services that are ours: each of the class, and each without a class unless `only_class`."""
+    """Selects the Services to serve: those of `load_balancer_class`, and unless `only_class` those without a class."""
 
     load_balancer_class: str = "kube-vip.io/kube-vip-class"
     only_class: bool = False
@@ -83,14 +85,17 @@ class Claim:
     :param is_ours: this provider is responsible for the Service. Unless `is_deleted`, the Service needs addresses.
     :param versions: the IP families that the Service needs. Empty if it does not specify them.
     :param needs_all: the Service needs an address of every family, or else gets none.
+    :param is_local: the Service has `externalTrafficPolicy: Local`.
     :param pool: the name of the pool that the Service asks for.
     :param sharing_key: Services with the same key may share an address.
-    :param asked: the same as `pinned`, but only while the Service lacks one of those addresses.
-    :param pinned: the addresses that a user wrote into the Service.
+    :param asked: the same as `requested`, but only while the Service lacks one of those addresses.
+    :param requested: the addresses that a user wrote into the Service.
+    :param request_problem: why the user's request is invalid, or "" if it is valid.
     :param given: the addresses that this provider has allocated.
     :param inherited: before the first allocation, the addresses that another load balancer left in the status. The
         Service keeps them.
-    :param before: the addresses in the namespace's ConfigMap. The Service gets them again if possible.
+    :param listed_before: the addresses that an earlier cloud provider recorded for the Service in the namespace's
+        ConfigMap. The Service gets them again if possible.
     :param in_use: allocated addresses that another machine answers for.
     :param of_nodes: allocated addresses that are nodes' own.
     :param elsewhere: the addresses that another load balancer serves for the Service.
@@ -113,11 +118,11 @@ class Claim:
     pool: str = ""
     sharing_key: str = ""
     asked: tuple[IPAddress, ...] = ()
-    asked_badly: str = ""
-    pinned: tuple[IPAddress, ...] = ()
+    request_problem: str = ""
+    requested: tuple[IPAddress, ...] = ()
     given: tuple[IPAddress, ...] = ()
     inherited: tuple[IPAddress, ...] = ()
-    before: tuple[IPAddress, ...] = ()
+    listed_before: tuple[IPAddress, ...] = ()
     in_use: tuple[IPAddress, ...] = ()
     of_nodes: tuple[IPAddress, ...] = ()
     elsewhere: tuple[IPAddress, ...] = ()
@@ -156,7 +161,7 @@ class Claim:
         return "/".join(self.key)
 
     @property
-    def rank(self) -> tuple[str, Key]:
+    def age_order(self) -> tuple[str, Key]:
         """The order in which Services get addresses: the oldest first."""
         return self.created, self.key
 
@@ -167,28 +172,21 @@ class Claim:
 
 
 def read_claim(service: JsonObject, rules: Rules) -> Claim:
-    """Return the kept fields of a Service of any type."""
+    """Return the `Claim` of a Service of any type."""
     metadata, spec, status = (as_mapping(service.get(part)) for part in ("metadata", "spec", "status"))
     annotations = as_mapping(metadata.get("annotations"))
     is_deleted = bool(metadata.get("deletionTimestamp"))
     annotation = as_text(annotations.get(ADDRESSES)).strip()
-    specified = as_text(spec.get("loadBalancerIP")).strip()
     written = written_by_kubevip(metadata)
     conditions = tuple(objects(status, "conditions"))
     given = tuple(read_addresses(allocated_addresses(service).split(",")))
     shown = ingress_addresses(service)
-    where = f"annotation {ADDRESSES}"
-    request = "" if ADDRESSES in written else annotation
-    if not request:
-        name, request = find_annotation(service, ASKED_ADDRESSES)
-        where = f"annotation {name}"
-    if not request and SPECIFIED not in written:
-        where = "spec.loadBalancerIP"
-        request = specified
+    where, request = _find_request(service, annotation, written)
+
     is_ours = is_for_class(service, rules.load_balancer_class, only_class=rules.only_class)
     is_ours = is_ours and BY_DHCP not in map(str.strip, request.split(","))
     inherited = shown if is_ours and not given else ()
-    asked, asked_badly = _asked(where, request, given or inherited) if is_ours else ((), "")
+    asked, request_problem = _asked(where, request, given or inherited) if is_ours else ((), "")
     in_use = read_addresses(as_text(condition_of(service, IN_USE).get("message")).split(","))
     return Claim(
         key=key_of(service),
@@ -206,8 +204,8 @@ def read_claim(service: JsonObject, rules: Rules) -> Claim:
         pool=find_annotation(service, ASKED_POOL)[1],
         sharing_key=find_annotation(service, SHARING_KEY)[1],
         asked=asked,
-        asked_badly=asked_badly,
-        pinned=tuple(read_addresses(request.split(",")[:MAX_ADDRESSES])),
+        request_problem=request_problem,
+        requested=tuple(read_addresses(request.split(",")[:MAX_ADDRESSES])),
         given=given,
         inherited=inherited,
         in_use=tuple(address for address in in_use if address in given and address not in shown),
@@ -221,6 +219,20 @@ def read_claim(service: JsonObject, rules: Rules) -> Claim:
         finalizers=tuple(texts(metadata, "finalizers")),
         conditions=conditions,
     )
+
+
+def _find_request(service: JsonObject, annotation: str, written: tuple[str, ...]) -> tuple[str, str]:
+    """Return the name and the text of the field in which a user requests addresses. The text is "" if there is none.
+
+    :param annotation: the value of the annotation `ADDRESSES`.
+    :param written: the fields that kubevip wrote itself, which are therefore no request.
+    """
+    if annotation and ADDRESSES not in written:
+        return f"annotation {ADDRESSES}", annotation
+    name, request = find_annotation(service, ASKED_ADDRESSES)
+    if request or SPECIFIED in written:
+        return f"annotation {name}", request
+    return SPECIFIED, as_text(inner(service, "spec").get("loadBalancerIP")).strip()
 
 
 def show_addresses(addresses: tuple[IPAddress, ...]) -> str:

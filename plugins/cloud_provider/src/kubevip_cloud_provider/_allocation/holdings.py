@@ -1,4 +1,9 @@
-"""Records the users of each address, and decides whether a Service may share it."""
+"""Records who uses each address, and decides whether a Kubernetes Service may share an address with other Services.
+
+The allocator keeps one `Holdings` for the cluster. A `Claim` is the summary of one Service, and a `Key` is its
+namespace and name. Two Services can share an address if their ports differ and sharing is enabled: for example, both
+have the same sharing key (the annotation `allow-shared-ip`), or their namespace has `allow-share-NAMESPACE: true`.
+"""
 
 from __future__ import annotations
 
@@ -32,9 +37,9 @@ class Holdings:
     def __init__(self) -> None:
         self.space = Space()
         self._services: dict[IPAddress, dict[Key, Claim]] = {}
-        self._others: dict[IPAddress, dict[str, None]] = {}
-        self._external: Counter[IPAddress] = Counter()
-        self._of_namespace: dict[tuple[str, int], dict[IPAddress, None]] = {}
+        self._others: dict[IPAddress, dict[str, None]] = {}  # users such as "node n1", as an ordered set
+        self._external: Counter[IPAddress] = Counter()  # how many Services list each address in `externalIPs`
+        self._of_namespace: dict[tuple[str, int], dict[IPAddress, None]] = {}  # by namespace and IP version
         self._of_sharing_key: dict[tuple[str, str], dict[tuple[IPAddress, Key], None]] = {}  # by namespace and key
 
     def taken(self) -> Iterable[IPAddress]:
@@ -58,7 +63,8 @@ class Holdings:
     def add(self, address: IPAddress, claim: Claim) -> None:
         """Note that a Service has an address, or has it with other ports than before."""
         self.space.take_address(address)
-        if (before := self.services(address).get(claim.key)) is not None:
+        before = self.services(address).get(claim.key)
+        if before is not None:
             self._forget_sharing_key(address, before)
         if claim.sharing_key:
             self._of_sharing_key.setdefault((claim.namespace, claim.sharing_key), {})[address, claim.key] = None
@@ -69,11 +75,12 @@ class Holdings:
         """Note that a Service does not have an address any more."""
         users = self._services[address]
         self._forget_sharing_key(address, users.pop(key))
-        if not any(namespace == key[0] for namespace, _ in users):
-            addresses = self._of_namespace[key[0], address.version]
+        namespace, _ = key
+        if not any(other.namespace == namespace for other in users.values()):
+            addresses = self._of_namespace[namespace, address.version]
             del addresses[address]
             if not addresses:
-                del self._of_namespace[key[0], address.version]
+                del self._of_namespace[namespace, address.version]
         if not users:
             del self._services[address]
             self._release(address)
@@ -112,7 +119,8 @@ class Holdings:
 
     def first_free(self, pool: Pool, version: int) -> IPAddress | None:
         """Return the address that a pool gives next; None: it is full."""
-        if (found := self.space.first_free(pool.usable, version)) is not None:
+        found = self.space.first_free(pool.usable, version)
+        if found is not None:
             return found
         external_only = (it for it in self._external if it not in self._services and it not in self._others)
         return next((it for it in external_only if it.version == version and pool.offers(it)), None)
@@ -127,20 +135,26 @@ class Holdings:
 
     def why_not(self, claim: Claim, address: IPAddress, pools: Pools) -> str:
         """Return why a Service that does not have an address cannot get it, "" if it can."""
-        if user := self.other_user(address):
+        user = self.other_user(address)
+        if user:
             return f"{address} is in use by {user}"
         for key, other in self.services(address).items():
             if key == claim.key:
                 continue
             user = f"Service {other.name}"
-            if why := _why_not_agreed(claim, other, address, pools):
+            why = _why_not_agreed(claim, other, address, pools)
+            if why:
                 return f"{address} is in use by {user}{why}"
-            if why := _why_incompatible(claim, other, pools.interface_of(key[0])):
+            why = _why_incompatible(claim, other, pools.interface_of(other.namespace))
+            if why:
                 return f"{address} is in use by {user}, {why}"
         return ""
 
     def shareable(self, claim: Claim, pool: Pool, pools: Pools, version: int, *, is_full: bool) -> IPAddress | None:
-        """Return an address of `pool` that Services of the claim's namespace have, and that the claim can share."""
+        """Return an address of `pool` that the Service can share with others in its namespace, or None.
+
+        :param is_full: the pool has no free address, so try all addresses instead of only the newest.
+        """
         namespace = claim.namespace
         known: Iterable[IPAddress] = ()
         if claim.sharing_key:
@@ -173,10 +187,10 @@ def _why_not_agreed(claim: Claim, other: Claim, address: IPAddress, pools: Pools
     namespace = claim.namespace
     has_key = bool(claim.sharing_key) and claim.sharing_key == other.sharing_key
     if other.namespace != namespace:
-        if has_key and address in claim.pinned:
+        if has_key and address in claim.requested:
             return ""
         return ", of another namespace" + ("; both need the same allow-shared-ip" if claim.sharing_key else "")
-    if has_key or (address in claim.asked and address in other.pinned):
+    if has_key or (address in claim.asked and address in other.requested):
         return ""
     if claim.sharing_key or other.sharing_key:
         return "; both need the same allow-shared-ip"
@@ -188,7 +202,8 @@ def _why_incompatible(claim: Claim, other: Claim, interface: str) -> str:
 
     :param interface: the interface of Services that name none.
     """
-    if both := sorted(set(claim.ports) & set(other.ports)):
+    both = sorted(set(claim.ports) & set(other.ports))
+    if both:
         protocol, number = both[0]
         return f"which has port {number}/{protocol}, too"
     has_same_pods = claim.namespace == other.namespace and claim.selector and claim.selector == other.selector

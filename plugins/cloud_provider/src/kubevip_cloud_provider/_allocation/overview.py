@@ -1,4 +1,8 @@
-"""Sums up the pools: how much of each is in use, and by which Services. No I/O."""
+"""Computes the report of `kubevip pools`: how much of each address pool is in use, and by which Services. No I/O.
+
+The command loads the cluster into an `Allocator`, which assigns pool addresses to Kubernetes Services. Its decisions
+are only reported here, and never written. A `Claim` is the summary of one Service.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +22,7 @@ if TYPE_CHECKING:
     from kubevip_cloud_provider._allocation.claim import Claim
     from kubevip_k8s.pools import AddressRange, Pool
 
-_UNSEEN = "no cloud provider has looked at it yet"
+_NOT_DECIDED_YET = "no cloud provider has looked at it yet"
 
 
 @frozen(kw_only=True)
@@ -103,6 +107,7 @@ def overview(allocator: Allocator) -> Overview:
 
 
 def _changes(allocator: Allocator) -> Iterator[Renumbering]:
+    """Yield each Service that would lose an address if a cloud provider ran now."""
     decided = {it.claim.key: it for it in allocator.settle(sys.maxsize)}
     for _, outcome in sorted(decided.items()):
         claim = outcome.claim
@@ -114,15 +119,19 @@ def _changes(allocator: Allocator) -> Iterator[Renumbering]:
 
 def _differences(allocator: Allocator, claims: list[Claim]) -> Iterator[str]:
     """Yield the "Differences" of docs/how-to/migrate/from-metallb.md that concern this cluster."""
-    if not (pools := [it for it in allocator.pools.pools.values() if it.is_of_metallb]):
+    pools = [it for it in allocator.pools.pools.values() if it.is_of_metallb]
+    if not pools:
         return
     yield "kubevip writes no status of MetalLB's objects, and its metrics have other names"
-    if served := [it for it in claims if it.is_served and it.current]:
+    served = [it for it in claims if it.is_served and it.current]
+    if served:
         yield "a Service keeps its address when its pool shrinks or goes; name another pool or address to move it"
-    if sharers := [it.name for it in served if any(len(allocator.holdings.services(own)) > 1 for own in it.current)]:
+    sharers = [it.name for it in served if any(len(allocator.holdings.services(own)) > 1 for own in it.current)]
+    if sharers:
         yield f"these go on sharing when their key, policy or selector changes: {list_some(sharers)}"
-    if halves := [it.name for it in served if len(it.current) < len(it.versions)]:
-        yield f"these keep their one address if they turn to RequireDualStack: {list_some(halves)}"
+    with_one_family = [it.name for it in served if len(it.current) < len(it.versions)]
+    if with_one_family:
+        yield f"these keep their one address if they turn to RequireDualStack: {list_some(with_one_family)}"
     advertisements = [it for pool in pools for it in pool.advertisements]
     if any(it.route is None for it in advertisements):
         yield "an address does not return to a node that is back, unless preferredNodeSelectors ask for that"
@@ -135,6 +144,7 @@ def _has(pool: Pool, address: IPAddress) -> bool:
 
 
 def _count(taken: list[int], found: AddressRange) -> int:
+    """Return how many addresses of the sorted list `taken` lie in the range `found`."""
     return bisect_right(taken, int(found.last)) - bisect_left(taken, int(found.first))
 
 
@@ -145,4 +155,4 @@ def _by_address(use: Use) -> tuple[int, int, str]:
 def _waiting(claims: list[Claim]) -> Iterator[tuple[Claim, str]]:
     for claim in claims:
         if claim.is_served and not claim.current:
-            yield claim, str(claim.condition.get("message") or _UNSEEN)
+            yield claim, str(claim.condition.get("message") or _NOT_DECIDED_YET)

@@ -1,9 +1,9 @@
-"""Makes the patch that writes a decision into its Service.
+"""Builds the patch that writes the allocator's decision (an `Outcome`) into a Kubernetes Service. No I/O.
 
-No I/O. It is a patch of `services/status`, which may change annotations and finalizers, too, but not the specification;
-Kubernetes' own service controller writes its finalizer that way. The patch names the version of the Service that it was
-made from, so that the server refuses one that is out of date. It never changes an annotation that a user wrote, and
-adds no finalizer: a Service can be deleted while kubevip is away.
+The patch goes to `services/status`, which can also change annotations and finalizers, but not the spec. It includes the
+resourceVersion that the decision was based on, so the API server refuses it if the Service has changed since. The patch
+never changes an annotation that a user wrote. It adds no finalizer, so a Service can be deleted while kubevip is not
+running.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from kubevip_k8s import JsonObject
 
 #: The server takes 32768 characters of a condition's message.
-_LONGEST_MESSAGE = 1000
+_MAX_MESSAGE_LENGTH = 1000
 
 
 def service_patch(outcome: Outcome, *, now: str, annotates: bool = False) -> JsonObject | None:
@@ -32,12 +32,15 @@ def service_patch(outcome: Outcome, *, now: str, annotates: bool = False) -> Jso
     claim = outcome.claim
     metadata: dict[str, object] = {}
     status: dict[str, object] = {}
-    if (finalizers := _finalizers(outcome)) != claim.finalizers:
+    finalizers = _finalizers(outcome)
+    if finalizers != claim.finalizers:
         metadata["finalizers"] = list(finalizers) or None
     if not claim.is_deleted:
-        if annotations := _annotations(outcome, annotates=annotates):
+        annotations = _annotations(outcome, annotates=annotates)
+        if annotations:
             metadata["annotations"] = annotations
-        if (conditions := _conditions(outcome, now)) != claim.conditions:
+        conditions = _conditions(outcome, now)
+        if conditions != claim.conditions:
             status["conditions"] = [dict(it) for it in conditions] or None
     if not metadata and not status:
         return None
@@ -56,7 +59,8 @@ def _annotations(outcome: Outcome, *, annotates: bool) -> dict[str, str | None]:
         (INTERFACE, claim.named_interface, interface if is_named else ""),
         (POOL_INTERFACE, claim.pool_interface, "" if is_named else interface),
     ):
-        if value != wanted and (not value or name in (*claim.written, POOL_INTERFACE)):
+        is_from_user = bool(value) and name not in (*claim.written, POOL_INTERFACE)
+        if value != wanted and not is_from_user:
             changes[name] = wanted or None
     return changes
 
@@ -81,7 +85,7 @@ def _conditions(outcome: Outcome, now: str) -> tuple[JsonObject, ...]:
     if not claim.is_served:
         return others
     status, reason = ("True", "Allocated") if outcome.addresses else ("False", "Pending")
-    message = show_addresses(outcome.addresses) or outcome.problem[:_LONGEST_MESSAGE]
+    message = show_addresses(outcome.addresses) or outcome.problem[:_MAX_MESSAGE_LENGTH]
     if (before.get("status"), before.get("message")) == (status, message):
         return claim.conditions
     since = (before.get("status") == status and before.get("lastTransitionTime")) or now

@@ -1,4 +1,8 @@
-"""Remembers which Services wait for an address, the oldest first."""
+"""Remembers which Kubernetes Services wait for an address, so that the allocator can retry them when one is freed.
+
+A Service waits either for a specific address that it requested, or for any address of a full pool. In a pool's queue
+the oldest Service comes first. A `Claim` is the summary of one Service, and a `Key` is its namespace and name.
+"""
 
 from __future__ import annotations
 
@@ -12,8 +16,8 @@ if TYPE_CHECKING:
     from kubevip_cloud_provider._allocation.claim import Claim
     from kubevip_k8s import Key
 
-#: The goal of a Service that waits for any address: a pool and a family.
-Goal = tuple[str, int]
+#: The name of a pool and an IP version. Each such pair has its own queue.
+PoolFamily = tuple[str, int]
 
 
 class Waiting:
@@ -23,22 +27,22 @@ class Waiting:
     """
 
     def __init__(self) -> None:
-        self._queues: dict[Goal, list[tuple[tuple[str, Key], Key]]] = {}
-        self._queued: set[tuple[Goal, Key]] = set()  # a Service keeps its one place in a queue after `forget`
-        self._goals: dict[Key, set[Goal]] = {}
+        self._queues: dict[PoolFamily, list[tuple[tuple[str, Key], Key]]] = {}
+        self._queued: set[tuple[PoolFamily, Key]] = set()  # a Service keeps its one place in a queue after `forget`
+        self._families: dict[Key, set[PoolFamily]] = {}
         self._for_address: dict[IPAddress, dict[Key, None]] = {}
         self._addresses: dict[Key, tuple[IPAddress, ...]] = {}
 
     def __len__(self) -> int:
-        return len(self._goals.keys() | self._addresses.keys())
+        return len(self._families.keys() | self._addresses.keys())
 
     def wait_for_any(self, claim: Claim, pool: str, version: int) -> None:
         """Wait for an address of a pool."""
-        goal = pool, version
-        self._goals.setdefault(claim.key, set()).add(goal)
-        if (goal, claim.key) not in self._queued:
-            self._queued.add((goal, claim.key))
-            heappush(self._queues.setdefault(goal, []), (claim.rank, claim.key))
+        family = pool, version
+        self._families.setdefault(claim.key, set()).add(family)
+        if (family, claim.key) not in self._queued:
+            self._queued.add((family, claim.key))
+            heappush(self._queues.setdefault(family, []), (claim.age_order, claim.key))
 
     def wait_for(self, claim: Claim, addresses: tuple[IPAddress, ...]) -> None:
         """Wait for addresses that were asked for."""
@@ -48,7 +52,7 @@ class Waiting:
 
     def forget(self, key: Key) -> None:
         """Record that a Service no longer waits. Its entries stay in the queues, and are skipped later."""
-        self._goals.pop(key, None)
+        self._families.pop(key, None)
         for address in self._addresses.pop(key, ()):
             keys = self._for_address[address]
             del keys[key]
@@ -61,14 +65,14 @@ class Waiting:
 
     def waiting_in(self, namespace: str) -> Iterator[Key]:
         """Yield the Services of a namespace that wait for any address."""
-        return (key for key in tuple(self._goals) if key[0] == namespace)
+        return (key for key in tuple(self._families) if key[0] == namespace)
 
     def next(self, has_free: Callable[[str, int], bool]) -> Iterator[Key]:
         """Yield the oldest waiting Service of each pool that has a free address."""
-        for goal, queue in tuple(self._queues.items()):
-            while queue and goal not in self._goals.get(queue[0][1], ()):
-                self._queued.remove((goal, heappop(queue)[1]))
+        for family, queue in tuple(self._queues.items()):
+            while queue and family not in self._families.get(queue[0][1], ()):
+                self._queued.remove((family, heappop(queue)[1]))
             if not queue:
-                del self._queues[goal]
-            elif has_free(*goal):
+                del self._queues[family]
+            elif has_free(*family):
                 yield queue[0][1]

@@ -1,4 +1,15 @@
-"""Runs the cloud provider: watches the cluster, lets the allocator decide, and writes the results into Services."""
+"""Runs the cloud provider, the controller that gives Kubernetes Services of type LoadBalancer their addresses.
+
+It runs as an agent, a background task of the kubevip daemon. Each round has these steps:
+
+- `View` watches the cluster, and passes each change to the `Allocator`.
+- The `Allocator` decides on a batch of Services. Each decision is an `Outcome`.
+- `Reservations` records the new addresses in one ConfigMap. If another cloud provider has written that ConfigMap
+  meanwhile, the write raises `StaleView`, and this process reads the whole cluster again.
+- `ServiceWriter` patches the Services.
+
+If configured, `Lists` also records each namespace's addresses in a ConfigMap of that namespace, called its list.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +50,7 @@ GATHER_SECONDS = 0.02
 #: The interval of work that can wait: lists of namespaces, and Services that had changed when they were written to.
 CATCH_UP_SECONDS = 1.0
 FIRST_PAUSE_SECONDS = 0.5
-LONGEST_PAUSE_SECONDS = 30.0
+MAX_PAUSE_SECONDS = 30.0
 HEALTH_SECONDS = 1.0
 
 #: How often to check whether this process has replaced a kube-vip as the announcer of the Services.
@@ -71,10 +82,10 @@ class CloudProvider:
         self._services = ServiceWriter(api, self._events)
         self._allocator = Allocator()
         self._view: View | None = None
-        self._failure = ""
-        self._outdated: set[Key] = set()
-        self._retries = Retries(rng)
-        self._postponed: dict[Key, Outcome] = {}
+        self._failure = ""  # the last API error that affected all Services
+        self._outdated: set[Key] = set()  # Services that changed during our write, and need a new decision
+        self._retries = Retries(rng)  # schedules new attempts for Services whose write was refused
+        self._postponed: dict[Key, Outcome] = {}  # the newest decision for each Service in `_retries`
 
     @property
     def problem(self) -> str:
@@ -94,7 +105,7 @@ class CloudProvider:
 
     async def run(self, report: Callable[[Health], None]) -> None:
         """Give addresses, until cancelled."""
-        backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
+        backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
         async with create_task_group() as tg:
             tg.start_soon(self._events.run)
             tg.start_soon(self._report, report)
@@ -113,7 +124,10 @@ class CloudProvider:
                 await sleep(FIRST_PAUSE_SECONDS * self._rng.random())
 
     async def _annotates(self) -> bool:
-        """Return whether a kube-vip may wait for its annotations."""
+        """Return whether to write the allocated addresses into kube-vip's annotation as well.
+
+        During a migration, kube-vip may still announce the Services, and it reads their addresses only from there.
+        """
         if self._config.annotate is not None or self._status is None:
             return bool(self._config.annotate)
         services = fields.objects(await self._status(), "services")
@@ -121,7 +135,7 @@ class CloudProvider:
         # A source without `detail` has not opened yet, so it may still have to wait for a kube-vip.
         return all(fields.inner(it, "detail").get("waits_for_kube_vip", not it.get("detail")) for it in sources)
 
-    async def _end_with_kube_vip(self, serving: CancelScope) -> None:
+    async def _cancel_when_kube_vip_is_gone(self, serving: CancelScope) -> None:
         """Cancel `serving` when the annotations are no longer needed: this process announces the Services now."""
         while await self._annotates():
             await sleep(KUBE_VIP_SECONDS)
@@ -136,7 +150,7 @@ class CloudProvider:
         why = "no kube-vip needs its annotations any more"
         async with create_task_group() as tg:
             if self._services.annotates and self._config.annotate is None:
-                tg.start_soon(self._end_with_kube_vip, tg.cancel_scope)
+                tg.start_soon(self._cancel_when_kube_vip_is_gone, tg.cancel_scope)
             tg.start_soon(view.run)
             tg.start_soon(self._retries.run, partial(self._write_again, lists))
             tg.start_soon(self._catch_up, view, lists, allocator)
@@ -150,9 +164,9 @@ class CloudProvider:
     async def _allocate_forever(self, view: View, lists: Lists, allocator: Allocator) -> None:
         """Decide and write after each change.
 
-        :raises Overtaken: another provider gives addresses, too.
+        :raises StaleView: another provider gives addresses, too.
         """
-        backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
+        backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
         while True:
             await view.changed.wait()
             await sleep(GATHER_SECONDS)
@@ -180,13 +194,13 @@ class CloudProvider:
 
         :raises ApiError: the server fails for all lists.
         """
-        while self._config.entries and view.shrunk:
-            namespace = view.shrunk.pop()
+        while self._config.entries and view.lists_with_freed_address:
+            namespace = view.lists_with_freed_address.pop()
             try:
                 await lists.write(namespace)
             except ApiError as error:
                 if not may_concern_one_object(error):  # else one namespace would stop all; `_catch_up` tries again
-                    view.shrunk.add(namespace)
+                    view.lists_with_freed_address.add(namespace)
                     raise
 
     async def _write(self, outcomes: list[Outcome], lists: Lists) -> None:
@@ -219,6 +233,7 @@ class CloudProvider:
             raise errors[0]
 
     async def _write_again(self, lists: Lists, key: Key) -> None:
+        """Retry a refused write. If a newer decision arrived during the write, have the Service decided again."""
         outcome = self._postponed[key]
         await self._write_one(outcome, lists)
         if self._postponed.pop(key) is not outcome:
@@ -227,7 +242,7 @@ class CloudProvider:
     async def _write_one(self, outcome: Outcome, lists: Lists) -> None:
         claim = outcome.claim
         if self._config.entries and claim.given and outcome.addresses != claim.given:
-            # an address that is to be free must be gone from the list before: else two namespaces would hold it
+            # Remove the old address from the list before it is freed, or two namespaces could list the same address.
             await lists.write(claim.namespace)
         if not await self._services.write(outcome):
             self._outdated.add(claim.key)
@@ -241,13 +256,13 @@ class CloudProvider:
             while self._outdated:
                 allocator.reconsider(self._outdated.pop())
                 view.changed.set()
-            for namespace in tuple(view.dirty) if self._config.entries and view.is_loaded else ():
-                view.dirty.discard(namespace)
+            for namespace in tuple(view.outdated_lists) if self._config.entries and view.is_loaded else ():
+                view.outdated_lists.discard(namespace)
                 try:
                     await lists.write(namespace)
                 except ApiError as error:
                     log.debug("list of namespace %s: %s", namespace, error)
-                    view.dirty.add(namespace)
+                    view.outdated_lists.add(namespace)
 
     def _note_failure(self, error: ApiError | None) -> None:
         if error is not None and str(error) != self._failure:
@@ -272,7 +287,8 @@ class CloudProvider:
     def _report_problem(self, problem: Problem) -> None:
         """Log a problem of the pools, and send it as an Event about its object."""
         log.warning("%s", problem)
-        if (about := self._allocator.pools.objects.get(owner := problem.place.file)) is not None:
+        about = self._allocator.pools.objects.get(owner := problem.place.file)
+        if about is not None:
             reason = "Ignored" if problem.severity is Severity.WARNING else "Refused"
             note = str(problem).removeprefix(f"{owner}: ")
             self._events.send(Notice(about=about, kind=fields.text(about, "kind"), reason=reason, note=note))

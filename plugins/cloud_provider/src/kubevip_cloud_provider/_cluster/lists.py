@@ -1,4 +1,8 @@
-"""Writes the list of each namespace's addresses into its ConfigMap."""
+"""Writes the addresses of each namespace's Services into that namespace's ConfigMap `plndr`, called its list.
+
+A kubevip that serves a single namespace reads the list instead of the Services. The cloud provider calls `Lists.write`
+when the allocator's decisions change. `View` has the cached ConfigMaps, which can lag behind our own writes.
+"""
 
 from __future__ import annotations
 
@@ -60,6 +64,7 @@ class Lists:
                 self._locks.pop(namespace, None)
 
     async def _write(self, namespace: str) -> None:
+        """Bring one list up to date. After a conflict with another writer, read the ConfigMap again and retry."""
         config_map: JsonObject | None = self._view.lists.get((namespace, NAME))
         if self._written.get(namespace) == version_of(config_map):
             del self._written[namespace]

@@ -70,7 +70,7 @@ class Reservations:
         """Reserve addresses; return when the server has stored the reservation.
 
         :param reserved: all addresses that this process has given and not yet seen in the cluster.
-        :raises Overtaken: another provider has written, or the outcome is unknown.
+        :raises StaleView: another provider has written, or the outcome is unknown.
         :raises ApiError: the server refuses for another reason; nothing is reserved.
         """
         text = json.dumps({uid: [str(address) for address in addresses] for uid, addresses in reserved.items()})

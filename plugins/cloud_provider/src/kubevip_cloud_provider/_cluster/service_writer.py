@@ -1,4 +1,8 @@
-"""Writes outcomes into Services, and sends Events about them."""
+"""Writes the allocator's decisions into Kubernetes Services, and reports them in the log and as Events.
+
+An `Outcome` is one decision: the addresses that a Service should have, or the reason why it gets none. Its `claim` is
+the summary of the Service as it was before the decision.
+"""
 
 from __future__ import annotations
 
@@ -84,7 +88,7 @@ class ServiceWriter:
             log.info("Service %s: took back %s", claim.name, show_addresses(claim.given))
         if outcome.is_new_problem:
             log.warning("Service %s: %s", claim.name, outcome.problem)
-            reason = "AddressRefused" if claim.asked or claim.asked_badly else "AddressPending"
+            reason = "AddressRefused" if claim.asked or claim.request_problem else "AddressPending"
             self._send_event(outcome, reason, outcome.problem, is_warning=True)
 
     def _send_event(self, outcome: Outcome, reason: str, note: str, *, is_warning: bool) -> None:

@@ -1,4 +1,9 @@
-"""Feeds the allocator with the cluster's Services, pools, and addresses of nodes."""
+"""Watches the cluster's Services, Nodes and address pools, and passes each change to the allocator.
+
+The allocator decides which Service gets which address; it sees each Service as a `Claim`. A `Reflector` keeps a local
+copy of one kind of object up to date. A namespace's "list" is the optional ConfigMap `plndr`, in which the cloud
+provider records the addresses of that namespace's Services.
+"""
 
 from __future__ import annotations
 
@@ -41,21 +46,22 @@ SKIP_SECONDS = 300.0
 
 
 class View:
-    """Cached copies of the objects that the allocator needs. It gets the complete lists first, then each change.
+    """Cached copies of the objects that the allocator needs. The allocator gets all objects first, then each change.
 
-    Every change sets `changed`; the task that waits for it replaces it with a new event. `dirty` has the namespaces
-    whose list of addresses may be out of date. `shrunk` has those whose list may still contain a freed address.
+    Every change sets `changed`; the task that waits for it replaces it with a new event.
     """
 
     def __init__(self, api: Api, config: CloudProviderConfig, allocator: Allocator, rng: Random) -> None:
         self.changed = Event()
-        self.dirty: set[str] = set()
-        self.shrunk: set[str] = set()
+        self.outdated_lists: set[str] = set()
+        """The namespaces whose list may have to be written again."""
+        self.lists_with_freed_address: set[str] = set()
+        """The namespaces whose list may still contain the address of a deleted Service."""
         self._config = config
         self._allocator = allocator
         self.is_loaded = False
         """Whether the allocator has all objects."""
-        self._is_loading = False
+        self._passes_changes = False  # true from the start of `_load_all` on; earlier changes need not be passed on
         self._listed_before: dict[str, tuple[IPAddress, ...]] = {}
         self._services = Reflector(api, SERVICES, keep=partial(read_claim, rules=config.rules), rng=rng)
         self._nodes = Reflector(api, NODES, keep=_addresses_of_node, rng=rng)
@@ -97,19 +103,20 @@ class View:
 
     async def _load_all(self) -> None:
         """Give the allocator all objects before its first decision, and each change from now on."""
-        self._is_loading = True
+        self._passes_changes = True
         for config_map in self.lists.values():
             self._listed_before |= entries.addresses_in(config_map)
         for (_, name), addresses in self._nodes.objects.items():
             self._allocator.set_node(name, addresses)
         for at, key in enumerate(tuple(self._services.objects)):
-            if (claim := self._services.objects.get(key)) is not None:  # else it was deleted meanwhile
+            claim = self._services.objects.get(key)
+            if claim is not None:  # else it was deleted meanwhile
                 self._set_claim(key, claim)
             if at % SLICE == SLICE - 1:
                 await checkpoint()
         self.is_loaded = True
-        self.dirty.update(namespace for namespace, _ in self.lists)
-        self.shrunk |= self.dirty
+        self.outdated_lists.update(namespace for namespace, _ in self.lists)
+        self.lists_with_freed_address |= self.outdated_lists
         self.changed.set()
 
     def _set_claim(self, key: Key, claim: Claim) -> None:
@@ -117,28 +124,29 @@ class View:
         if claim.given:
             self._listed_before.pop(claim.uid, None)
         elif before := self._listed_before.get(claim.uid):
-            claim = evolve(claim, before=before)
-        if claim.in_use and claim.interface not in ("", "auto", self._allocator.pools.interface_of(key[0])):
-            claim = evolve(claim, in_use=())  # a Pod behind the interface could answer for every address of the pool
+            claim = evolve(claim, listed_before=before)
+        if claim.in_use and claim.interface not in ("", "auto", self._allocator.pools.interface_of(claim.namespace)):
+            # Ignore a conflict on an interface that the user chose: a Pod there could answer for the whole pool.
+            claim = evolve(claim, in_use=())
         for address in claim.in_use:
             self._allocator.skip_address(address, until=current_time() + SKIP_SECONDS)
         self._allocator.set_claim(key, claim)
         if claim.is_ours or claim.given:
-            self.dirty.add(key[0])
+            self.outdated_lists.add(claim.namespace)
 
     def _on_services(self, changes: Sequence[Change[Claim]]) -> None:
-        for change in changes if self._is_loading else ():
+        for change in changes if self._passes_changes else ():
             if change.kind is ChangeKind.DELETED:
                 self._allocator.set_claim(change.key, None)
-                self.dirty.add(change.key[0])
+                self.outdated_lists.add(change.key[0])
                 if change.object.current:
-                    self.shrunk.add(change.key[0])
+                    self.lists_with_freed_address.add(change.key[0])
             else:
                 self._set_claim(change.key, change.object)
         self.changed.set()
 
     def _on_nodes(self, changes: Sequence[Change[tuple[IPAddress, ...]]]) -> None:
-        for change in changes if self._is_loading else ():
+        for change in changes if self._passes_changes else ():
             addresses = () if change.kind is ChangeKind.DELETED else change.object
             self._allocator.set_node(change.key[1], addresses)
         self.changed.set()
@@ -149,8 +157,8 @@ class View:
         self.changed.set()
 
     def _on_lists(self, changes: Sequence[Change[JsonObject]]) -> None:
-        if self._is_loading:
-            self.dirty.update(change.key[0] for change in changes)
+        if self._passes_changes:
+            self.outdated_lists.update(change.key[0] for change in changes)
 
 
 def _addresses_of_node(node: JsonObject) -> tuple[IPAddress, ...]:

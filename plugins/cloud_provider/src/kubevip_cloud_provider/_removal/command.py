@@ -1,4 +1,9 @@
-"""`kubevip uninstall`: asks the API server, so it works wherever there is an administrator's kubeconfig."""
+"""`kubevip uninstall` removes what kubevip has left in a Kubernetes cluster after its manifest was deleted.
+
+These traces are the fields that kubevip wrote into Services, its Leases, and its entries in each namespace's ConfigMap
+of addresses. The module `traces` recognizes them, and this module sends the requests. The command needs no daemon, only
+an administrator's kubeconfig.
+"""
 
 from __future__ import annotations
 
@@ -76,7 +81,7 @@ def run_uninstall(args: argparse.Namespace) -> int:
 
 
 class Removal:
-    """One pass over a cluster. It can be repeated, and an object that the server refuses stops no other."""
+    """One pass over a cluster. It is safe to repeat, and continues if the server refuses to change an object."""
 
     def __init__(self, api: Api, *, keeps_addresses: bool, is_dry: bool) -> None:
         self._api = api
@@ -109,7 +114,8 @@ class Removal:
             (_ROLES, "app.kubernetes.io/name=kubevip"),
             (PODS, _FOR_SERVICES),
         ):
-            if found := await self._list(resource, labelSelector=selector):
+            found = await self._list(resource, labelSelector=selector)
+            if found:
                 raise KubevipError(
                     f"{_name(resource, found[0])} is still there; first delete kubevip's manifest or chart, and wait "
                     "until its Pods have ended"
@@ -132,7 +138,8 @@ class Removal:
                 timeout_seconds=REQUEST_SECONDS,
                 each=lambda item: found.append(as_mapping(item)),
             )
-            if not (token := text(page, "metadata", "continue")):
+            token = text(page, "metadata", "continue")
+            if not token:
                 return found
             query["continue"] = token
 
@@ -145,7 +152,8 @@ class Removal:
         for attempt in range(1, MAX_ATTEMPTS + 1):
             try:
                 now = found if attempt == 1 else await self._api.request("GET", path, timeout_seconds=REQUEST_SECONDS)
-                if done := await clean(now):
+                done = await clean(now)
+                if done:
                     self._changed += 1
                     print(f"{name}: {'would be ' if self._is_dry else ''}{done}")
             except NotFound:
@@ -163,7 +171,8 @@ class Removal:
         if not self._keeps_addresses and (patch := traces.spec_patch(service)) is not None:
             service = await self._patch(SERVICES.path(*key), patch) or service
             is_changed = True
-        if (patch := traces.status_patch(service, keeps_addresses=self._keeps_addresses)) is not None:
+        patch = traces.status_patch(service, keeps_addresses=self._keeps_addresses)
+        if patch is not None:
             await self._patch(SERVICES.path(*key, "status"), patch)
         return "cleaned" if is_changed or patch is not None else ""
 
@@ -174,7 +183,8 @@ class Removal:
         return "deleted"
 
     async def _clean_list(self, config_map: JsonObject) -> str:
-        if (patch := traces.list_patch(config_map)) is None:
+        patch = traces.list_patch(config_map)
+        if patch is None:
             return ""
         if traces.is_all_ours(config_map) and not text(patch, "data", entries.KEY):
             await self._delete(CONFIG_MAPS, config_map)

@@ -1,6 +1,7 @@
-"""Finds kubevip's traces in an object of a cluster, and makes the patches that remove them. Pure.
+"""Finds what kubevip has written into a Service, Lease or ConfigMap, and builds the patches that remove it. No I/O.
 
-Each patch names the version that it was made from. Fields that a user or another program wrote stay as they are.
+`kubevip uninstall` sends these patches. Each patch includes the object's resourceVersion, so the API server refuses it
+if the object has changed since. Fields that a user or another program wrote stay as they are.
 """
 
 from __future__ import annotations
