@@ -1,4 +1,7 @@
-"""The paths that each Kubernetes installer uses on a control-plane node."""
+"""The paths that each Kubernetes installer, such as kubeadm or k3s, uses on a control-plane node.
+
+kubevip needs them to find the cluster's certificates, and to tell the user where a static Pod's file belongs.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Asks the API server of this node whether it is ready, over a new TLS connection each time."""
+"""The health check `apiserver`: asks this node's Kubernetes API server whether it is ready.
+
+kubevip uses the result to move the control plane's virtual IP away from a node whose API server is down. Each check
+opens a new TLS connection.
+"""
 
 from __future__ import annotations
 

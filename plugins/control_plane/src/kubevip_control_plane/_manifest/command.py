@@ -1,4 +1,9 @@
-"""`kubevip manifest ...`: prints YAML for kubectl or for the static Pod directory. It contacts no server."""
+"""`kubevip manifest KIND` prints YAML that runs kubevip in Kubernetes, for kubectl or for the static Pod directory.
+
+`configure` defines the options of each kind, `read_options` validates them, and `run` prints the objects. The command
+contacts no server. Installers that were written for kube-vip, the program that kubevip replaces, call this command with
+kube-vip's flags; such a call is passed on to `kubevip manager --manifest`.
+"""
 
 from __future__ import annotations
 
@@ -52,52 +57,59 @@ _DEFAULT_ELECTIONS: Mapping[str, ElectionKind] = {
 }
 #: Every kube-vip manifest needs one of these flags and this command has none of them, so they identify kube-vip's
 #: syntax.
-_FLAGS = ("--controlplane", "--arp", "--bgp", "--table", "--wireguard", "--inCluster", "--leaderElection")
+_KUBE_VIP_FLAGS = ("--controlplane", "--arp", "--bgp", "--table", "--wireguard", "--inCluster", "--leaderElection")
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Add the kinds of manifest and their options."""
     kinds = parser.add_subparsers(dest="kind", required=True, metavar="KIND", parser_class=KindParser)
     for kind, purpose in _PURPOSES.items():
-        it = kinds.add_parser(kind, help=purpose, description=f"{purpose[0].upper()}{purpose[1:]}.")
-        _add_common(it, kind)
+        kind_parser = kinds.add_parser(kind, help=purpose, description=f"{purpose[0].upper()}{purpose[1:]}.")
+        _add_common(kind_parser, kind)
         if kind == "rbac":
-            _add_policy(it)
+            _add_policy(kind_parser)
         elif kind == "deployment":
-            it.add_argument(
-                "--configmap",
-                metavar="NAME",
-                default="plndr",
-                help="the ConfigMap that lists the addresses to serve (default: plndr)",
-            )
-            it.add_argument(
-                "--replicas",
-                metavar="N",
-                type=int,
-                default=3,
-                help="the number of Pods; each Pod runs on a different node (default: 3)",
-            )
-            _add_interface(it)
+            _add_deployment(kind_parser)
         else:
-            _add_metrics(it)
-            _add_cluster(it)
-            add_options(it, is_static=kind == "pod")
-            it.epilog = _KUBE_VIP_HELP
+            _add_metrics(kind_parser)
+            _add_cluster(kind_parser)
+            add_options(kind_parser, is_static=kind == "pod")
+            kind_parser.epilog = _KUBE_VIP_HELP
         if kind == "pod":
-            _add_vip(it)
-            _add_interface(it)
-            purpose = (
-                "use this on the first control plane node only; that node holds the virtual IP alone until other nodes "
-                "join"
-            )
-            it.add_argument("--first", action="store_true", help=purpose)
-            purpose = (
-                "the private key from which the nodes derive their raft certificates; all control plane nodes must "
-                "have this file, and no other machine (default: the key of the cluster's CA)"
-            )
-            it.add_argument("--shared-key", metavar="FILE", help=purpose)
+            _add_static_pod(kind_parser)
         if kind == "daemonset":
-            _add_addresses(it)
+            _add_daemonset(kind_parser)
+
+
+def _add_deployment(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--configmap",
+        metavar="NAME",
+        default="plndr",
+        help="the ConfigMap that lists the addresses to serve (default: plndr)",
+    )
+    parser.add_argument(
+        "--replicas",
+        metavar="N",
+        type=int,
+        default=3,
+        help="the number of Pods; each Pod runs on a different node (default: 3)",
+    )
+    _add_interface(parser)
+
+
+def _add_static_pod(parser: argparse.ArgumentParser) -> None:
+    _add_vip(parser)
+    _add_interface(parser)
+    purpose = (
+        "use this on the first control plane node only; that node holds the virtual IP alone until other nodes join"
+    )
+    parser.add_argument("--first", action="store_true", help=purpose)
+    purpose = (
+        "the private key from which the nodes derive their raft certificates; all control plane nodes must "
+        "have this file, and no other machine (default: the key of the cluster's CA)"
+    )
+    parser.add_argument("--shared-key", metavar="FILE", help=purpose)
 
 
 def _add_common(parser: argparse.ArgumentParser, kind: str) -> None:
@@ -122,12 +134,12 @@ def _add_common(parser: argparse.ArgumentParser, kind: str) -> None:
             f"Kubernetes Lease; a Deployment must use k8s (default: {default}{with_bgp})"
         ),
     )
-    of_no_use = "has no effect, because RBAC objects name no image"
+    no_effect = "has no effect, because RBAC objects name no image"
     parser.add_argument(
         "--image",
         metavar="REFERENCE",
         default=DEFAULT_IMAGE,
-        help=of_no_use if kind == "rbac" else f"the container image to run (default: {DEFAULT_IMAGE})",
+        help=no_effect if kind == "rbac" else f"the container image to run (default: {DEFAULT_IMAGE})",
     )
 
 
@@ -192,7 +204,7 @@ def _add_vip(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def _add_addresses(parser: argparse.ArgumentParser) -> None:
+def _add_daemonset(parser: argparse.ArgumentParser) -> None:
     _add_vip(parser)
     _add_interface(parser)
     parser.add_argument(
@@ -265,7 +277,7 @@ def _add_addresses(parser: argparse.ArgumentParser) -> None:
     _add_policy(parser, ". With raft you need this option only while you switch from --election k8s")
 
 
-def _add_policy(parser: argparse.ArgumentParser, otherwise: str = "") -> None:
+def _add_policy(parser: argparse.ArgumentParser, local_policy_note: str = "") -> None:
     """Add the options that need extra permissions: which Services are served, and how."""
     parser.add_argument(
         "--pool",
@@ -309,7 +321,7 @@ def _add_policy(parser: argparse.ArgumentParser, otherwise: str = "") -> None:
     )
     purpose = "with --election k8s: also serve Services that have externalTrafficPolicy: Local"
     rights = "this permits kubevip to change all Leases in its namespace"
-    parser.add_argument("--local-policy", action="store_true", help=f"{purpose}; {rights}{otherwise}")
+    parser.add_argument("--local-policy", action="store_true", help=f"{purpose}; {rights}{local_policy_note}")
 
 
 def run(args: argparse.Namespace, client: Client) -> int:
@@ -326,23 +338,23 @@ def run(args: argparse.Namespace, client: Client) -> int:
         "rbac": objects.rbac,
     }
     try:
-        wanted = read_options(args)
+        options = read_options(args)
     except ValueError as error:
         print(f"kubevip manifest {args.kind}: {error}", file=sys.stderr)
         return USAGE_STATUS
     if args.kind == "pod":
         where = "each node that has an /etc/kubevip/config.yaml"
-        if wanted.election is ElectionKind.ANYCAST:
+        if options.election is ElectionKind.ANYCAST:
             where = "each node of the control plane"
-        elif wanted.vips:
-            where = "the first node of the control plane" if wanted.is_first else "a further node of the control plane"
-        print(f"# Put this file into {wanted.way.static_pods} of {where}.")
-    print(render(*make[args.kind](wanted)), end="")
+        elif options.vips:
+            where = "the first node of the control plane" if options.is_first else "a further node of the control plane"
+        print(f"# Put this file into {options.installer_paths.static_pods} of {where}.")
+    print(render(*make[args.kind](options)), end="")
     return 0
 
 
 def read_options(args: argparse.Namespace) -> ManifestOptions:
-    """Return the options that the arguments stand for.
+    """Validate the parsed arguments. Each kind of manifest has only some options, so the others get their defaults.
 
     :raises ValueError: naming the option and the remedy.
     """
@@ -353,8 +365,8 @@ def read_options(args: argparse.Namespace) -> ManifestOptions:
         raise ValueError("--balance: use it together with --services")
     routing = read_routing(args)
     interface = getattr(args, "interface", "auto")
-    usual = _DEFAULT_ELECTIONS[args.kind] if routing is None else ElectionKind.ANYCAST
-    election = ElectionKind(args.election) if args.election is not None else usual
+    default_election = _DEFAULT_ELECTIONS[args.kind] if routing is None else ElectionKind.ANYCAST
+    election = ElectionKind(args.election) if args.election is not None else default_election
     if args.kind == "deployment" and election is ElectionKind.RAFT:
         raise ValueError(
             "--election raft: leave it out, or print a daemonset or pod. The Pods of a Deployment run on any node, and "
@@ -465,7 +477,7 @@ class KindParser(argparse.ArgumentParser):
     ) -> Any:  # Any: argparse has several overloads
         """Parse the arguments, unless they have a flag of kube-vip or the program was called by that name."""
         given = list(sys.argv[1:] if args is None else args)
-        if os.path.basename(sys.argv[0]) == "kube-vip" or any(it.partition("=")[0] in _FLAGS for it in given):
+        if os.path.basename(sys.argv[0]) == "kube-vip" or any(it.partition("=")[0] in _KUBE_VIP_FLAGS for it in given):
             return argparse.Namespace(kube_vip_arguments=given), list[str]()
         return super().parse_known_args(given, namespace)
 

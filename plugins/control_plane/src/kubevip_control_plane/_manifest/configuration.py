@@ -1,4 +1,14 @@
-"""Generates the configuration inside a manifest: the API servers' virtual IPs, and the source for Services."""
+"""Generates the kubevip configuration file that `kubevip manifest` embeds in the Pod or DaemonSet that it prints.
+
+The command's options decide what the file contains: virtual IPs for the API servers (`--vip`), the addresses of
+Services of type LoadBalancer (`--services`), or both. Each top-level key of the file configures one kind of plugin:
+
+- `elections` choose the node that holds a group of addresses: by raft, by a Kubernetes Lease, or anycast (all nodes).
+- `sources` discover addresses at run time, here from the Services.
+- `announcers` make the network send an address's traffic to this node.
+- `agents` are background tasks, such as the cloud provider, which gives Services addresses from pools.
+- `observers` report the state, here as metrics.
+"""
 
 from __future__ import annotations
 
@@ -26,159 +36,179 @@ GROUP_SECRET = "kubevip-services"
 SERVICES_PORT = 10001
 
 
-def configuration(wanted: ManifestOptions) -> Json:
+def configuration(options: ManifestOptions) -> Json:
     """Return the configuration in the native format."""
-    written: Json = {"apiVersion": "kubevip/v1"}
-    if wanted.vips:
-        written |= _control_plane(wanted)
-    elif wanted.election is ElectionKind.ANYCAST:
-        written["elections"] = {"anycast": {}}
-    if wanted.vips and wanted.routing is not None:
-        written["announcers"] = {"bgp": wanted.routing.section()}
-    if wanted.finds_nodes:
+    config: Json = {"apiVersion": "kubevip/v1"}
+    if options.vips:
+        config |= _control_plane(options)
+    elif options.election is ElectionKind.ANYCAST:
+        config["elections"] = {"anycast": {}}
+    if options.vips and options.routing is not None:
+        config["announcers"] = {"bgp": options.routing.section()}
+    if options.finds_nodes:
         file = f"{STATE_DIRECTORY}/group.json"
-        written["elections"] = {"raft": {"groupFile": file, "port": SERVICES_PORT, **_timing(wanted)}}
-        written["agents"] = {"k8s-group": {"secret": f"{wanted.namespace}/{GROUP_SECRET}", "file": file}}
-    if wanted.is_services:
-        written["sources"] = {"k8s": _services(wanted)}
-    if wanted.gives_addresses or wanted.uses_dhcp:
-        _add_agents(written, wanted)
-    if wanted.metrics is not None:
-        written["observers"] = {"metrics": {"listen": wanted.metrics}}
-    return written
+        config["elections"] = {"raft": {"groupFile": file, "port": SERVICES_PORT, **_timing(options)}}
+        config["agents"] = {"k8s-group": {"secret": f"{options.namespace}/{GROUP_SECRET}", "file": file}}
+    if options.is_services:
+        config["sources"] = {"k8s": _services(options)}
+    if options.gives_addresses or options.uses_dhcp:
+        _add_agents(config, options)
+    if options.metrics is not None:
+        config["observers"] = {"metrics": {"listen": options.metrics}}
+    return config
 
 
-def _control_plane(wanted: ManifestOptions) -> Json:
+def _control_plane(options: ManifestOptions) -> Json:
     """Return the API servers' virtual IPs. They need no load balancer, because each server listens on all addresses."""
-    if wanted.finds_members:
-        found = {"first": True} if wanted.is_first else {}
-        election: Json = {"raft": {"join": str(wanted.vips[0]), **found, "pki": OWN_KEYS, **_timing(wanted)}}
-    elif wanted.election is ElectionKind.RAFT:
-        members = [{"name": name, "address": str(address)} for name, address in wanted.members]
-        election = {"raft": {"members": members, "pki": "/etc/kubevip-keys", **_timing(wanted)}}
-    elif wanted.election is ElectionKind.ANYCAST:
-        # A node without an API server must not keep the address: its kubelet, and `kubeadm join`, need the others.
-        election = {"anycast": {"whenUnfit": "withdraw"}}
-    else:
-        # controlPlane: reach the API neither through this virtual IP nor through the cluster IP, which depends on it.
-        election = {"k8s": {"lease": f"{wanted.namespace}/{CONTROL_PLANE_LEASE}", "controlPlane": True}}
-        if wanted.api_port != API_PORT:
-            election["k8s"] |= _own_server(wanted)
     # The timeout is the whole interval, because a busy API server answers late and a failover ends all its clients'
     # connections.
     check: Json = {"type": "apiserver", "timeout": "2s"}
-    if wanted.api_port != API_PORT:
-        check["port"] = wanted.api_port
+    if options.api_port != API_PORT:
+        check["port"] = options.api_port
     addresses = [
-        str(vip) if length is None else f"{vip}/{length}" for vip, length in zip_longest(wanted.vips, wanted.prefixes)
+        str(vip) if length is None else f"{vip}/{length}" for vip, length in zip_longest(options.vips, options.prefixes)
     ]
-    names = [f"api{index or ''}" for index in range(len(wanted.vips))]
-    announce = {} if wanted.routing is None else {"announce": list(_BY_BGP)}
+    names = [f"api{index or ''}" for index in range(len(options.vips))]
+    announce = {} if options.routing is None else {"announce": list(_BY_BGP)}
     return {
-        "elections": election,
-        "groups": {"api": {"election": wanted.election.value, "healthCheck": check}},
+        "elections": _control_plane_election(options),
+        "groups": {"api": {"election": options.election.value, "healthCheck": check}},
         "virtualIPs": [
-            {"name": name, "address": address, "interface": wanted.interface, "group": "api", **announce}
+            {"name": name, "address": address, "interface": options.interface, "group": "api", **announce}
             for name, address in zip(names, addresses, strict=True)
         ],
     }
 
 
-def _timing(wanted: ManifestOptions) -> Json:
-    return {} if wanted.timing is None else {"timing": wanted.timing}
+def _control_plane_election(options: ManifestOptions) -> Json:
+    """Return the `elections` section that chooses the holder of the API servers' virtual IPs."""
+    if options.finds_members:
+        first = {"first": True} if options.is_first else {}
+        return {"raft": {"join": str(options.vips[0]), **first, "pki": OWN_KEYS, **_timing(options)}}
+    if options.election is ElectionKind.RAFT:
+        members = [{"name": name, "address": str(address)} for name, address in options.members]
+        return {"raft": {"members": members, "pki": "/etc/kubevip-keys", **_timing(options)}}
+    if options.election is ElectionKind.ANYCAST:
+        # A node without an API server must not keep the address: its kubelet, and `kubeadm join`, need the other nodes.
+        return {"anycast": {"whenUnfit": "withdraw"}}
+
+    # controlPlane: reach the API neither through this virtual IP nor through the cluster IP, which depends on it.
+    election: Json = {"lease": f"{options.namespace}/{CONTROL_PLANE_LEASE}", "controlPlane": True}
+    if options.api_port != API_PORT:
+        election |= _own_server(options)
+    return {"k8s": election}
 
 
-def _add_agents(written: Json, wanted: ManifestOptions) -> None:
+def _timing(options: ManifestOptions) -> Json:
+    return {} if options.timing is None else {"timing": options.timing}
+
+
+def _add_agents(config: Json, options: ManifestOptions) -> None:
     """Add the agents that allocate addresses, and the agent that routes traffic past kube-proxy.
 
     With a Lease election, the allocating agents share the Lease of the Services. That Lease is then held before any
     Service exists, so the first Service does not have to wait for it.
     """
     name = "cloud-provider"
-    access = _own_server(wanted)
-    served = _class(wanted)
-    by = "raft"
-    if wanted.election is not ElectionKind.RAFT:
-        by = name
-        lease = SERVICES_LEASE if wanted.election is ElectionKind.K8S else PROVIDER_LEASE
-        election = {"type": "k8s", "lease": f"{wanted.namespace}/{lease}", **access}
-        written.setdefault("elections", {})[name] = election
-    written.setdefault("groups", {})[name] = {"election": by}
-    if wanted.uses_dhcp:
-        written.setdefault("agents", {})["dhcp"] = {"group": name, "interface": wanted.interface, **served, **access}
-    if not wanted.gives_addresses:
+    access = _own_server(options)
+    class_key = _class(options)
+    election_name = "raft"
+    if options.election is not ElectionKind.RAFT:
+        election_name = name
+        lease = SERVICES_LEASE if options.election is ElectionKind.K8S else PROVIDER_LEASE
+        election = {"type": "k8s", "lease": f"{options.namespace}/{lease}", **access}
+        config.setdefault("elections", {})[name] = election
+    config.setdefault("groups", {})[name] = {"election": election_name}
+    if options.uses_dhcp:
+        config.setdefault("agents", {})["dhcp"] = {"group": name, "interface": options.interface, **class_key, **access}
+    if not options.gives_addresses:
         return
-    pools = _pool_sources(wanted)
-    agent = {"group": name, "entries": wanted.has_namespace_lists, **pools, **served, **access}
-    written.setdefault("agents", {})[name] = agent
-    if wanted.is_balanced_by_kubevip:
-        written["agents"]["starboard"] = {**pools, **access}
+    pools = _pool_sources(options)
+    agent = {"group": name, "entries": options.has_namespace_lists, **pools, **class_key, **access}
+    config.setdefault("agents", {})[name] = agent
+    if options.is_balanced_by_kubevip:
+        # The agent `starboard` keeps kube-proxy from intercepting the traffic that kubevip balances itself.
+        config["agents"]["starboard"] = {**pools, **access}
 
 
-def _class(wanted: ManifestOptions) -> Json:
+def _class(options: ManifestOptions) -> Json:
     """Return the `loadBalancerClass` key. Like MetalLB, `--metallb` leaves kube-vip's class to a running kube-vip."""
-    name = wanted.load_balancer_class or (None if wanted.metallb is None else OWN_CLASS)
+    name = options.load_balancer_class or (None if options.metallb is None else OWN_CLASS)
     return {} if name is None else {"loadBalancerClass": name}
 
 
-def _pool_sources(wanted: ManifestOptions) -> Json:
+def _pool_sources(options: ManifestOptions) -> Json:
     """Return the keys that say in which namespaces the pools are."""
-    own = {} if wanted.namespace == "kube-system" else {"namespace": wanted.namespace}
-    return own if wanted.metallb is None else {**own, "metallb": wanted.metallb}
+    own = {} if options.namespace == "kube-system" else {"namespace": options.namespace}
+    return own if options.metallb is None else {**own, "metallb": options.metallb}
 
 
-def _own_server(wanted: ManifestOptions) -> Json:
+def _own_server(options: ManifestOptions) -> Json:
     """Return the keys for reaching the node's own API server directly, without kube-proxy or the virtual IP."""
-    return {"server": f"https://127.0.0.1:{wanted.api_port}", "tlsServerName": "kubernetes"} if wanted.vips else {}
+    return {"server": f"https://127.0.0.1:{options.api_port}", "tlsServerName": "kubernetes"} if options.vips else {}
 
 
-def _services(wanted: ManifestOptions) -> Json:
-    source: Json = {"mode": "services", **_class(wanted)}
-    if wanted.gives_addresses:
-        source |= {"onlyAllocated": True, "pools": _pool_sources(wanted)}
-    if wanted.is_balanced_by_kubevip:
+def _services(options: ManifestOptions) -> Json:
+    """Return the section of the source `k8s`, which watches the cluster's Services for addresses to serve."""
+    source: Json = {"mode": "services", **_class(options)}
+    if options.gives_addresses:
+        source |= {"onlyAllocated": True, "pools": _pool_sources(options)}
+    if options.is_balanced_by_kubevip:
         # nft needs no socket, so a Service's port cannot conflict with a port of the node. It can also preserve the
         # client's address.
         source |= {"balance": "kubevip", "proxy": "nft"}
     else:
         source["resetUnknown"] = True
-    if wanted.only_service_ports or wanted.metallb is not None:  # MetalLB assigns no address to an interface
+    if options.only_service_ports or options.metallb is not None:  # MetalLB assigns no address to an interface
         source["onlyServicePorts"] = True
-    if wanted.addresses:
-        source["addresses"] = [str(it) for it in wanted.addresses]
-    if wanted.shared:
-        source["share"] = {"addresses": [str(it) for it in wanted.shared], "reservedPorts": [wanted.api_port]}
-    if wanted.interface != "auto":
-        source["interface"] = wanted.interface
-    lease = f"{wanted.namespace}/{SERVICES_LEASE}"
-    if wanted.election is ElectionKind.K8S:
-        source["lease"] = lease
-        if not wanted.is_static:  # a static Pod may not list Nodes
-            source["drainWhen"] = ["cordoned"]
-    elif wanted.election is ElectionKind.ANYCAST:
-        source["election"] = "anycast"
-    else:
-        source |= {"election": "raft", "formerLease": lease}
-        # with virtual IPs the Pods run on the control plane alone, and kubeadm excludes all of its nodes
-        source["drainWhen"] = ["cordoned"] if wanted.vips else ["cordoned", "excluded"]
-        if wanted.finds_nodes and not wanted.is_last_resort:
-            source["lastResort"] = False
-        if wanted.spreads:
-            source["spread"] = True
-        if wanted.is_local_policy:
-            source["formerLocalLeases"] = True
-    return source | _routes_of_services(wanted) | _own_server(wanted)
+    if options.addresses:
+        source["addresses"] = [str(it) for it in options.addresses]
+    if options.shared:
+        source["share"] = {"addresses": [str(it) for it in options.shared], "reservedPorts": [options.api_port]}
+    if options.interface != "auto":
+        source["interface"] = options.interface
+    return source | _election_of_services(options) | _routes_of_services(options) | _own_server(options)
 
 
-def _routes_of_services(wanted: ManifestOptions) -> Json:
-    """Return the source's BGP keys. With virtual IPs, the announcer is top-level, so that it works without the API."""
-    if wanted.routing is None:
-        return {}
-    keys: Json = {"announce": list(_BY_BGP), "drainWhen": ["cordoned"] if wanted.vips else ["cordoned", "excluded"]}
-    if wanted.election is ElectionKind.ANYCAST or not (wanted.vips or wanted.is_last_resort):
+def _election_of_services(options: ManifestOptions) -> Json:
+    """Return the source's keys that decide which node holds the addresses of Services."""
+    if options.election is ElectionKind.ANYCAST:
+        return {"election": "anycast"}
+
+    lease = f"{options.namespace}/{SERVICES_LEASE}"
+    if options.election is ElectionKind.K8S:
+        if options.is_static:  # a static Pod may not list Nodes, so it cannot see that its node is cordoned
+            return {"lease": lease}
+        return {"lease": lease, "drainWhen": ["cordoned"]}
+
+    keys: Json = {"election": "raft", "formerLease": lease, "drainWhen": _drain_conditions(options)}
+    if options.finds_nodes and not options.is_last_resort:
         keys["lastResort"] = False
-    if not wanted.vips:
-        keys["bgp"] = wanted.routing.section()
-    if wanted.routing.annotations is not None:
-        keys["peerAnnotations"] = wanted.routing.annotations
+    if options.spreads:
+        keys["spread"] = True
+    if options.is_local_policy:
+        keys["formerLocalLeases"] = True
+    return keys
+
+
+def _drain_conditions(options: ManifestOptions) -> list[str]:
+    """Return the states of a Node in which it gives up the addresses of Services.
+
+    With virtual IPs the Pods run only on control-plane nodes, and kubeadm labels all of those nodes as excluded from
+    load balancers. That label must then be ignored.
+    """
+    return ["cordoned"] if options.vips else ["cordoned", "excluded"]
+
+
+def _routes_of_services(options: ManifestOptions) -> Json:
+    """Return the source's BGP keys. With virtual IPs, the announcer is top-level, so that it works without the API."""
+    if options.routing is None:
+        return {}
+    keys: Json = {"announce": list(_BY_BGP), "drainWhen": _drain_conditions(options)}
+    if options.election is ElectionKind.ANYCAST or not (options.vips or options.is_last_resort):
+        keys["lastResort"] = False
+    if not options.vips:
+        keys["bgp"] = options.routing.section()
+    if options.routing.annotations is not None:
+        keys["peerAnnotations"] = options.routing.annotations
     return keys

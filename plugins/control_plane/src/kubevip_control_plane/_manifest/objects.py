@@ -1,4 +1,9 @@
-"""The objects that `kubevip manifest` prints, in the order in which to apply them."""
+"""Builds the Kubernetes objects that `kubevip manifest` prints, in the order in which to apply them.
+
+There is one public function for each kind of manifest: `pod`, `daemonset`, `deployment` and `rbac`. An `Installation`
+has the names and labels of one manifest's objects, so that several manifests can coexist in a cluster. A `Right` is one
+RBAC permission. The cloud provider is the part of kubevip that gives Services addresses from pools.
+"""
 
 from __future__ import annotations
 
@@ -56,159 +61,169 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
 
-def pod(wanted: ManifestOptions) -> list[Json]:
+def pod(options: ManifestOptions) -> list[Json]:
     """Return a static Pod for a node of the control plane; it needs no API server to start."""
-    made = _object("v1", "Pod", wanted, STATIC_POD)
-    if wanted.vips:
-        made["metadata"]["annotations"] = {CONFIGURATION: render(configuration(wanted)), **wanted.annotations}
-    return [made | {"spec": static_spec(wanted)}]
+    made = _object("v1", "Pod", options, STATIC_POD)
+    if options.vips:
+        made["metadata"]["annotations"] = {CONFIGURATION: render(configuration(options)), **options.annotations}
+    return [made | {"spec": static_spec(options)}]
 
 
-def daemonset(wanted: ManifestOptions) -> list[Json]:
+def daemonset(options: ManifestOptions) -> list[Json]:
     """Return the objects that run kubevip on every node of the control plane; for Services alone, on every node."""
-    part = SERVICES if wanted.is_services and not wanted.vips else CONTROL_PLANE
+    installation = SERVICES if options.is_services and not options.vips else CONTROL_PLANE
     objects: list[Json] = []
-    annotations = wanted.annotations
-    if wanted.needs_account:
-        objects += [_account(wanted, part), *_roles(wanted, part)]
-    elif wanted.checks_with_token:
-        objects.append(_account(wanted, part))
-    if wanted.finds_nodes:
-        objects.append(_named("Secret", GROUP_SECRET, wanted, part))
-    if wanted.has_configuration:
-        text = render(configuration(wanted))
-        objects.append(_object("v1", "ConfigMap", wanted, part) | {"data": {"config.yaml": text}})
+    annotations = options.annotations
+    if options.needs_account:
+        objects += [_account(options, installation), *_roles(options, installation)]
+    elif options.checks_with_token:
+        objects.append(_account(options, installation))
+    if options.finds_nodes:
+        objects.append(_empty_object("Secret", GROUP_SECRET, options, installation))
+    if options.has_configuration:
+        text = render(configuration(options))
+        objects.append(_object("v1", "ConfigMap", options, installation) | {"data": {"config.yaml": text}})
         annotations |= {DIGEST: sha256(text.encode()).hexdigest()[:8]}  # a changed configuration triggers a rollout
     spec: Json = {
-        "selector": {"matchLabels": part.labels},
+        "selector": {"matchLabels": installation.labels},
         "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 1}},
         "template": {
-            "metadata": {"labels": part.labels, **({"annotations": annotations} if annotations else {})},
-            "spec": services_spec(wanted) if part is SERVICES else control_plane_spec(wanted),
+            "metadata": {"labels": installation.labels, **({"annotations": annotations} if annotations else {})},
+            "spec": services_spec(options) if installation is SERVICES else control_plane_spec(options),
         },
     }
-    return [*objects, *_pools(wanted, part), _object("apps/v1", "DaemonSet", wanted, part) | {"spec": spec}]
-
-
-def deployment(wanted: ManifestOptions) -> list[Json]:
-    """Return the objects that hold the addresses of one namespace's services, as its ConfigMap lists them."""
-    spec: Json = {
-        "replicas": wanted.replicas,
-        "selector": {"matchLabels": CONFIG_MAP.labels},
-        # No surge: if every node already runs a Pod, an extra Pod cannot be scheduled.
-        "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 0, "maxUnavailable": 1}},
-        "template": {"metadata": {"labels": CONFIG_MAP.labels}, "spec": config_map_spec(wanted)},
-    }
-    rights = (*election_rights(NAMESPACE_LEASE), *config_map_rights(wanted.config_map))
     return [
-        _account(wanted, CONFIG_MAP),
-        *_role(wanted, CONFIG_MAP, rights),
-        _object("apps/v1", "Deployment", wanted, CONFIG_MAP) | {"spec": spec},
+        *objects,
+        *_pools(options, installation),
+        _object("apps/v1", "DaemonSet", options, installation) | {"spec": spec},
     ]
 
 
-def rbac(wanted: ManifestOptions) -> list[Json]:
+def deployment(options: ManifestOptions) -> list[Json]:
+    """Return the objects that hold the addresses of one namespace's services, as its ConfigMap lists them."""
+    spec: Json = {
+        "replicas": options.replicas,
+        "selector": {"matchLabels": CONFIG_MAP.labels},
+        # No surge: if every node already runs a Pod, an extra Pod cannot be scheduled.
+        "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 0, "maxUnavailable": 1}},
+        "template": {"metadata": {"labels": CONFIG_MAP.labels}, "spec": config_map_spec(options)},
+    }
+    rights = (*election_rights(NAMESPACE_LEASE), *config_map_rights(options.config_map))
+    return [
+        _account(options, CONFIG_MAP),
+        *_role(options, CONFIG_MAP, rights),
+        _object("apps/v1", "Deployment", options, CONFIG_MAP) | {"spec": spec},
+    ]
+
+
+def rbac(options: ManifestOptions) -> list[Json]:
     """Return the service account, with permissions for all Services and for the Leases of the elections.
 
     Raft needs no Lease permissions, because a group that raft elects also holds the addresses of Services.
     """
-    roles: Sequence[Json] = _role(wanted, ACCOUNT, _rights_to_services(wanted), is_cluster_wide=True)
-    if wanted.election is ElectionKind.K8S:
-        roles = _service_roles(wanted, ACCOUNT, (CONTROL_PLANE_LEASE,))
-    elif wanted.gives_addresses:
-        roles = (*_role(wanted, ACCOUNT, POOL_RIGHTS), *roles)
-    return [_account(wanted, ACCOUNT), *roles, *_pools(wanted, ACCOUNT)]
+    roles: Sequence[Json] = _role(options, ACCOUNT, _rights_to_services(options), is_cluster_wide=True)
+    if options.election is ElectionKind.K8S:
+        roles = _service_roles(options, ACCOUNT, (CONTROL_PLANE_LEASE,))
+    elif options.gives_addresses:
+        roles = (*_role(options, ACCOUNT, POOL_RIGHTS), *roles)
+    return [_account(options, ACCOUNT), *roles, *_pools(options, ACCOUNT)]
 
 
 def static_pod_rights(namespace: str) -> list[Json]:
     """Return the roles of `rbac`, bound to the user in the client certificate of a static Pod."""
-    wanted = ManifestOptions(election=ElectionKind.K8S, namespace=namespace, image="none", is_services=True)
+    options = ManifestOptions(election=ElectionKind.K8S, namespace=namespace, image="none", is_services=True)
     user = {"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": STATIC_POD_USER.name}
-    roles = _service_roles(wanted, STATIC_POD_USER, (CONTROL_PLANE_LEASE,))
+    roles = _service_roles(options, STATIC_POD_USER, (CONTROL_PLANE_LEASE,))
     return [it | {"subjects": [user]} if "subjects" in it else it for it in roles]
 
 
-def _account(wanted: ManifestOptions, part: Installation) -> Json:
-    return _object("v1", "ServiceAccount", wanted, part)
+def _account(options: ManifestOptions, installation: Installation) -> Json:
+    return _object("v1", "ServiceAccount", options, installation)
 
 
-def _roles(wanted: ManifestOptions, part: Installation) -> tuple[Json, ...]:
+def _roles(options: ManifestOptions, installation: Installation) -> tuple[Json, ...]:
     """Return a DaemonSet's roles and bindings: for the Leases of its elections, and for Services if it serves them."""
-    leases = (CONTROL_PLANE_LEASE,) if part is CONTROL_PLANE and wanted.election is ElectionKind.K8S else ()
-    if wanted.is_services:
-        return _service_roles(wanted, part, leases, follows_nodes=True)
-    return _role(wanted, part, election_rights(*leases))
+    leases = (CONTROL_PLANE_LEASE,) if installation is CONTROL_PLANE and options.election is ElectionKind.K8S else ()
+    if options.is_services:
+        return _service_roles(options, installation, leases, watches_nodes=True)
+    return _role(options, installation, election_rights(*leases))
 
 
 def _service_roles(
-    wanted: ManifestOptions, part: Installation, leases: Sequence[str], *, follows_nodes: bool = False
+    options: ManifestOptions, installation: Installation, leases: Sequence[str], *, watches_nodes: bool = False
 ) -> tuple[Json, ...]:
     """Return the roles and bindings for serving Services, and for electing by their Leases and by `leases`.
 
     With raft, the nodes take the Lease over from older Pods that use the same service account and elect by that Lease.
     """
-    is_raft = wanted.election is ElectionKind.RAFT
-    to_elect = takeover_rights(SERVICES_LEASE) if is_raft else election_rights(*leases, SERVICES_LEASE)
-    if wanted.election is ElectionKind.ANYCAST:
-        to_elect = election_rights(PROVIDER_LEASE) if wanted.gives_addresses else ()
+    if options.is_local_policy:
+        lease_rights = any_lease_rights()
+    elif options.election is ElectionKind.RAFT:
+        lease_rights = takeover_rights(SERVICES_LEASE)
+    elif options.election is ElectionKind.ANYCAST:
+        lease_rights = election_rights(PROVIDER_LEASE) if options.gives_addresses else ()
+    else:
+        lease_rights = election_rights(*leases, SERVICES_LEASE)
+
     # In a roll-out from raft to another election, the old Pods have to record in the Secret that they have stopped.
-    may_follow_raft = follows_nodes and not wanted.vips
+    may_replace_raft = watches_nodes and not options.vips
     in_namespace = (
-        *(any_lease_rights() if wanted.is_local_policy else to_elect),
-        *(group_rights(GROUP_SECRET) if wanted.finds_nodes or may_follow_raft else ()),
-        *(POOL_RIGHTS if wanted.gives_addresses else ()),
+        *lease_rights,
+        *(group_rights(GROUP_SECRET) if options.finds_nodes or may_replace_raft else ()),
+        *(POOL_RIGHTS if options.gives_addresses else ()),
     )
-    to_serve = _rights_to_services(wanted, follows_nodes=follows_nodes or wanted.routing is not None)
+    cluster_rights = _rights_to_services(options, watches_nodes=watches_nodes or options.routing is not None)
     return (
-        *(_role(wanted, part, in_namespace) if in_namespace else ()),
-        *_role(wanted, part, to_serve, is_cluster_wide=True),
+        *(_role(options, installation, in_namespace) if in_namespace else ()),
+        *_role(options, installation, cluster_rights, is_cluster_wide=True),
     )
 
 
-def _rights_to_services(wanted: ManifestOptions, *, follows_nodes: bool = False) -> tuple[Right, ...]:
+def _rights_to_services(options: ManifestOptions, *, watches_nodes: bool = False) -> tuple[Right, ...]:
     return (
         *SERVICE_RIGHTS,
-        *(NODE_RIGHTS if follows_nodes or wanted.gives_addresses else ()),
-        *((NAMESPACE_RIGHT,) if wanted.gives_addresses else ()),
-        *(METALLB_KIND_RIGHTS if wanted.metallb is not None else ()),
-        *(LIST_RIGHTS if wanted.has_namespace_lists else ()),
+        *(NODE_RIGHTS if watches_nodes or options.gives_addresses else ()),
+        *((NAMESPACE_RIGHT,) if options.gives_addresses else ()),
+        *(METALLB_KIND_RIGHTS if options.metallb is not None else ()),
+        *(LIST_RIGHTS if options.has_namespace_lists else ()),
     )
 
 
-def _pools(wanted: ManifestOptions, part: Installation) -> Iterator[Json]:
+def _pools(options: ManifestOptions, installation: Installation) -> Iterator[Json]:
     """Yield the cloud provider's ConfigMaps, and its role and binding in MetalLB's namespace."""
-    for it in _role(wanted, part, METALLB_RIGHTS) if wanted.metallb is not None else ():
-        name = f"{part.cluster_wide(wanted.namespace)}-metallb"
+    for it in _role(options, installation, METALLB_RIGHTS) if options.metallb is not None else ():
+        name = f"{installation.cluster_wide(options.namespace)}-metallb"
         binding = {"roleRef": it["roleRef"] | {"name": name}} if "roleRef" in it else {}
-        yield it | {"metadata": it["metadata"] | {"name": name, "namespace": wanted.metallb}} | binding
-    if wanted.gives_addresses:
-        yield _named("ConfigMap", RESERVATIONS, wanted, part)
-    if wanted.pools:
-        yield _named("ConfigMap", POOLS, wanted, part) | {"data": pool_data(wanted.pools)}
+        yield it | {"metadata": it["metadata"] | {"name": name, "namespace": options.metallb}} | binding
+    if options.gives_addresses:
+        yield _empty_object("ConfigMap", RESERVATIONS, options, installation)
+    if options.pools:
+        yield _empty_object("ConfigMap", POOLS, options, installation) | {"data": pool_data(options.pools)}
 
 
-def _named(kind: str, name: str, wanted: ManifestOptions, part: Installation) -> Json:
+def _empty_object(kind: str, name: str, options: ManifestOptions, installation: Installation) -> Json:
     """Return an object without data, so that applying it again keeps the data that kubevip has written."""
-    made = _object("v1", kind, wanted, part)
+    made = _object("v1", kind, options, installation)
     made["metadata"]["name"] = name
     return made
 
 
 def _role(
-    wanted: ManifestOptions, part: Installation, rights: Sequence[Right], *, is_cluster_wide: bool = False
+    options: ManifestOptions, installation: Installation, rights: Sequence[Right], *, is_cluster_wide: bool = False
 ) -> tuple[Json, Json]:
+    """Return a Role or ClusterRole with `rights`, and its binding to the installation's service account."""
     kind = "ClusterRole" if is_cluster_wide else "Role"
     group = "rbac.authorization.k8s.io"
-    role: Json = _object(f"{group}/v1", kind, wanted, part) | {"rules": list(rules(rights))}
-    binding = _object(f"{group}/v1", f"{kind}Binding", wanted, part) | {
+    role: Json = _object(f"{group}/v1", kind, options, installation) | {"rules": list(rules(rights))}
+    binding = _object(f"{group}/v1", f"{kind}Binding", options, installation) | {
         "roleRef": {"apiGroup": group, "kind": kind, "name": role["metadata"]["name"]},
-        "subjects": [{"kind": "ServiceAccount", "name": part.name, "namespace": wanted.namespace}],
+        "subjects": [{"kind": "ServiceAccount", "name": installation.name, "namespace": options.namespace}],
     }
     return role, binding
 
 
-def _object(version: str, kind: str, wanted: ManifestOptions, part: Installation) -> Json:
-    metadata: Json = {"name": part.name, "namespace": wanted.namespace, "labels": part.labels}
+def _object(version: str, kind: str, options: ManifestOptions, installation: Installation) -> Json:
+    metadata: Json = {"name": installation.name, "namespace": options.namespace, "labels": installation.labels}
     if kind.startswith("Cluster"):
-        metadata = {"name": part.cluster_wide(wanted.namespace), "labels": part.labels}
+        metadata = {"name": installation.cluster_wide(options.namespace), "labels": installation.labels}
     return {"apiVersion": version, "kind": kind, "metadata": metadata}

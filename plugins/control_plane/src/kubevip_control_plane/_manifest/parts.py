@@ -1,4 +1,8 @@
-"""The names of the kubevip installations that can run side by side in one cluster without conflicts."""
+"""Names the kubevip installations that `kubevip manifest` can print, which can all run side by side in one cluster.
+
+Two installations can have Pods on the same node. Each Pod therefore has an instance name, which keeps its state apart
+from that of other kubevip daemons on the node.
+"""
 
 from __future__ import annotations
 

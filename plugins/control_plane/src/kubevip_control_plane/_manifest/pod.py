@@ -1,4 +1,10 @@
-"""The Pod that runs kubevip: on the node's own network, with its state directory on the node."""
+"""Builds the Pod specs for `kubevip manifest`: a static Pod, two kinds of DaemonSet, and a Deployment.
+
+Every Pod uses the node's network, and keeps its state in a directory on the node. Several of these Pods can run on one
+node, so each has an instance name that separates its state from that of the other Pods. An `Installation` has that name
+and the names of the manifest's objects. The installer is the tool that set up the cluster, such as kubeadm or k3s; it
+determines where the node's certificates are.
+"""
 
 from __future__ import annotations
 
@@ -35,31 +41,32 @@ Volume = tuple[Json, Json]
 _NODE_NAME: Json = {"name": "NODE_NAME", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}
 
 
-def static_spec(wanted: ManifestOptions) -> Json:
+def static_spec(options: ManifestOptions) -> Json:
     """Return the spec of a static Pod on a control-plane node. A static Pod cannot refer to API objects.
 
     Only init containers see a CA's private key. They open no connection, and write their results to the state
     directory.
     """
-    installer = wanted.way
-    by_lease = wanted.election is ElectionKind.K8S
-    volumes = [_state(), _annotation() if wanted.vips else _host("config", CONFIG_DIRECTORY, "Directory")]
+    installer = options.installer_paths
+    elects_by_lease = options.election is ElectionKind.K8S
+    volumes = [_state(), _annotation() if options.vips else _host("config", CONFIG_DIRECTORY, "Directory")]
     environment: dict[str, str] = {}
-    if by_lease and installer.client is None:
+    if elects_by_lease and installer.client is None:
         volumes += _kubeadm_kubeconfigs()
-    elif by_lease:
+    elif elects_by_lease:
         environment["KUBECONFIG"] = f"{CLIENT_DIRECTORY}/kubeconfig"
-    spec = _spec(wanted, STATIC_POD, [*volumes, _file(installer.ca_cert)], environment=environment)
+    spec = _spec(options, STATIC_POD, [*volumes, _file(installer.ca_cert)], environment=environment)
     spec["automountServiceAccountToken"] = False
-    if wanted.finds_members:
-        key = wanted.shared_key or installer.ca_key
+    if options.finds_members:
+        key = options.shared_key or installer.ca_key
         arguments = ["raft", "keys", "derive", key, "--name", "$(NODE_NAME)", "--out", OWN_KEYS]
         _add_init_container(spec, "keys", arguments, [_file(key, name="shared-key")])
-    if (client := installer.client) is not None:
-        arguments = ["client-certificate", "--installer", wanted.installer]
+    client = installer.client
+    if client is not None:
+        arguments = ["client-certificate", "--installer", options.installer]
         files = [_file(client.ca_cert), _file(client.ca_key)]
-        if by_lease:
-            arguments += ["--grant", wanted.namespace]
+        if elects_by_lease:
+            arguments += ["--grant", options.namespace]
             files.append(_host("auto-deploy", client.auto_deploy, "DirectoryOrCreate", is_writable=True))
         _add_init_container(spec, "client-certificate", arguments, files)
     return spec
@@ -93,41 +100,42 @@ def _add_init_container(spec: Json, name: str, arguments: Sequence[str], volumes
     spec["volumes"] += [volume for volume, _ in volumes if volume not in spec["volumes"]]
 
 
-def control_plane_spec(wanted: ManifestOptions) -> Json:
+def control_plane_spec(options: ManifestOptions) -> Json:
     """Return the Pod spec of the DaemonSet for control-plane nodes."""
     volumes = [_state()]
-    if wanted.has_configuration:
+    if options.has_configuration:
         volumes.append(_configuration(CONTROL_PLANE))
-        if wanted.election is ElectionKind.RAFT:
+        if options.election is ElectionKind.RAFT:
             volumes.append(_host("keys", f"{CONFIG_DIRECTORY}/pki", "Directory", at="/etc/kubevip-keys"))
     else:
         volumes.append(_host("config", CONFIG_DIRECTORY, "Directory"))
-    if not wanted.checks_with_token:
-        volumes.append(_file(wanted.way.ca_cert))
-    spec = _spec(wanted, CONTROL_PLANE, volumes)
-    spec["automountServiceAccountToken"] = has_account = wanted.needs_account or wanted.checks_with_token
+    if not options.checks_with_token:
+        volumes.append(_file(options.installer_paths.ca_cert))
+    spec = _spec(options, CONTROL_PLANE, volumes)
+    has_account = options.needs_account or options.checks_with_token
+    spec["automountServiceAccountToken"] = has_account
     spec["affinity"] = {"nodeAffinity": _on_control_plane()}
     if has_account:
         spec["serviceAccountName"] = CONTROL_PLANE.name
     return spec
 
 
-def services_spec(wanted: ManifestOptions) -> Json:
+def services_spec(options: ManifestOptions) -> Json:
     """Return the spec of a Pod, on any node, that holds the addresses of the cluster's Services."""
-    spec = _spec(wanted, SERVICES, [_state(SERVICES.instance), _configuration(SERVICES)])
+    spec = _spec(options, SERVICES, [_state(SERVICES.instance), _configuration(SERVICES)])
     spec["serviceAccountName"] = SERVICES.name
     return spec
 
 
-def config_map_spec(wanted: ManifestOptions) -> Json:
+def config_map_spec(options: ManifestOptions) -> Json:
     """Return the spec of a Pod that holds the addresses of one namespace's services."""
-    environment = {"vip_configmap": wanted.config_map, "vip_arp": "true"}
-    if wanted.interface != "auto":
-        environment["vip_interface"] = wanted.interface
+    environment = {"vip_configmap": options.config_map, "vip_arp": "true"}
+    if options.interface != "auto":
+        environment["vip_interface"] = options.interface
     arguments = ("--plugins", "k8s,arp,tcp")
     # The instance is named after the namespace, so that Pods of two namespaces on one node do not conflict.
-    volumes = [_state(wanted.namespace)]
-    spec = _spec(wanted, CONFIG_MAP, volumes, arguments=arguments, environment=environment)
+    volumes = [_state(options.namespace)]
+    spec = _spec(options, CONFIG_MAP, volumes, arguments=arguments, environment=environment)
     spec["serviceAccountName"] = CONFIG_MAP.name
     spec["tolerations"] = _tolerations_of_deployment()
     spec["affinity"] = {
@@ -141,37 +149,38 @@ def config_map_spec(wanted: ManifestOptions) -> Json:
 
 
 def _spec(
-    wanted: ManifestOptions,
-    part: Installation,
+    options: ManifestOptions,
+    installation: Installation,
     volumes: Sequence[Volume],
     *,
     arguments: Sequence[str] = (),
     environment: dict[str, str] | None = None,
 ) -> Json:
-    volumes = [*volumes, *_bgp_password(wanted)]
+    """Return the part of the Pod spec that all kinds of manifest share."""
+    volumes = [*volumes, *_bgp_password(options)]
     container: Json = {
         "name": "kubevip",
-        **_image(wanted.image),
+        **_image(options.image),
         "args": ["run", *arguments],
         "env": [
             _NODE_NAME,
             {"name": "KUBEVIP_STATE_DIR", "value": STATE_DIRECTORY},
-            *([{"name": "KUBEVIP_INSTANCE", "value": part.instance}] if part.instance else []),
-            *(_namespaces(wanted) if wanted.has_configuration and not wanted.is_static else []),
+            *([{"name": "KUBEVIP_INSTANCE", "value": installation.instance}] if installation.instance else []),
+            *(_namespaces(options) if options.has_configuration and not options.is_static else []),
             *({"name": name, "value": value} for name, value in (environment or {}).items()),
         ],
         "securityContext": _security(*CAPABILITIES),
         # Both probes run the same command, which costs 0.1 s of CPU time, so it runs often only until the Pod is ready.
         # A rollout waits for the probes; traffic does not. The startup probe never gives up, because a Pod may wait
-        # days for other nodes. There is no liveness probe, because the keeper replaces a child process that hangs.
+        # days for other nodes. There is no liveness probe, because kubevip itself restarts a process that hangs.
         "startupProbe": _probe(period_seconds=2, failures=1_000_000),
         "readinessProbe": _probe(period_seconds=10, failures=3),
-        "resources": {"requests": _requests(wanted)},
+        "resources": {"requests": _requests(options)},
         "volumeMounts": [mount for _, mount in volumes],
     }
     return {
         # A static Pod is on its node already.
-        **({} if wanted.is_static else {"nodeSelector": {"kubernetes.io/os": "linux"}}),
+        **({} if options.is_static else {"nodeSelector": {"kubernetes.io/os": "linux"}}),
         "hostNetwork": True,
         "dnsPolicy": "Default",  # cluster DNS may depend on the virtual IP that this Pod provides
         "enableServiceLinks": False,
@@ -183,10 +192,10 @@ def _spec(
     }
 
 
-def _namespaces(wanted: ManifestOptions) -> list[Json]:
+def _namespaces(options: ManifestOptions) -> list[Json]:
     """Return the variables with which a Pod finds its objects after a tool has moved them to another namespace."""
     return [
-        {"name": "KUBEVIP_MANIFEST_NAMESPACE", "value": wanted.namespace},
+        {"name": "KUBEVIP_MANIFEST_NAMESPACE", "value": options.namespace},
         {"name": "POD_NAMESPACE", "valueFrom": {"fieldRef": {"fieldPath": "metadata.namespace"}}},
     ]
 
@@ -206,15 +215,15 @@ def _probe(*, period_seconds: int, failures: int) -> Json:
     }
 
 
-def _requests(wanted: ManifestOptions) -> Json:
+def _requests(options: ManifestOptions) -> Json:
     """Return a Pod's resource requests.
 
     Raft uses far less CPU than it requests. But the request also sets the Pod's share of a busy CPU, and a late
     heartbeat causes a failover. So raft requests as much as kubeadm's API server. A Lease tolerates seconds of delay.
     """
-    if wanted.routing is not None or wanted.metallb is not None:
+    if options.routing is not None or options.metallb is not None:
         return {"cpu": "250m", "memory": "192Mi"}  # BFD must be on time, too, and ExaBGP needs its memory
-    return {"cpu": "250m" if wanted.election is ElectionKind.RAFT else "50m", "memory": "128Mi"}
+    return {"cpu": "250m" if options.election is ElectionKind.RAFT else "50m", "memory": "128Mi"}
 
 
 def _security(*capabilities: str) -> Json:
@@ -235,19 +244,19 @@ def _state(instance: str = "") -> Volume:
     return _host("state", path, "DirectoryOrCreate", at=STATE_DIRECTORY, is_writable=True)
 
 
-def _configuration(part: Installation) -> Volume:
+def _configuration(installation: Installation) -> Volume:
     """Return the volume of the ConfigMap. The kubelet never updates a subPath, so only a roll-out changes a Pod."""
     mount = _mount("config", f"{CONFIG_DIRECTORY}/config.yaml") | {"subPath": "config.yaml"}
-    return {"name": "config", "configMap": {"name": part.name}}, mount
+    return {"name": "config", "configMap": {"name": installation.name}}, mount
 
 
-def _bgp_password(wanted: ManifestOptions) -> list[Volume]:
+def _bgp_password(options: ManifestOptions) -> list[Volume]:
     """Return the volume with the BGP password, if there is one. The kubelet keeps a Secret's volume up to date."""
-    if wanted.routing is not None and wanted.routing.secret is not None:
-        secret = {"secretName": wanted.routing.secret, "items": [{"key": "password", "path": "password"}]}
+    if options.routing is not None and options.routing.secret is not None:
+        secret = {"secretName": options.routing.secret, "items": [{"key": "password", "path": "password"}]}
         return [({"name": "bgp", "secret": secret}, _mount("bgp", PASSWORD_DIRECTORY))]
-    if wanted.routing is not None and wanted.routing.password_file is not None:
-        return [_host("bgp", wanted.routing.password_file, "File", at=PASSWORD_FILE)]
+    if options.routing is not None and options.routing.password_file is not None:
+        return [_host("bgp", options.routing.password_file, "File", at=PASSWORD_FILE)]
     return []
 
 
@@ -274,15 +283,15 @@ def _mount(name: str, path: str, *, is_writable: bool = False) -> Json:
 
 def _tolerations_of_deployment() -> list[Json]:
     """Let a Pod run on the control plane, but evict it from a node that is drained or has been down for 30 s."""
-    welcome = ("node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master", "CriticalAddonsOnly")
+    tolerated = ("node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master", "CriticalAddonsOnly")
     dead = ("node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable")
     return [
-        *({"key": key, "operator": "Exists"} for key in welcome),
+        *({"key": key, "operator": "Exists"} for key in tolerated),
         *({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 30} for key in dead),
     ]
 
 
 def _on_control_plane() -> Json:
-    """Require the label by its key: k3s gives it a value, kubeadm none."""
+    """Return the node affinity for control-plane nodes. It ignores the label's value, which only k3s sets."""
     term = {"matchExpressions": [{"key": "node-role.kubernetes.io/control-plane", "operator": "Exists"}]}
     return {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}}

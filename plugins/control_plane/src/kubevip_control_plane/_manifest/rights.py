@@ -1,4 +1,8 @@
-"""The RBAC permissions that kubevip needs in a cluster, each with its reason."""
+"""The RBAC permissions that kubevip needs in a cluster, from which `kubevip manifest` builds its roles.
+
+The nodes elect the holder of an address either through a Kubernetes Lease, where each node is a candidate, or among
+themselves by raft. A pool is a range of addresses from which kubevip allocates to Services.
+"""
 
 from __future__ import annotations
 

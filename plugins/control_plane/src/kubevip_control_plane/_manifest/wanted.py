@@ -1,4 +1,9 @@
-"""The validated options of `kubevip manifest`."""
+"""The validated options of `kubevip manifest`, the command that prints Kubernetes YAML for running kubevip.
+
+A manifest provides virtual IPs for the API servers (`vips`), addresses for Services of type LoadBalancer
+(`is_services`), or both. Creating a `ManifestOptions` checks that the options fit together, and its properties answer
+the questions that the code which builds the manifest has.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +42,7 @@ _INTERFACE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,14}")
 
 
 class ElectionKind(Enum):
-    """The election of the nodes."""
+    """How the nodes choose the holder of an address: by raft, by a Kubernetes Lease, or not at all (anycast)."""
 
     RAFT = "raft"
     K8S = "k8s"
@@ -67,9 +72,11 @@ class ManifestOptions:
     """The ConfigMap that the Pods of a Deployment follow."""
     replicas: int = 3
     is_static: bool = False
+    """The manifest is a static Pod, which the kubelet starts without an API server."""
     is_first: bool = False
     """This static Pod bootstraps the raft cluster."""
     is_services: bool = False
+    """The Pods serve the addresses of Services of type LoadBalancer."""
     addresses: tuple[Network, ...] = ()
     """Services may ask for addresses of these networks only; empty: of all."""
     shared: tuple[IPAddress, ...] = ()
@@ -116,6 +123,7 @@ class ManifestOptions:
                 f'--interface: expected auto or the name of a network device (1-15 of a-z, 0-9, ".", "_", "-"), got '
                 f"{self.interface!r}"
             )
+
         self._check_routing()
         if self.is_first and not self.finds_members:
             raise ValueError("--first: use it together with --vip and --election raft")
@@ -126,12 +134,8 @@ class ManifestOptions:
         if self.members and (self.election is not ElectionKind.RAFT or not self.vips):
             raise ValueError("--members: belongs to --election raft together with --vip")
         self._check_members()
-        if self.addresses and not self.is_services:
-            raise ValueError("--addresses: use it together with --services")
-        if self.pools and not self.is_services:
-            raise ValueError("--pool: use it together with --services")
-        if self.uses_existing_pools and not self.is_services:
-            raise ValueError("--existing-pools: use it together with --services")
+
+        self._check_address_sources()
         if self.timing is not None and not (self.has_configuration and self.election is ElectionKind.RAFT):
             raise ValueError("--timing: use it together with --vip or --services, and with --election raft")
         self._check_cluster()
@@ -145,6 +149,18 @@ class ManifestOptions:
         if not 1 <= self.replicas <= 100:
             raise ValueError(f"--replicas: expected 1-100, got {self.replicas}")
 
+    def _check_address_sources(self) -> None:
+        """Check that the options for the addresses of Services come with `--services`.
+
+        :raises ValueError: naming the option and the remedy.
+        """
+        if self.addresses and not self.is_services:
+            raise ValueError("--addresses: use it together with --services")
+        if self.pools and not self.is_services:
+            raise ValueError("--pool: use it together with --services")
+        if self.uses_existing_pools and not self.is_services:
+            raise ValueError("--existing-pools: use it together with --services")
+
     def _check_served(self) -> None:
         """Check the options that say which Services and ports are served.
 
@@ -152,7 +168,8 @@ class ManifestOptions:
         """
         if self.only_service_ports and not self.is_services:
             raise ValueError("--only-service-ports: use it together with --services")
-        if (name := self.load_balancer_class) is not None and not self.is_services:
+        name = self.load_balancer_class
+        if name is not None and not self.is_services:
             raise ValueError("--load-balancer-class: use it together with --services")
         if name is not None and not re.fullmatch(r"([a-z0-9.-]{1,253}/)?\w([\w.-]{0,61}\w)?", name, re.ASCII):
             raise ValueError(f"--load-balancer-class: expected a name such as example.com/lan, got {name!r}")
@@ -214,7 +231,8 @@ class ManifestOptions:
             )
         own = (*self.vips, *(address for _, address in self.members))
         for pool in self.pools:
-            if taken := [str(address) for address in own if address in pool]:
+            taken = [str(address) for address in own if address in pool]
+            if taken:
                 raise ValueError(f"--pool: {pool.namespace} contains {taken[0]}, which is in use; name other addresses")
 
     def _check_metrics(self) -> None:
@@ -253,16 +271,19 @@ class ManifestOptions:
             raise ValueError(
                 "--members: raft needs one member, or three and more: of two, neither knows whether the other is dead"
             )
-        if wrong := [name for name, _ in self.members if not _NODE.fullmatch(name)]:
+        wrong = [name for name, _ in self.members if not _NODE.fullmatch(name)]
+        if wrong:
             raise ValueError(f'--members: expected names of nodes (a-z, 0-9, "-", "."), got {wrong[0]!r}')
         names = [name for name, _ in self.members]
         addresses = [address for _, address in self.members]
         for option, values in (("--members", names), ("--members", addresses), ("--vip", self.vips)):
-            if twice := [str(it) for at, it in enumerate(values) if it in values[:at]]:
+            twice = [str(it) for at, it in enumerate(values) if it in values[:at]]
+            if twice:
                 raise ValueError(f"{option}: {twice[0]} is given twice; leave one out")
         if len({address.version for address in addresses}) > 1:
             raise ValueError("--members: give all of them IPv4 addresses, or all IPv6 addresses")
-        if both := [str(vip) for vip in self.vips if vip in addresses]:
+        both = [str(vip) for vip in self.vips if vip in addresses]
+        if both:
             raise ValueError(f"--vip: {both[0]} is the address of a member; a virtual IP is nobody's own")
 
     @property
@@ -293,7 +314,7 @@ class ManifestOptions:
     @property
     def checks_with_token(self) -> bool:
         """Whether a DaemonSet's health check needs its token, because the API server refuses anonymous requests."""
-        return self.installer == TALOS or self.way.client is not None
+        return self.installer == TALOS or self.installer_paths.client is not None
 
     @property
     def gives_addresses(self) -> bool:
@@ -306,6 +327,6 @@ class ManifestOptions:
         return self.balance == "kubevip"
 
     @property
-    def way(self) -> Installer:
+    def installer_paths(self) -> Installer:
         """The paths of the installer. Not available for Talos."""
         return INSTALLERS[self.installer]
