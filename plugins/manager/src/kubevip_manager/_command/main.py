@@ -1,4 +1,9 @@
-"""`kubevip manager`: translates a kube-vip Pod's settings into a configuration, then executes `kubevip run`."""
+"""`kubevip manager` lets kubevip run in a manifest that was written for kube-vip, the program that it replaces.
+
+The command translates kube-vip's flags and environment variables into a kubevip configuration, writes it to a file, and
+replaces this process with `kubevip run`. The daemon gets an instance name, which separates it from other kubevip
+daemons on the same node. With `--print` or `--manifest` the command only prints.
+"""
 
 from __future__ import annotations
 
@@ -56,26 +61,28 @@ def run(args: argparse.Namespace) -> int:
         print(_render(*_manifest(args, settings)), end="")
         return 0
     pod = _find_pod(settings)
-    written = configuration(settings, pod)
+    config = configuration(settings, pod)
     if args.print:
-        print(_render(written, hides_passwords=True), end="")
+        print(_render(config, hides_passwords=True), end="")
         for warning in find_differences(settings):
             _warn(warning)
     else:
-        _check_pod(settings, written)
-        _exec_daemon(args, settings, instance_of(settings, pod), _render(written))
+        _check_pod(settings, config)
+        _exec_daemon(args, settings, instance_of(settings, pod), _render(config))
     return 0
 
 
-def _check_pod(settings: Settings, written: Section) -> None:
+def _check_pod(settings: Settings, config: Section) -> None:
+    """Warn of a low memory limit, and refuse to start if the Pod's role lacks a permission."""
     from kubevip_manager._command.rights import check_rights  # printing needs no client
 
     does_more = settings.is_on("svc_enable") or not settings.is_on("vip_arp")
-    if warning := check_memory_limit(find_memory_limit(), does_more=does_more):
+    warning = check_memory_limit(find_memory_limit(), does_more=does_more)
+    if warning:
         _warn(warning)
     # PID 1 of a container ignores signals for which it has no handler.
     signal.signal(signal.SIGTERM, lambda number, frame: os._exit(0))
-    check_rights(written)
+    check_rights(config)
 
 
 def _warn(warning: str) -> None:
@@ -88,7 +95,8 @@ def _manifest(args: argparse.Namespace, settings: Settings) -> list[manifests.Js
     try:
         configuration(settings, Pod(machine=Machine()))  # refuse wrong settings now, as the Pod would
     except ConfigError:
-        if not (unfilled := [name for name, text in settings.given.items() if _PLACEHOLDER.search(text)]):
+        unfilled = [name for name, text in settings.given.items() if _PLACEHOLDER.search(text)]
+        if not unfilled:
             raise
         _warn(f"the settings are not checked; fill in the placeholders of {', '.join(unfilled)} in the manifest")
     image = args.image if re.search(r"[:@][^/]+$", args.image) else f"{args.image}:{__version__}"
@@ -118,6 +126,7 @@ def _read(path: Path) -> str:
 
 
 def _exec_daemon(args: argparse.Namespace, settings: Settings, instance: str, text: str) -> NoReturn:
+    """Write the configuration `text` to a file, and replace this process with the daemon."""
     options = options_from(vars(args), os.environ)
     if args.instance or os.environ.get("KUBEVIP_INSTANCE"):
         instance = options.instance
@@ -128,10 +137,12 @@ def _exec_daemon(args: argparse.Namespace, settings: Settings, instance: str, te
     if file.parent != options.state_dir:
         print(f"kubevip: {options.state_dir} is read-only; commands need --state-dir {file.parent}", file=sys.stderr)
     arguments = ["run", "--config", str(file), "--state-dir", str(file.parent), "--instance", instance]
-    if node := settings.text("vip_nodename"):
+    node = settings.text("vip_nodename")
+    if node:
         arguments += ["--node", node.lower()]
     # kube-vip before 0.9 uses logrus's levels, where 5 is debug. Later versions use slog's, where debug is negative.
-    if (level := settings.number("vip_loglevel")) < 0 or level in (5, 6):
+    level = settings.number("vip_loglevel")
+    if level < 0 or level in (5, 6):
         arguments += ["--log-level", "debug"]
     rest = {name: it for name, it in os.environ.items() if name not in SETTINGS and name not in OLD_VARIABLES}
     sys.stderr.flush()

@@ -1,5 +1,8 @@
 """Asks the API server whether the Pod's role grants the permissions that the enabled features need.
 
+`kubevip manager` runs this check before it starts the daemon in a Pod that was written for kube-vip. The features are
+named after kube-vip's settings, such as `cp_enable`, and are read from the configuration generated from those settings.
+
 Without a permission, the Pod would look healthy but serve nothing, and the rollout would continue to the next node. An
 unreachable API server does not prevent the start, because the server may need the control plane's virtual IP to come
 up.
@@ -36,11 +39,11 @@ if TYPE_CHECKING:
     from kubevip_k8s import Api, JsonObject, Resource
     from kubevip_k8s.leases import LeaseName
 
-    Written = Mapping[str, Any]  # Any: YAML
+    Document = Mapping[str, Any]  # Any: YAML
 
 REQUEST_SECONDS = 10.0
 _REVIEWS = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews"
-_FOLLOW = ("list", "watch")
+_WATCH_VERBS = ("list", "watch")
 _MAX_NAMED = 5
 
 
@@ -59,43 +62,44 @@ class Right(NamedTuple):
 
 
 class Requirement(NamedTuple):
-    """A feature needs all of `rights`. If `others` is not empty, all of `others` is an alternative."""
+    """The permissions that a feature needs: all of `rights`, or else all of `alternative` if that is not empty."""
 
     feature: str
     rights: tuple[Right, ...]
-    others: tuple[Right, ...] = ()
+    alternative: tuple[Right, ...] = ()
 
 
-def check_rights(written: Written) -> None:
+def check_rights(document: Document) -> None:
     """Check the role against a configuration of `kubevip manager`. Pass if the API server does not answer.
 
     :raises NotPermittedError: permissions are missing; the message names them and their features.
     """
 
     async def ask() -> list[str]:
-        config = structure(Section(provider="manager", data=written["sources"]["manager"]), ManagerConfig)
+        config = structure(Section(provider="manager", data=document["sources"]["manager"]), ManagerConfig)
         async with open_api(config.access) as api:
-            return await find_missing_rights(api, written)
+            return await find_missing_rights(api, document)
 
-    if any(_settings_requirements(written)) and (missing := anyio.run(ask)):
+    if any(_settings_requirements(document)) and (missing := anyio.run(ask)):
         more = f"; and {len(missing) - _MAX_NAMED} more" if len(missing) > _MAX_NAMED else ""
         raise NotPermittedError(f"add permissions to the Pod's role: {'; '.join(missing[:_MAX_NAMED])}{more}")
 
 
-async def find_missing_rights(api: Api, written: Written) -> list[str]:
+async def find_missing_rights(api: Api, document: Document) -> list[str]:
     """Return a description of each requirement that the API server denies."""
     role = _Role(api)
     missing = dict[tuple[Right, ...], str]()
 
     async def check(needs: Iterable[Requirement]) -> None:
         for need in needs:
-            if (refused := await role.refused(need.rights)) and (not need.others or await role.refused(need.others)):
+            refused = await role.refused(need.rights)
+            if refused and (not need.alternative or await role.refused(need.alternative)):
                 missing.setdefault(refused, f"{', '.join(map(str, refused))} (for {need.feature})")
 
     try:
-        await check(_settings_requirements(written))
-        if "k8s" in written["sources"]:
-            await check(await _all_service_requirements(api, written))
+        await check(_settings_requirements(document))
+        if "k8s" in document["sources"]:
+            await check(await _all_service_requirements(api, document))
     except ApiError:  # the daemon reports it
         pass
     return list(missing.values())
@@ -112,47 +116,50 @@ def _lease_requirement(feature: str, lease: LeaseName) -> Requirement:
     )
 
 
-def _settings_requirements(written: Written) -> Iterator[Requirement]:
-    own = written["sources"]["manager"]
-    source = written["sources"].get("k8s")
-    for lease in own.get("leases", ()):
+def _settings_requirements(document: Document) -> Iterator[Requirement]:
+    """Yield the requirements that follow from the configuration alone."""
+    manager = document["sources"]["manager"]
+    source = document["sources"].get("k8s")
+    for lease in manager.get("leases", ()):
         yield _lease_requirement("cp_enable", parse_lease_name(lease))
-    if "balance" in own:
-        yield Requirement("lb_enable", _rights(NODES, _FOLLOW))
-    if own.get("nodeLabels"):
-        patching = (*_FOLLOW, "patch")
-        updating = (*_FOLLOW, "get", "update")
+    if "balance" in manager:
+        yield Requirement("lb_enable", _rights(NODES, _WATCH_VERBS))
+    if manager.get("nodeLabels"):
+        patching = (*_WATCH_VERBS, "patch")
+        updating = (*_WATCH_VERBS, "get", "update")
         yield Requirement("enable_node_labeling", _rights(NODES, patching), _rights(NODES, updating))
     if source is not None:
-        yield Requirement("svc_enable", _rights(SERVICES, _FOLLOW, *source.get("namespaces", ())))
-        if lease := own["services"].get("lease"):
+        yield Requirement("svc_enable", _rights(SERVICES, _WATCH_VERBS, *source.get("namespaces", ())))
+        lease = manager["services"].get("lease")
+        if lease:
             yield _lease_requirement("svc_enable", parse_lease_name(lease))
         if "peerAnnotations" in source:
-            yield Requirement("annotation", _rights(NODES, _FOLLOW))
+            yield Requirement("annotation", _rights(NODES, _WATCH_VERBS))
 
 
-async def _all_service_requirements(api: Api, written: Written) -> list[Requirement]:
+async def _all_service_requirements(api: Api, document: Document) -> list[Requirement]:
     """Return the requirements of the existing Services, because a role may be bound only in their namespaces."""
-    source = written["sources"]["k8s"]
+    source = document["sources"]["k8s"]
     needs = list[Requirement]()
     (scope,) = source.get("namespaces", ("",))
 
     def add(item: object) -> None:
-        if is_for_class(service := as_mapping(item), source["loadBalancerClass"], only_class=source["onlyClass"]):
-            needs.extend(_service_requirements(service, scope, written))
+        service = as_mapping(item)
+        if is_for_class(service, source["loadBalancerClass"], only_class=source["onlyClass"]):
+            needs.extend(_service_requirements(service, scope, document))
 
     await api.request("GET", SERVICES.path(scope or None), timeout_seconds=REQUEST_SECONDS, each=add)
-    return needs or list(
-        _service_requirements({"metadata": {"namespace": scope}}, scope, written)
-    )  # or of a future Service
+    future_service = {"metadata": {"namespace": scope}}  # stands in if no Service exists yet
+    return needs or list(_service_requirements(future_service, scope, document))
 
 
-def _service_requirements(service: JsonObject, scope: str, written: Written) -> Iterator[Requirement]:
-    source = written["sources"]["k8s"]
+def _service_requirements(service: JsonObject, scope: str, document: Document) -> Iterator[Requirement]:
+    """Yield the requirements for serving one Service. `scope` is the watched namespace, or "" for all."""
+    source = document["sources"]["k8s"]
     annotations = inner(service, "metadata", "annotations")
     namespace, name = key_of(service)
-    is_leased = asks_for_dhcp(service) and "agents" in written
-    if source["writeStatus"] or is_leased:
+    uses_dhcp = asks_for_dhcp(service) and "agents" in document
+    if source["writeStatus"] or uses_dhcp:
         updating = Right("update", SERVICES, namespace, subresource="status")
         yield Requirement("the status of Services", (Right("get", SERVICES, namespace), updating))
     if source["leasePerService"] and not name:
@@ -160,12 +167,12 @@ def _service_requirements(service: JsonObject, scope: str, written: Written) -> 
     elif source["leasePerService"]:
         lease = lease_in_use(namespace, name, text(annotations, "kube-vip.io/leaseName").strip())
         yield _lease_requirement("svc_election", lease)
-        for further in written["elections"][source["election"]]["leases"] if is_leased else ():
+        for further in document["elections"][source["election"]]["leases"] if uses_dhcp else ():
             yield _lease_requirement("addresses by DHCP", parse_lease_name(further))
     is_local = text(service, "spec", "externalTrafficPolicy") == "Local"
     if is_local or text(annotations, "kube-vip.io/egress").lower() == "true":
-        slices = _rights(ENDPOINT_SLICES, _FOLLOW, scope) if source["endpoints"] == "auto" else ()
-        yield Requirement(f"the Pods of Service {namespace}/{name}", _rights(ENDPOINTS, _FOLLOW, scope), slices)
+        slices = _rights(ENDPOINT_SLICES, _WATCH_VERBS, scope) if source["endpoints"] == "auto" else ()
+        yield Requirement(f"the Pods of Service {namespace}/{name}", _rights(ENDPOINTS, _WATCH_VERBS, scope), slices)
 
 
 class _Role:

@@ -1,6 +1,8 @@
-"""Sets kube-vip's labels on the holder's Node.
+"""Labels the Kubernetes Node that holds a virtual IP, as kube-vip does with `enable_node_labeling`.
 
-The holder also removes these labels from other Nodes, because a previous holder that crashed cannot remove them.
+For example, the holder of the control plane's address gets `kube-vip.io/has-ip=192.168.0.40`. The holder also removes
+that label from other Nodes, because a previous holder that crashed cannot remove it. A `Snapshot` is the daemon's
+current state, which says which addresses this node holds.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ REQUEST_SECONDS = 5.0
 GATHER_SECONDS = 0.5
 RETRY_SECONDS = 10.0
 STOP_SECONDS = 1.0
-_LONGEST_NAME = 63
+_MAX_LABEL_LENGTH = 63
 
 
 def _value_of(address: IPAddress) -> str:
@@ -85,27 +87,31 @@ class NodeLabels:
     def _differences(self, snapshot: Snapshot) -> Iterator[tuple[str, Mapping[str, str | None]]]:
         """Yield each Node with the changes of its labels; None removes one."""
         groups = {vip.address: vip.group for vip in snapshot.vips if vip.is_held}
-        shared = {it.name for it in snapshot.groups if it.has_many_holders}
+        anycast_groups = {it.name for it in snapshot.groups if it.has_many_holders}
         known = self._known()
         held = {name: address for name, address in known.items() if address in groups}
         self._written |= held.keys()
-        for (_, node), facts in self._nodes.objects.items():
+        for (_, node), node_object in self._nodes.objects.items():
             changes: dict[str, str | None]
             if node == self._node:
-                changes = {name: _value_of(it) for name, it in held.items() if facts.labels.get(name) != _value_of(it)}
-                changes |= dict.fromkeys(self._stale(facts, known, held))
+                changes = {
+                    name: _value_of(it) for name, it in held.items() if node_object.labels.get(name) != _value_of(it)
+                }
+                changes |= dict.fromkeys(self._stale(node_object, known, held))
             else:
                 taken = (
-                    name for name, value in facts.labels.items() if name in held and value == _value_of(held[name])
+                    name
+                    for name, value in node_object.labels.items()
+                    if name in held and value == _value_of(held[name])
                 )
-                changes = {name: None for name in taken if groups[held[name]] not in shared}
+                changes = {name: None for name in taken if groups[held[name]] not in anycast_groups}
             yield node, changes
 
     def _known(self) -> dict[str, IPAddress]:
         """Return the address of each label that this manifest may write."""
         known = dict(zip([HAS_IP], self._addresses.value.values(), strict=False))
         for (namespace, name), service in self._services.objects.items():
-            if service.addresses and len(label := f"{name}.{namespace}") <= _LONGEST_NAME:
+            if service.addresses and len(label := f"{name}.{namespace}") <= _MAX_LABEL_LENGTH:
                 known[SERVICE_PROVIDED + label] = service.addresses[0]
         return known
 

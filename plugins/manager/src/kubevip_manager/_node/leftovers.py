@@ -1,6 +1,8 @@
 """Removes the addresses that a killed kube-vip left on this node.
 
-Such an address never expires, and would stop every node from holding it. It is removed only if all of this is true:
+kubevip can replace kube-vip in an existing manifest. If kube-vip was killed, its virtual IP stays on the interface and
+never expires. This node then keeps answering for the address, so no node can hold it. Removing a wrong address could
+cut the node off, so an address is removed only if all of this is true:
 
 - It is the control plane's address, or a Service of this manifest requests it.
 - It looks like kube-vip's: it has no expiry time, it has a host prefix or kube-vip's prefix, and its interface has
@@ -45,7 +47,10 @@ _IPVS_INTERFACE = "kube-ipvs0"
 
 
 class Candidate(NamedTuple):
-    """An address that kube-vip may have left. `is_additional`: the interface also has an address of its own."""
+    """An address that kube-vip may have left on the interface `device`.
+
+    `is_additional` means that the interface also has another address, which is probably the node's own.
+    """
 
     address: IPAddress
     prefix_length: int
@@ -54,19 +59,23 @@ class Candidate(NamedTuple):
 
 
 def find_candidates(machine: Machine, prefixes: Collection[int], *, on_loopback: bool = False) -> Iterator[Candidate]:
-    """Yield the addresses that look like kube-vip's. The kernel lists the primary address of a subnet first."""
-    spared = (_IPVS_INTERFACE,) if on_loopback else (_IPVS_INTERFACE, "lo")
+    """Yield the addresses that look like kube-vip's: permanent, and with a host prefix or one of `prefixes`."""
+    ignored = (_IPVS_INTERFACE,) if on_loopback else (_IPVS_INTERFACE, "lo")
     for device in machine.interfaces:
+        if device.name in ignored:
+            continue
         temporary = set(device.temporary)
-        lasting = [it for it in device.addresses if it.ip not in temporary and not it.is_link_local]
-        for position, own in enumerate(lasting if device.name not in spared else ()):
-            if own.network.prefixlen == own.max_prefixlen:
-                is_additional = any(it is not own and it.version <= own.version for it in lasting)
+        permanent = [it for it in device.addresses if it.ip not in temporary and not it.is_link_local]
+        for position, address in enumerate(permanent):
+            length = address.network.prefixlen
+            if length == address.max_prefixlen:
+                is_additional = any(it is not address and it.version <= address.version for it in permanent)
             else:
-                others = lasting[:position] if own.version == 4 else lasting[position + 1 :]  # IPv6: the newest first
-                is_additional = any(own.ip in it.network for it in others)
-            if own.network.prefixlen in (*prefixes, own.max_prefixlen) and not own.is_loopback:
-                yield Candidate(own.ip, own.network.prefixlen, device.name, is_additional)
+                # The kernel lists IPv4 addresses oldest first, and IPv6 addresses newest first.
+                older = permanent[:position] if address.version == 4 else permanent[position + 1 :]
+                is_additional = any(address.ip in it.network for it in older)
+            if length in (*prefixes, address.max_prefixlen) and not address.is_loopback:
+                yield Candidate(address.ip, length, device.name, is_additional)
 
 
 def remove_address(candidate: Candidate) -> None:
@@ -113,7 +122,7 @@ class LeftoverRemover:
         self._addresses = addresses
         self._names = (host.node_name, socket.gethostname().lower())  # kube-vip uses one of these as its identity
         self._limiter = CapacityLimiter(1)
-        self._ruled_out: set[Candidate] = set()
+        self._ruled_out: set[Candidate] = set()  # checked already, and no leftovers
 
     async def run(self) -> None:
         """Remove leftovers until cancelled."""
@@ -132,10 +141,11 @@ class LeftoverRemover:
         return set(find_candidates(self._host.machine(), wanted.prefixes, on_loopback=wanted.on_loopback))
 
     async def _remove_confirmed(self, candidates: set[Candidate]) -> None:
+        """Remove the candidates that belong to this manifest, unless a running kube-vip still holds them."""
         config = self._config
-        leases: dict[Candidate, set[LeaseName]] = {}
+        leases: dict[Candidate, set[LeaseName]] = {}  # the Leases through which kube-vip would hold each address
         own: Collection[IPAddress] = ()
-        is_known = True
+        is_final = True
         try:
             node = await self._get(NODES.path(name=self._host.node_name))
             own = node_addresses(node, "InternalIP", "ExternalIP")
@@ -143,17 +153,19 @@ class LeftoverRemover:
                 leases = await self._leases_of_services(config.services, candidates)
         except ApiError as error:
             log.debug("cannot tell yet whether a Service left an address here: %s", error)
-            is_known = isinstance(error, Forbidden)  # asking again would not help
+            is_final = isinstance(error, Forbidden)  # asking again would not help
+
         of_control_plane = (
             it for it in candidates if it.is_additional and it.address in self._addresses.value.values()
         )
         for candidate in of_control_plane:
             leases.setdefault(candidate, set()).update(map(parse_lease_name, config.leases))
-        left = [it for it in candidates if it in leases and it.address not in own]
-        if is_known:
-            self._ruled_out |= candidates.difference(left)
-        renewed = await self._renewed_here({lease for it in left for lease in leases[it]})
-        for candidate in left:
+        leftover = [it for it in candidates if it in leases and it.address not in own]
+        if is_final:
+            self._ruled_out |= candidates.difference(leftover)
+
+        renewed = await self._renewed_here({lease for it in leftover for lease in leases[it]})
+        for candidate in leftover:
             if leases[candidate].isdisjoint(renewed):
                 await self._remove(candidate)
 

@@ -1,6 +1,12 @@
-"""The source "manager": publishes the addresses of a host name, and the load balancer for the API servers.
+"""Does the jobs that kube-vip's settings ask for, when kubevip runs in a manifest that was written for kube-vip.
 
-It also runs two tasks that publish nothing: labelling Nodes, and removing the addresses that kube-vip left behind.
+This is the source "manager". A source is a plugin that tells the daemon at run time which virtual IPs and load
+balancers to serve, by publishing a `Desired` to its `Feed`. Each job is optional:
+
+- If the control plane's address is a host name, resolve the name regularly, and publish the result as virtual IPs.
+- Publish a load balancer from each of the control plane's virtual IPs to all API servers.
+- Label the Node that holds an address.
+- Remove the addresses that a killed kube-vip left on this node.
 """
 
 from __future__ import annotations
@@ -54,10 +60,10 @@ class ManagerSource:
         self._api = api
         self._config = config
         self._host = host
-        self._of_name: Mapping[str, IPAddress] = {}
+        self._resolved: Mapping[str, IPAddress] = {}  # the addresses of the host name, by the name of the virtual IP
         #: The virtual IPs of the control plane's group, from whichever source.
         self._addresses: Latest[Mapping[str, IPAddress]] = Latest({})
-        self._changes: Latest[object] = Latest(None)
+        self._changes: Latest[object] = Latest(None)  # set after any change, to wake the tasks that wait
         self._nodes = Reflector(api, NODES, keep=read_node, rng=host.rng)
         chosen = config.services or Services()
         keep = partial(read_service, chosen=chosen)
@@ -73,9 +79,9 @@ class ManagerSource:
         feed.publish(published)
         async with create_task_group() as tg:
             if config.group is not None:
-                tg.start_soon(self._follow_group, feed.status)
+                tg.start_soon(self._track_group_addresses, feed.status)
             if config.host_name is not None:
-                tg.start_soon(self._follow_name, config.host_name)
+                tg.start_soon(self._resolve_regularly, config.host_name)
             if config.balance is not None or config.node_labels:
                 tg.start_soon(self._nodes.run, self._changes.set)
             if config.node_labels:
@@ -87,7 +93,8 @@ class ManagerSource:
             seen = None
             while config.host_name is not None or config.balance is not None:
                 seen = await self._changes.wait_for_change(seen)
-                if (desired := self._desired()) != published:
+                desired = self._desired()
+                if desired != published:
                     published = desired
                     feed.publish(published)
             await sleep_forever()
@@ -96,7 +103,7 @@ class ManagerSource:
         """Return the source's fields for `kubevip status`."""
         details: list[ProblemDetail] = []
         if self._name_problem and self._config.host_name is not None:
-            is_known = bool(self._of_name)
+            is_known = bool(self._resolved)
             details.append(
                 ProblemDetail(
                     kind="host-name",
@@ -110,7 +117,8 @@ class ManagerSource:
             )
         return {"problem_details": [it._asdict() for it in details], "api": self._nodes.problem}
 
-    async def _follow_group(self, status: Latest[Snapshot]) -> None:
+    async def _track_group_addresses(self, status: Latest[Snapshot]) -> None:
+        """Keep `_addresses` equal to the virtual IPs of the control plane's group in the daemon's status."""
         seen = Snapshot()
         while True:
             snapshot = status.value
@@ -126,7 +134,8 @@ class ManagerSource:
             seen = snapshot
             await status.wait_for_change(snapshot)
 
-    async def _follow_name(self, wanted: HostName) -> None:
+    async def _resolve_regularly(self, wanted: HostName) -> None:
+        """Resolve the host name until cancelled. If a lookup fails, keep the previous addresses."""
         while True:
             problem = ""
             try:
@@ -134,9 +143,9 @@ class ManagerSource:
             except OSError as error:  # a timeout is one
                 problem = f"{wanted.name} cannot be looked up: {error.strerror or str(error) or 'no answer'}"
             else:
-                if found != self._of_name:
+                if found != self._resolved:
                     log.info("name=%s is %s", wanted.name, ", ".join(map(str, found.values())))
-                    self._of_name = found
+                    self._resolved = found
                     self._changes.set(found)
             if problem and problem != self._name_problem:
                 log.warning("%s", problem)
@@ -156,7 +165,8 @@ class ManagerSource:
             min((it for it in usable if it.version == each), key=int, default=None)
             for each in _VERSIONS[wanted.families]
         )
-        if not (found := [it for it in lowest if it is not None]):
+        found = [it for it in lowest if it is not None]
+        if not found:
             raise OSError(f"it has no usable address for dns_mode {wanted.families}")
         return {f"api{it.version}": it for it in (found[:1] if wanted.families == "first" else found)}
 
@@ -170,7 +180,7 @@ class ManagerSource:
                 VirtualIP(
                     name=name, address=it, group=config.group, interface=device, announcers=announcers, places=PLACES
                 )
-                for name, it in self._of_name.items()
+                for name, it in self._resolved.items()
             )
         balancers = self._balancers(config.balance) if config.balance is not None else ()
         return Desired(vips=tuple(vips), load_balancers=tuple(balancers))

@@ -1,7 +1,13 @@
-"""Generates a native configuration that behaves like kube-vip with the same settings.
+"""Translates the settings of a kube-vip Pod into a kubevip configuration that behaves in the same way.
 
-The configuration uses kube-vip's Leases, so that both programs take part in the same election during a rolling update.
-It needs no permission beyond kube-vip's role.
+`kubevip manager` calls `configuration`, so that a user can replace kube-vip by changing only the image. The result uses
+kube-vip's Leases, so both programs take part in the same election during a rolling update. It needs no permission
+beyond kube-vip's role. For example, `cp_enable`, `vip_arp` and `address` become one virtual IP that is announced by
+ARP, and whose holder is elected through the Lease `plndr-cp-lock`.
+
+Each top-level key of the result configures one kind of plugin: `elections` choose the node that holds an address,
+`sources` discover addresses at run time, `announcers` make the network send traffic to the holder, `agents` are
+background tasks, and `observers` export metrics. The source `manager` does the jobs that only a kube-vip setup needs.
 """
 
 from __future__ import annotations
@@ -31,8 +37,8 @@ ADMIN_CONF = "/etc/kubernetes/admin.conf"
 API = "api"
 SERVICES = "services"
 _MODES = {"vip_arp": "arp", "bgp_enable": "bgp", "vip_routingtable": "route"}
-#: Several kube-vips on one node differ in one of these.
-_DISTINCT = ("instance_name", "vip_leasename", "svc_leasename", "svc_namespace", "lb_class_name")
+#: Several kube-vip Pods on one node differ in at least one of these settings.
+_IDENTIFYING_SETTINGS = ("instance_name", "vip_leasename", "svc_leasename", "svc_namespace", "lb_class_name")
 
 
 @frozen(kw_only=True)
@@ -58,9 +64,9 @@ def instance_of(settings: Settings, pod: Pod) -> str:
 
 def _suffix(settings: Settings, pod: Pod) -> str:
     """Return four digits that distinguish a manifest from others in the cluster; "" for one with the usual names."""
-    facts = [settings.text(name) for name in _DISTINCT]
+    facts = [settings.text(name) for name in _IDENTIFYING_SETTINGS]
     namespace = pod.namespace or settings.text("cp_namespace")
-    if facts == [SETTINGS[name].default for name in _DISTINCT] and namespace == "kube-system":
+    if facts == [SETTINGS[name].default for name in _IDENTIFYING_SETTINGS] and namespace == "kube-system":
         return ""
     return f"{zlib.crc32(' '.join([*facts, namespace]).encode()) & 0xFFFF:04x}"
 
@@ -74,7 +80,7 @@ def configuration(settings: Settings, pod: Pod) -> Section:
 
 
 class _Writer:
-    """Writes one configuration; `_own` is the section of the source `manager`."""
+    """Builds one configuration, section by section."""
 
     def __init__(self, settings: Settings, pod: Pod) -> None:
         self._settings = settings
@@ -88,12 +94,13 @@ class _Writer:
             remedy = "kubevip cannot elect together with kube-vip in etcd; use `kubevip run` with elections.etcd"
             raise settings.error("leader_election_type", remedy)
         self._mode = _MODES[modes[0]]
+        # Whether the addresses of Services are assigned to an interface, and not only announced as routes.
         self._attaches_services = self._mode == "arp" or (
             self._mode == "bgp" and settings.is_on("bgp_attach_ip_to_interface")
         )
         self._access = self._find_access()
-        self._own: Section = {**self._access}
-        self._file: Section = {"apiVersion": "kubevip/v1", "elections": {}, "sources": {}}
+        self._manager: Section = {**self._access}  # the section of the source `manager`
+        self._document: Section = {"apiVersion": "kubevip/v1", "elections": {}, "sources": {}}
 
     def write(self) -> Section:
         settings = self._settings
@@ -104,17 +111,22 @@ class _Writer:
         self._add_announcer()
         self._add_observers()
         if settings.is_on("enable_node_labeling"):
-            self._own["nodeLabels"] = True
+            self._manager["nodeLabels"] = True
         if self._attaches_services or settings.is_on("cp_enable"):
-            prefixes = [it for it in map(self._prefix, (4, 6)) if it is not None]
-            # The kube-vip that ran here may be one with the longer defaults.
-            period = settings.given.get("vip_retryperiod", LONG_TIMING["vip_retryperiod"])
-            leftovers = {"retryPeriod": f"{period}s", "prefixes": prefixes}
-            routed = {"ofServices": self._attaches_services, "onLoopback": True}
-            self._own["leftovers"] = leftovers if self._mode == "arp" else {**leftovers, **routed}
+            self._add_leftover_removal()
         # "manager" comes first, because the first source wins if a Service requests the control plane's address.
-        self._file["sources"] = {"manager": self._own, **self._file["sources"]}
-        return self._file
+        self._document["sources"] = {"manager": self._manager, **self._document["sources"]}
+        return self._document
+
+    def _add_leftover_removal(self) -> None:
+        """Let the source `manager` remove the addresses that a killed kube-vip left on this node."""
+        prefixes = [it for it in map(self._prefix, (4, 6)) if it is not None]
+        # The kube-vip that ran here may be a version with the longer default timing.
+        period = self._settings.given.get("vip_retryperiod", LONG_TIMING["vip_retryperiod"])
+        leftovers: Section = {"retryPeriod": f"{period}s", "prefixes": prefixes}
+        if self._mode != "arp":
+            leftovers |= {"ofServices": self._attaches_services, "onLoopback": True}
+        self._manager["leftovers"] = leftovers
 
     def _find_access(self) -> Section:
         """Return the keys for reaching the API server in the same way as kube-vip."""
@@ -122,7 +134,8 @@ class _Writer:
         pod = self._pod
         if pod.kubeconfig is None:
             return {}
-        if server := settings.text("kubernetes_addr"):
+        server = settings.text("kubernetes_addr")
+        if server:
             return {"kubeconfig": pod.kubeconfig, "server": server if "://" in server else f"https://{server}"}
         if pod.kubeconfig != ADMIN_CONF or not settings.is_on("cp_enable"):
             return {"kubeconfig": pod.kubeconfig}
@@ -131,63 +144,71 @@ class _Writer:
         return {"kubeconfig": pod.kubeconfig, "server": server, "tlsServerName": "kubernetes"}
 
     def _add_control_plane(self) -> None:
+        """Add the virtual IP of the API servers, with its election, health check and optional load balancer."""
         settings = self._settings
         has_lease = self._mode == "arp" or (self._mode == "bgp" and settings.is_on("vip_leaderelection"))
         check = self._health_check(has_lease=has_lease)
         if has_lease:
             # Up to 1.0 kube-vip's Lease is in cp_namespace, and since then in the Pod's namespace.
             leases = {self._lease("vip_leasename"), self._lease("vip_leasename", settings.text("cp_namespace"))}
-            self._own["leases"] = sorted(leases)
+            self._manager["leases"] = sorted(leases)
             keys = {"scope": "named", "leases": sorted(leases)} if len(leases) > 1 else {"lease": min(leases)}
             election = self._lease_election(**keys)
         else:
             # A route in a table has no preference that could be lowered.
             withdraws = self._mode == "route" or bool(settings.text("control_plane_health_check_address"))
             election = {"type": "anycast", "whenUnfit": "withdraw" if withdraws else "demote"}
-        self._file["elections"][API] = election
-        self._file["groups"] = {API: {"election": API, **({"healthCheck": check} if check else {})}}
+        self._document["elections"][API] = election
+        self._document["groups"] = {API: {"election": API, **({"healthCheck": check} if check else {})}}
         interface = self._choose_interface(settings.text("vip_interface"), is_on_all_nodes=not has_lease)
-        self._own["group"] = API
+        self._manager["group"] = API
         self._add_addresses({"interface": interface, "announce": ["address", self._mode]})
         if settings.is_on("lb_enable"):
             if settings.text("lb_fwdmethod").lower() not in ("local", "masquerade"):
                 raise settings.error("lb_fwdmethod", "kubevip has no tunnel, direct route or bypass; use masquerade")
-            self._own["balance"] = {"port": self._port("lb_port"), "backendPort": self._port("port")}
+            self._manager["balance"] = {"port": self._port("lb_port"), "backendPort": self._port("port")}
 
     def _choose_interface(self, named: str, *, is_on_all_nodes: bool) -> str:
         """Return the interface for some addresses. Anycast addresses use `lo`, or the nodes would detect a conflict."""
         return "lo" if is_on_all_nodes else named or ("auto" if self._mode == "arp" else "lo")
 
-    def _add_addresses(self, placed: Section) -> None:
+    def _add_addresses(self, placement: Section) -> None:
+        """Add the control plane's address: from DHCP, from a host name, or as fixed addresses.
+
+        :param placement: the keys `interface` and `announce` of each address.
+        """
         settings = self._settings
         name = "address" if settings.text("address") or not settings.text("vip_address") else "vip_address"
-        if not (texts := settings.listed(name)):
+        texts = settings.listed(name)
+        if not texts:
             raise settings.error(name, "name the address of the control plane, or switch cp_enable off")
-        is_name = len(texts) == 1 and re.fullmatch(HOST_NAME, texts[0]) is not None
-        if texts == ["0.0.0.0"] or (is_name and settings.is_on("vip_ddns")):
-            self._add_leased(texts[0] if is_name else "", placed)
+        is_host_name = len(texts) == 1 and re.fullmatch(HOST_NAME, texts[0]) is not None
+        if texts == ["0.0.0.0"] or (is_host_name and settings.is_on("vip_ddns")):
+            self._add_dhcp_address(texts[0] if is_host_name else "", placement)
             return
-        if is_name:
-            if (mode := settings.text("dns_mode").lower()) not in ("first", "ipv4", "ipv6", "dual"):
+        if is_host_name:
+            mode = settings.text("dns_mode").lower()
+            if mode not in ("first", "ipv4", "ipv6", "dual"):
                 raise settings.error("dns_mode", f'expected first, ipv4, ipv6 or dual, got "{mode[:40]}"')
-            self._own["hostName"] = {"name": texts[0], "families": mode, **placed}
+            self._manager["hostName"] = {"name": texts[0], "families": mode, **placement}
             return
-        vips = self._file["virtualIPs"] = list[Section]()
+        vips = self._document["virtualIPs"] = list[Section]()
         for position, text in enumerate(texts):
-            if (address := settings.read_address(name, text)).is_unspecified:
+            address = settings.read_address(name, text)
+            if address.is_unspecified:
                 raise settings.error(name, "kubevip has DHCP for one IPv4 address alone; name a fixed address")
             prefix = self._prefix(address.version) if self._mode == "arp" else None
             written = str(address) if prefix is None else f"{address}/{prefix}"
-            vip = {"name": f"api{position or ''}", "address": written, "group": API, **placed}
+            vip = {"name": f"api{position or ''}", "address": written, "group": API, **placement}
             vips.append(vip)
 
-    def _add_leased(self, host_name: str, placed: Section) -> None:
+    def _add_dhcp_address(self, host_name: str, placement: Section) -> None:
         """Add the control plane's address as an address from DHCP. `host_name` may be ""."""
         name = "dhcp_mode" if self._settings.text("dhcp_mode") else "dns_mode"
         if self._settings.text(name).lower() in ("ipv6", "dual"):
             raise self._settings.error(name, "kubevip has no DHCPv6; name a fixed address")
         named = {"hostName": host_name, "identifyByName": True} if host_name else {"hostName": "kube-vip"}
-        self._file["sources"]["dhcp"] = {"addresses": [{"name": API, **named, "group": API, **placed}]}
+        self._document["sources"]["dhcp"] = {"addresses": [{"name": API, **named, "group": API, **placement}]}
 
     def _prefix(self, version: int) -> int | None:
         """Return the prefix length that kube-vip uses for an IP version, or None for a host prefix."""
@@ -199,9 +220,11 @@ class _Writer:
         return next((it for it in of_family if it not in (32, 128)), None)
 
     def _health_check(self, *, has_lease: bool) -> Section | None:
+        """Return the check that makes a node give up the control plane's address, or None if it needs no check."""
         settings = self._settings
         prefix = "control_plane_health_check_"
-        if not (text := settings.text(f"{prefix}address")):
+        text = settings.text(f"{prefix}address")
+        if not text:
             if self._pod.kubeconfig is None and self._pod.namespace is not None:
                 return {"type": "apiserver", "port": self._port("port"), "timeout": "2s"}
             # With a kubeconfig the node renews its Lease at its own API server, which is a check as well.
@@ -239,37 +262,28 @@ class _Writer:
         return {"type": "tcp", "address": address, "port": port}
 
     def _add_services(self) -> None:
+        """Add the source `k8s`, which serves the addresses of Services of type LoadBalancer, and its election."""
         settings = self._settings
-        namespaces = {"namespaces": [it]} if (it := settings.text("svc_namespace")) else {}
+        namespace = settings.text("svc_namespace")
+        namespaces = {"namespaces": [namespace]} if namespace else {}
         lease = self._lease("svc_leasename")
         is_exact = not settings.is_on("lb_class_legacy_handling")
-        chosen = {
+        service_filter: Section = {
             **namespaces,
             "loadBalancerClass": settings.text("lb_class_name"),
             "onlyClass": settings.is_on("lb_class_only") or (is_exact and bool(settings.text("lb_class_name"))),
         }
-        election = SERVICES
-        own = {}
-        is_on_all_nodes = False
-        if settings.is_on("svc_election"):
-            watched = {"namespace": settings.text("svc_namespace")} if namespaces else {}
-            # The agent `dhcp` is no Service, and needs a Lease, too.
-            further = [f"{self._lease('svc_leasename', settings.text('svc_namespace'))}-dhcp"]
-            self._file["elections"][SERVICES] = self._lease_election(scope="named", leases=further, **watched)
-        elif self._mode == "bgp" or (self._mode == "route" and not settings.is_on("vip_leaderelection")):
-            self._file["elections"][SERVICES] = {"type": "anycast"}
-            is_on_all_nodes = self._attaches_services
-        else:
-            own = {"lease": lease}
-            if lease in self._own.get("leases", ()):
-                election = API
-            else:
-                self._file["elections"][SERVICES] = self._lease_election(lease=lease)
-        self._own["services"] = chosen | own
+        election, shared_lease = self._add_services_election(lease)
+        self._manager["services"] = (
+            service_filter if shared_lease is None else {**service_filter, "lease": shared_lease}
+        )
+        election_type = self._document["elections"][election]["type"]
+        is_on_all_nodes = election_type == "anycast" and self._attaches_services
+
         interface = settings.text("vip_servicesinterface") or settings.text("vip_interface")
-        source = self._file["sources"]["k8s"] = {
+        source = self._document["sources"]["k8s"] = {
             **self._access,
-            **chosen,
+            **service_filter,
             # The group name marks the Service statuses that these Pods write, so each manifest needs its own.
             "group": SERVICES + _suffix(settings, self._pod),
             "election": election,
@@ -284,39 +298,70 @@ class _Writer:
             "clusterNetworks": [*self._networks("egress_podcidr"), *self._networks("egress_servicecidr")],
             "onlyServicePorts": settings.is_on("enable_service_security"),
         }
-        if "lease" in own:
+
+        if shared_lease is not None:
             source["followLocalPods"] = False
-        if self._mode != "route" and self._file["elections"][election]["type"] == "k8s":
+        if self._mode != "route" and election_type == "k8s":
             source["writeHolder"] = True
         if settings.is_on("cp_enable"):
             ports = {self._port("port"), self._port("lb_port" if settings.is_on("lb_enable") else "port")}
             source["share"] = {"group": API, "reservedPorts": sorted(ports)}
         if self._mode == "arp":
-            if lengths := {f"ipv{version}": bits for version in (4, 6) if (bits := self._prefix(version))}:
+            lengths = {f"ipv{version}": bits for version in (4, 6) if (bits := self._prefix(version))}
+            if lengths:
                 source["prefixLengths"] = lengths
-            # for Services that ask for 0.0.0.0
-            self._file.setdefault("groups", {})["dhcp"] = {"election": election}
-            agent = {"group": "dhcp", "interface": interface or "auto", "trustAnnotations": True}
-            self._file["agents"] = {"dhcp": {**agent, **chosen, **self._access}}
+            self._add_dhcp_agent(election, interface, service_filter)
+
+    def _add_services_election(self, lease: str) -> tuple[str, str | None]:
+        """Add the election for the addresses of Services.
+
+        Return the election's name, and `lease` if all Services share that Lease, or else None.
+        """
+        settings = self._settings
+        elections = self._document["elections"]
+        if settings.is_on("svc_election"):  # one Lease for each Service
+            namespace = settings.text("svc_namespace")
+            watched = {"namespace": namespace} if namespace else {}
+            dhcp_lease = f"{self._lease('svc_leasename', namespace)}-dhcp"  # the DHCP client needs its own Lease
+            elections[SERVICES] = self._lease_election(scope="named", leases=[dhcp_lease], **watched)
+            return SERVICES, None
+        if self._mode == "bgp" or (self._mode == "route" and not settings.is_on("vip_leaderelection")):
+            elections[SERVICES] = {"type": "anycast"}
+            return SERVICES, None
+        if lease in self._manager.get("leases", ()):  # the control plane uses the same Lease
+            return API, lease
+        elections[SERVICES] = self._lease_election(lease=lease)
+        return SERVICES, lease
+
+    def _add_dhcp_agent(self, election: str, interface: str, service_filter: Section) -> None:
+        """Add the DHCP client that gets addresses for the Services that request 0.0.0.0."""
+        self._document.setdefault("groups", {})["dhcp"] = {"election": election}
+        agent = {"group": "dhcp", "interface": interface or "auto", "trustAnnotations": True}
+        self._document["agents"] = {"dhcp": {**agent, **service_filter, **self._access}}
 
     def _add_announcer(self) -> None:
         settings = self._settings
         if self._mode == "route":
-            self._file["announcers"] = {"route": route_section(settings)}
+            self._document["announcers"] = {"route": route_section(settings)}
         elif self._mode == "arp":
-            if milliseconds := settings.number("vip_arpRate"):
-                self._file["announcers"] = {"arp": {"refresh": f"{max(milliseconds, 1000)}ms"}}
+            milliseconds = settings.number("vip_arpRate")
+            if milliseconds:
+                self._document["announcers"] = {"arp": {"refresh": f"{max(milliseconds, 1000)}ms"}}
         elif not (prefix := settings.text("annotation")):
-            self._file["announcers"] = {"bgp": bgp_section(settings, self._pod.machine)}
+            self._document["announcers"] = {"bgp": bgp_section(settings, self._pod.machine)}
         elif settings.is_on("svc_enable") and not settings.is_on("cp_enable"):
-            self._file["sources"]["k8s"] |= {"bgp": bgp_section(settings, self._pod.machine), "peerAnnotations": prefix}
+            self._document["sources"]["k8s"] |= {
+                "bgp": bgp_section(settings, self._pod.machine),
+                "peerAnnotations": prefix,
+            }
         else:
             raise settings.error("annotation", "kubevip reads peers from the Node for Services alone; set bgp_peers")
 
     def _add_observers(self) -> None:
         everywhere = "[::]" if self._pod.has_ipv6 else "0.0.0.0"
         observers = dict[str, Section]()
-        if listen := self._settings.text("prometheus_server"):
+        listen = self._settings.text("prometheus_server")
+        if listen:
             host, _, port = listen.rpartition(":")
             if not port.isdecimal():
                 raise self._settings.error("prometheus_server", f'expected [HOST]:PORT, got "{listen[:60]}"')
@@ -326,7 +371,7 @@ class _Writer:
         if self._settings.number("health_check_port"):
             observers["health"] = {"type": "metrics", "listen": f"{everywhere}:{self._port('health_check_port')}"}
         if observers:
-            self._file["observers"] = observers
+            self._document["observers"] = observers
 
     def _lease(self, name: str, namespace: str = "") -> str:
         """Return NAMESPACE/NAME of a Lease. By default it is in the Pod's namespace, or else in cp_namespace."""
@@ -343,7 +388,8 @@ class _Writer:
         return {"type": "k8s", **keys, **timing, "mayPatch": False, **self._access}
 
     def _port(self, name: str) -> int:
-        if not 1 <= (port := self._settings.number(name)) <= 65535:
+        port = self._settings.number(name)
+        if not 1 <= port <= 65535:
             raise self._settings.error(name, f"expected a port, 1-65535, got {port}")
         return port
 

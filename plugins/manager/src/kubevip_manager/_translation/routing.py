@@ -1,4 +1,8 @@
-"""Writes the sections of the announcers `bgp` and `route` from kube-vip's settings."""
+"""Translates kube-vip's BGP and routing table settings into sections of a kubevip configuration.
+
+The sections configure two announcers, the plugins that make the network send a virtual IP's traffic to this node: `bgp`
+advertises the address to routers, and `route` adds it to a kernel routing table.
+"""
 
 from __future__ import annotations
 
@@ -15,6 +19,7 @@ Section = dict[str, object]
 
 _MULTIHOP = 50  # as kube-vip has it
 _ROUTE_TYPES = {0: "unicast", 1: "unicast", 2: "local", 6: "blackhole"}  # RTN_...
+#: One item of `bgp_peers`: ADDRESS:AS[:PASSWORD[:MULTIHOP[:PORT[:MPBGP[:BFD]]]]], such as `192.168.0.1:65000::false`.
 _PEER = re.compile(
     r"(?:\[(?P<six>[^]]+)\]|unnumbered:(?P<device>[^:]+)|(?P<four>[^:\[]+))"
     r"(?::(?P<asn>[0-9]{1,10})(?::(?P<password>[^:]*)(?::(?P<multihop>[^:]*)(?::(?P<port>[0-9]{0,5})"
@@ -27,7 +32,8 @@ def route_section(settings: Settings) -> Section:
 
     :raises ConfigError: naming the setting.
     """
-    if (kind := _ROUTE_TYPES.get(settings.number("vip_routingtabletype"))) is None:
+    kind = _ROUTE_TYPES.get(settings.number("vip_routingtabletype"))
+    if kind is None:
         raise settings.error("vip_routingtabletype", "expected 1 (unicast), 2 (local) or 6 (blackhole)")
     return {
         "table": settings.number("vip_routingtableid"),
@@ -43,7 +49,8 @@ def bgp_section(settings: Settings, machine: Machine) -> Section:
     :raises ConfigError: naming the setting, and never a password.
     """
     peers = [_read_peer(settings, at, text) for at, text in enumerate(settings.listed("bgp_peers"), 1)]
-    if text := settings.text("bgp_peeraddress"):
+    text = settings.text("bgp_peeraddress")
+    if text:
         single: Section = {"address": str(settings.read_address("bgp_peeraddress", text))}
         single |= {"asn": settings.number("bgp_peeras")}
         single |= _peer_options(settings.text("bgp_peerpass"), is_multihop=settings.is_on("bgp_multihop"))
@@ -54,7 +61,7 @@ def bgp_section(settings: Settings, machine: Machine) -> Section:
     for peer in peers:
         peer["holdTime"] = f"{settings.number('bgp_hold_time')}s"
         if "address" in peer:
-            peer |= _source(settings, is_six=":" in str(peer["address"]))
+            peer |= _source(settings, is_ipv6=":" in str(peer["address"]))
     router_id = settings.text("bgp_routerid")
     if not router_id and (name := settings.text("bgp_routerinterface")):
         device = machine.interface(name)
@@ -99,8 +106,10 @@ def _families(settings: Settings, own: dict[str, str]) -> Section:
     return {"families": ["ipv4", "ipv6"], **fixed}
 
 
-def _source(settings: Settings, *, is_six: bool) -> Section:
-    if text := settings.text("bgp_sourceip"):
+def _source(settings: Settings, *, is_ipv6: bool) -> Section:
+    """Return the key that sets a session's source address or interface. A source of the other family is ignored."""
+    text = settings.text("bgp_sourceip")
+    if text:
         source = settings.read_address("bgp_sourceip", text)
-        return {"source": str(source)} if (source.version == 6) == is_six else {}
+        return {"source": str(source)} if (source.version == 6) == is_ipv6 else {}
     return {"interface": device} if (device := settings.text("bgp_sourceif")) else {}

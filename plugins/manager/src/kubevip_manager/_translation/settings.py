@@ -56,14 +56,16 @@ class Settings:
         self.given: dict[str, str] = {}
         self._places: dict[str, Place] = {}
         for name, setting in SETTINGS.items():
-            if (value := flags.get(name)) is not None:
+            value = flags.get(name)
+            if value is not None:
                 self.given[name] = value if isinstance(value, str) else ",".join(value)
                 self._places[name] = Place(file=setting.flag)
         for spelling, name in {**OLD_VARIABLES, **{name: name for name in SETTINGS}}.items():
             if environment.get(spelling):
                 self.given[name] = environment[spelling]
                 self._places[name] = Place(file="environment", path=(spelling,))
-        if problems := [Problem(place=self._places[name], message=why) for name, why in self._find_invalid_values()]:
+        problems = [Problem(place=self._places[name], message=why) for name, why in self._find_invalid_values()]
+        if problems:
             raise ConfigError(problems)
 
     def _find_invalid_values(self) -> Iterator[tuple[str, str]]:
