@@ -1,4 +1,10 @@
-"""`kubevip doctor` diagnoses this machine, and prints each problem with its consequence and a fix."""
+"""`kubevip doctor` diagnoses this machine, and prints each problem with its consequence and a fix.
+
+It checks the configuration, the running daemon, the clock and the firewall. Then each configured provider (a plugin
+component, such as the raft election) checks its own needs. The `Survey` is the loaded configuration, with an `Answer`
+for each use of a provider. An `Outlook` is the provider's input: the virtual IPs and load balancers that it would
+serve. Each result, good or bad, is a `Finding`.
+"""
 
 from __future__ import annotations
 
@@ -34,23 +40,30 @@ _GOOD = "ok"
 _BAD = "!!"
 
 
-def diagnose(surveyed: Survey) -> tuple[str, int]:
+def diagnose(survey: Survey) -> tuple[str, int]:
     """Examine this machine, and return the report and the exit status.
 
     The exit status is 78 if the configuration has an error, 1 if there is any other problem, and 0 otherwise.
     """
-    status, daemon = _ask_daemon(surveyed.options)
-    parts = [
+    status, daemon = _ask_daemon(survey.options)
+    sections = [
         ("daemon", daemon),
-        ("machine", [*_clock(surveyed.file)]),
-        ("firewall", [*firewall.examine(surveyed)]),
-        *anyio.run(_examine_all, surveyed, status).items(),
+        ("machine", [*_clock(survey.file)]),
+        ("firewall", [*firewall.examine(survey)]),
+        *anyio.run(_examine_all, survey, status).items(),
     ]
-    lines = [f"file  {line}" for line in render_problems(surveyed.problems)]
-    lines += [line for name, findings in parts for line in render(name, findings)]
-    bad = sum(not finding.is_good for _, findings in parts for finding in findings) + len(surveyed.problems)
-    lines.append(f"{bad} thing{'s' if bad > 1 else ''} to look after" if bad else "all is well")
-    return "\n".join(lines), os.EX_CONFIG if surveyed.errors else 1 if bad else 0
+    lines = [f"file  {line}" for line in render_problems(survey.problems)]
+    lines += [line for name, findings in sections for line in render(name, findings)]
+    problem_count = sum(not finding.is_good for _, findings in sections for finding in findings) + len(survey.problems)
+    if problem_count:
+        lines.append(f"{problem_count} thing{'s' if problem_count > 1 else ''} to look after")
+    else:
+        lines.append("all is well")
+
+    report = "\n".join(lines)
+    if survey.errors:
+        return report, os.EX_CONFIG
+    return report, 1 if problem_count else 0
 
 
 def render(name: str, findings: Iterable[Finding]) -> Iterator[str]:
@@ -64,9 +77,9 @@ def render(name: str, findings: Iterable[Finding]) -> Iterator[str]:
             yield from _wrapped("      do: ", finding.remedy)
 
 
-def _wrapped(start: str, said: str) -> list[str]:
+def _wrapped(start: str, text: str) -> list[str]:
     return textwrap.wrap(
-        start + printable(said),
+        start + printable(text),
         WIDTH,
         subsequent_indent=" " * 10,
         break_long_words=False,
@@ -115,7 +128,7 @@ def _ask_daemon(options: Options) -> tuple[Mapping[str, object] | None, Sequence
     return status, found or [Finding(fact=f"it runs as node {read.node or '?'}, and nothing is degraded")]
 
 
-async def _examine_all(surveyed: Survey, status: Mapping[str, object] | None) -> dict[str, Sequence[Finding]]:
+async def _examine_all(survey: Survey, status: Mapping[str, object] | None) -> dict[str, Sequence[Finding]]:
     """Let all providers examine the machine concurrently. Return their findings by name, such as "election raft".
 
     :param status: the status of the running daemon, or None if no daemon runs.
@@ -126,7 +139,7 @@ async def _examine_all(surveyed: Survey, status: Mapping[str, object] | None) ->
         found[name] = await _examine(instance, outlook)
 
     by_name = defaultdict[str, list["Answer"]](list)
-    for answer in surveyed.answers:
+    for answer in survey.answers:
         by_name[f"{answer.instance.kind.value} {answer.instance.name}"].append(answer)
     async with anyio.create_task_group() as tg:
         for name, answers in by_name.items():

@@ -1,4 +1,10 @@
-"""Formats the output of `kubevip plan` and `kubevip check` from a `Survey`, without reading the machine itself."""
+"""Formats the output of `kubevip plan` and `kubevip check`, which show what a configuration would do on this node.
+
+The input is a `Survey`: the loaded configuration, its problems, and an `Answer` from each configured plugin that
+describes what the plugin would do. The output is ordered by the kind of plugin: sources discover addresses, elections
+choose the node that holds a group of virtual IPs, announcers attract the traffic, proxies forward it, agents are
+background tasks, and observers report the state. This module does not read the machine itself.
+"""
 
 from __future__ import annotations
 
@@ -25,13 +31,22 @@ def render_plan(survey: Survey, commands: Iterable[str] = ()) -> str:
     :param commands: the shell commands that open the blocked ports. They are not wrapped, so that users can paste them.
     """
     lines = [f"{summary(survey)} Nothing was changed."]
-    lines += _named("sources", {name: said for name, said in _lines_of(survey.answers, Kind.SOURCE).items() if said})
+    lines += _named(
+        "sources",
+        {
+            name: description_lines
+            for name, description_lines in _lines_of(survey.answers, Kind.SOURCE).items()
+            if description_lines
+        },
+    )
     lines += _named("elections", _lines_of(survey.answers, Kind.ELECTION))
     lines += _groups(survey)
     lines += _labelled("always", _joined([it for it in survey.answers if it.group is None], Kind.PROXY))
     lines += _named("agents", _agents(survey))
     observers = _lines_of(survey.answers, Kind.OBSERVER)
-    lines += _named("observers", {name: said for name, said in observers.items() if said})
+    lines += _named(
+        "observers", {name: description_lines for name, description_lines in observers.items() if description_lines}
+    )
     ports = dict.fromkeys(port for it in survey.answers for port in it.description.firewall)
     lines += _labelled("firewall", _packed(ports, WIDTH - _LABEL))
     lines += _labelled("to open it", commands)
@@ -44,7 +59,7 @@ def render_plan(survey: Survey, commands: Iterable[str] = ()) -> str:
 def summary(survey: Survey) -> str:
     """Summarize the file and the node: "config.yaml: native, 3 groups, ... Node n2 (ens18 192.168.0.71/24), ..."."""
     found = survey.resolved
-    awaited = sum(map(len, survey.awaited.values()))
+    awaited = sum(map(len, survey.awaited.values()))  # virtual IPs whose address comes later, for example by DHCP
     sources = ", ".join(f"{len(vips)} by {source}" for source, vips in survey.awaited.items())
     counts = [
         _count(len(found.groups), "group"),
@@ -52,10 +67,11 @@ def summary(survey: Survey) -> str:
         _count(len(found.load_balancers), "load balancer"),
     ]
     what = ", ".join([survey.form, *counts] if survey.form else counts)
-    return f"{Path(survey.file).name}: {what}. Node {survey.node}{_own(survey)}, instance {survey.options.instance}."
+    node = f"{survey.node}{_own_interface(survey)}"
+    return f"{Path(survey.file).name}: {what}. Node {node}, instance {survey.options.instance}."
 
 
-def _own(survey: Survey) -> str:
+def _own_interface(survey: Survey) -> str:
     """Describe the interface that has this node's own address, such as " (ens18 192.168.0.71/24)"."""
     member = next((it for it in survey.resolved.members if it.name == survey.node), None)
     if member is None:
@@ -82,6 +98,7 @@ def _joined(answers: Iterable[Answer], kind: Kind) -> list[str]:
 
 
 def _named(label: str, lines_by_name: Mapping[str, Sequence[str]]) -> Iterator[str]:
+    """Yield a table with three columns: `label` in the first row, each name once, and that name's lines."""
     width = max(map(len, lines_by_name), default=0) + 2
     for name, lines in lines_by_name.items():
         for position, line in enumerate(lines or ("",)):
@@ -99,8 +116,9 @@ def _agents(survey: Survey) -> dict[str, Sequence[str]]:
 
 
 def _groups(survey: Survey) -> Iterator[str]:
+    """Yield the lines that say, for each group, what this node does while it holds the group."""
     width = max((len(group.name) for group in survey.resolved.groups), default=0) + len("while leading ") + 3
-    witnessed = {it.instance.name for it in survey.answers if it.description.holds_nothing}
+    vote_only_elections = {it.instance.name for it in survey.answers if it.description.holds_nothing}
     by_group = defaultdict[str | None, list["Answer"]](list)
     for answer in survey.answers:
         by_group[answer.group].append(answer)
@@ -112,7 +130,7 @@ def _groups(survey: Survey) -> Iterator[str]:
         answers = by_group[group.name]
         announced = _packed([*awaited[group.name], *_joined(answers, Kind.ANNOUNCER)], WIDTH - width)
         lines = [*announced, *_joined(answers, Kind.PROXY), *_checks(group, answers)] or ["nothing on this machine"]
-        if group.election in witnessed:
+        if group.election in vote_only_elections:
             lines = ["never here: this node votes, and holds nothing"]
         for position, line in enumerate(lines):
             label = f"while leading {group.name}" if position == 0 else ""
@@ -124,8 +142,8 @@ def _checks(group: Group, answers: Iterable[Answer]) -> Iterator[str]:
     own = _lines_of(answers, Kind.CHECK)
     for check in group.checks:
         what = "; ".join(own.get(check.check, ())) or check.check
-        pace = f"every {check.interval_seconds:g} s, {check.timeout_seconds:g} s to answer"
-        yield f"unfit after {check.fall} failures of {what} ({pace}), fit after {check.rise} successes"
+        timing = f"every {check.interval_seconds:g} s, {check.timeout_seconds:g} s to answer"
+        yield f"unfit after {check.fall} failures of {what} ({timing}), fit after {check.rise} successes"
 
 
 def _labelled(label: str, lines: Iterable[str]) -> Iterator[str]:
@@ -152,8 +170,8 @@ def render_check(survey: Survey) -> str:
     if survey.errors:
         lines.append(_refused(len(survey.errors)))
     else:
-        stranger = "" if survey.is_here else f" This machine is none of the members; checked as {survey.node}."
-        lines.append(f"ok: {summary(survey)}{stranger}")
+        not_a_member = "" if survey.is_here else f" This machine is none of the members; checked as {survey.node}."
+        lines.append(f"ok: {summary(survey)}{not_a_member}")
     return "\n".join(lines)
 
 

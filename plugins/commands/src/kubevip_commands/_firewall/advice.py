@@ -1,4 +1,9 @@
-"""Reports blocked ports, and generates the firewalld, ufw, iptables or nft commands that open them."""
+"""Reports the ports that the firewall blocks although kubevip needs them, and generates commands that open them.
+
+`kubevip doctor` calls `examine`, and `kubevip plan` calls `plan_commands`. Their `Survey` describes the configuration
+and this machine. An `Opening` is a port or protocol that a plugin needs, and a `Closed` is an opening together with the
+chain that drops it. The commands are for firewalld, ufw, iptables or nft, whichever created that chain.
+"""
 
 from __future__ import annotations
 
@@ -21,12 +26,13 @@ if TYPE_CHECKING:
     from kubevip_commands._firewall.closed import Closed
 
 _LEGACY_TABLES = Path("/proc/thread-self/net/ip_tables_names")
-MOST_FINDINGS = 10
+MAX_FINDINGS = 10
 
 
 def examine(survey: Survey) -> Iterator[Finding]:
     """Yield a finding for each blocked port, or a finding that lists the open ports. This function blocks."""
-    if not (openings := openings_of(survey)):
+    openings = openings_of(survey)
+    if not openings:
         return
     try:
         trial = try_openings(survey)
@@ -36,11 +42,11 @@ def examine(survey: Survey) -> Iterator[Finding]:
     by_port = defaultdict[tuple["Opening", str], list["Closed"]](list)
     for it in trial.closed:
         by_port[it.opening, it.manager if it.manager in ("firewalld", "ufw") else f"the chain {it.chain}"].append(it)
-    for number, ((opening, who), closed) in enumerate(by_port.items(), start=1):
-        more = f"; {len(by_port) - number:,} more ports are closed" if number == MOST_FINDINGS < len(by_port) else ""
-        if number <= MOST_FINDINGS:
+    for number, ((opening, blocker), closed) in enumerate(by_port.items(), start=1):
+        more = f"; {len(by_port) - number:,} more ports are closed" if number == MAX_FINDINGS < len(by_port) else ""
+        if number <= MAX_FINDINGS:
             yield Finding(
-                fact=f"{who} blocks {_show(opening)}{_show_ends(closed)}{more}",
+                fact=f"{blocker} blocks {_show(opening)}{_show_addresses(closed)}{more}",
                 consequence=f"nobody reaches {opening.purpose} on this node that way",
                 remedy="run the commands that `kubevip plan` prints",
             )
@@ -57,7 +63,7 @@ def _show(opening: Opening) -> str:
     return f"port {opening.port}/{opening.protocol}" if opening.port else opening.protocol.upper()
 
 
-def _show_ends(closed: Sequence[Closed]) -> str:
+def _show_addresses(closed: Sequence[Closed]) -> str:
     ends = {"from": [it.source for it in closed], "to": [it.destination for it in closed]}
     return "".join(f" {word} {list_some([*dict.fromkeys(some)])}" for word, some in ends.items() if any(some))
 
@@ -76,7 +82,7 @@ def write_commands(closed: Iterable[Closed]) -> list[str]:
     commands: dict[str, None] = {}
     afterwards: dict[str, None] = {}
     for it in closed:
-        write, last = _LANGUAGES[it.manager]
+        write, last = _COMMAND_WRITERS[it.manager]
         commands[shlex.join(write(it))] = afterwards[last] = None
     return [*commands, *filter(None, afterwards)]
 
@@ -87,7 +93,7 @@ def _for_firewalld(it: Closed) -> list[str]:
     start = ["firewall-cmd", "--permanent", *([f"--zone={it.zone}"] if it.zone else [])]
     if it.source is None and it.destination is None:
         return [*start, f"--add-port={port}/{protocol}" if port else f"--add-protocol={protocol}"]
-    rule = [f"rule family=ipv{it.version}", *_ends(it, "source address={}", "destination address={}")]
+    rule = [f"rule family=ipv{it.version}", *_address_matches(it, "source address={}", "destination address={}")]
     rule.append(f"port port={port} protocol={protocol}" if port else f"protocol value={protocol}")
     return [*start, "--add-rich-rule", f"{' '.join(rule)} accept"]
 
@@ -104,7 +110,16 @@ def _for_iptables(it: Closed) -> list[str]:
     table = ["-t", it.chain.table] if it.chain.table != "filter" else []
     port = ["-p", it.opening.protocol, "--dport", str(it.opening.port)]
     what = port if it.opening.port else ["-p", str(PROTOCOLS[it.opening.protocol])]
-    return [program, *table, "-I", it.chain.name, *" ".join(_ends(it, "-s {}", "-d {}")).split(), *what, "-j", "ACCEPT"]
+    return [
+        program,
+        *table,
+        "-I",
+        it.chain.name,
+        *" ".join(_address_matches(it, "-s {}", "-d {}")).split(),
+        *what,
+        "-j",
+        "ACCEPT",
+    ]
 
 
 def _for_nftables(it: Closed) -> list[str]:
@@ -112,18 +127,19 @@ def _for_nftables(it: Closed) -> list[str]:
     port = it.opening.port
     protocol = it.opening.protocol
     what = f"{protocol} dport {port}" if port else f"meta l4proto {PROTOCOLS[protocol]}"
-    rule = " ".join([*_ends(it, f"{family} saddr {{}}", f"{family} daddr {{}}"), what, "accept"])
+    rule = " ".join([*_address_matches(it, f"{family} saddr {{}}", f"{family} daddr {{}}"), what, "accept"])
     return ["nft", "insert", "rule", FAMILIES[it.chain.family], it.chain.table, it.chain.name, *rule.split()]
 
 
-def _ends(it: Closed, of_source: str, of_destination: str) -> list[str]:
+def _address_matches(it: Closed, of_source: str, of_destination: str) -> list[str]:
+    """Format the source and destination, if any, with templates such as "-s {}" and "-d {}"."""
     ends = ((of_source, it.source), (of_destination, it.destination))
     return [form.format(str(address).partition("%")[0]) for form, address in ends if address is not None]
 
 
 _SAVE = "# add the same rules to the file that loads the firewall at boot"
 #: For each firewall program: the function that generates a command, and the line to print after all of its commands.
-_LANGUAGES = {
+_COMMAND_WRITERS = {
     "firewalld": (_for_firewalld, "firewall-cmd --reload"),
     "ufw": (_for_ufw, ""),
     "iptables": (_for_iptables, _SAVE),

@@ -2,6 +2,7 @@
 
 `kubevip doctor` and `kubevip plan` call `try_openings`. Their `Survey` has the resolved configuration, the machine's
 interfaces, and the openings of each provider (an election, a proxy or another part of a plugin) that is configured.
+No packet is sent: this module makes up a packet for each opening, and evaluates the nf_tables rules for it.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ LONGEST_SECONDS = 10.0
 
 _NO_PROTOCOL = 253  # reserved for experiments (RFC 3692), so no rule should match this protocol
 #: By IP version, an address that represents a client in a remote network. Both are reserved (RFC 5737, RFC 3849).
-_STRANGERS = {4: ip_address("203.0.113.113"), 6: ip_address("2001:db8::113")}
+_REMOTE_CLIENTS = {4: ip_address("203.0.113.113"), 6: ip_address("2001:db8::113")}
 #: Matches firewalld's chains. The first matching chain on a packet's path has the name of the packet's zone.
 _ZONE = re.compile(r"(?:filter_)?IN_(?!policy_|allow-host-ipv6)(.+)")
 
@@ -76,22 +77,22 @@ def try_openings(survey: Survey) -> Trial:
         for destination in opening.destinations or [None]
     ]
     with NetlinkSocket(NETLINK_NETFILTER) as netlink:
-        trier = _Trier(Ruleset(RulesetReader(netlink)), survey)
+        simulator = _Simulator(Ruleset(RulesetReader(netlink)), survey)
         closed: list[Closed] = []
         for done, (opening, source, destination) in enumerate(wanted):
             if time.monotonic() > give_up_at:
-                return Trial(closed, trier.has_rules, len(wanted) - done)
-            closed += trier.find_closed(opening, source, destination)
-        return Trial(closed, trier.has_rules)
+                return Trial(closed, simulator.has_rules, len(wanted) - done)
+            closed += simulator.find_closed(opening, source, destination)
+        return Trial(closed, simulator.has_rules)
 
 
-class _Trier:
+class _Simulator:
     """Makes up packets for an opening, and finds the chains that drop them."""
 
     def __init__(self, ruleset: Ruleset, survey: Survey) -> None:
         self._ruleset = ruleset
         self._machine = survey.machine
-        self._named = {vip.address: vip.interface for vip in survey.resolved.vips}
+        self._vip_interfaces = {vip.address: vip.interface for vip in survey.resolved.vips}
         self._members = {member.address for member in survey.resolved.members}
         self.has_rules = False
 
@@ -105,7 +106,10 @@ class _Trier:
             if not dropping:
                 return []
             version = packet.destination.version
-            closed += [Closed(opening, source, destination, version, it, *self._name(it, packet)) for it in dropping]
+            closed += [
+                Closed(opening, source, destination, version, it, *self._identify_firewall(it, packet))
+                for it in dropping
+            ]
         return list(dict.fromkeys(closed))
 
     def _make_packets(self, opening: Opening, source: IPAddress | None, to: IPAddress | None) -> Iterator[Packet]:
@@ -117,11 +121,14 @@ class _Trier:
         if source is not None and to is not None and source.version != to.version:
             return
         known = source or to
-        for guide in [known] if known is not None else [*self._named][:1] or _STRANGERS.values():
-            device = self._find_device(guide, opening.device or self._named.get(guide, "auto"))
+        defaults = [*self._vip_interfaces][:1] or [*_REMOTE_CLIENTS.values()]
+        for sample_address in defaults if known is None else [known]:  # determines the interface and the IP version
+            device = self._find_device(
+                sample_address, opening.device or self._vip_interfaces.get(sample_address, "auto")
+            )
             interface = self._machine.interface(device)
-            own = (it.ip for it in (interface.addresses if interface else ()) if it.version == guide.version)
-            destination = to or next((it for it in own if it.is_link_local == guide.is_link_local), None)
+            own = (it.ip for it in (interface.addresses if interface else ()) if it.version == sample_address.version)
+            destination = to or next((it for it in own if it.is_link_local == sample_address.is_link_local), None)
             if device and destination is not None:
                 protocol = PROTOCOLS[opening.protocol]
                 index = socket.if_nametoindex(device)
@@ -132,8 +139,8 @@ class _Trier:
 
         The result is never `lo`, although a routed virtual IP may be assigned to `lo`.
         """
-        wired = (it.name for it in self._machine.interfaces if it.is_up and _has_subnet(self._machine, it.name))
-        devices = (self._machine.device_for(address, interface), self._machine.device_for(address), *wired)
+        connected = (it.name for it in self._machine.interfaces if it.is_up and _has_subnet(self._machine, it.name))
+        devices = (self._machine.device_for(address, interface), self._machine.device_for(address), *connected)
         return next((it for it in devices if it and _has_subnet(self._machine, it)), "")
 
     def _drops(self, entry: Chain, packet: Packet) -> bool:
@@ -160,9 +167,9 @@ class _Trier:
             if own.version == packet.destination.version and own.network.num_addresses >= 8:
                 near = (own.network[-at] for at in range(2, 8))
                 yield next((it for it in near if it not in self._members and it != own.ip), own.ip)
-        yield _STRANGERS[packet.destination.version]
+        yield _REMOTE_CLIENTS[packet.destination.version]
 
-    def _name(self, entry: Chain, packet: Packet) -> tuple[str, str]:
+    def _identify_firewall(self, entry: Chain, packet: Packet) -> tuple[str, str]:
         """Return the firewall program that created the chain `entry`, and the packet's firewalld zone ("" if none)."""
         is_of_iptables = entry.name.isupper() and entry.family != 1
 
@@ -170,7 +177,7 @@ class _Trier:
             return is_of_iptables and entry._replace(name=name) in self._ruleset.chains
 
         if entry.table == "firewalld" or has("INPUT_ZONES"):
-            known = packet._replace(source=packet.source or _STRANGERS[packet.destination.version])
+            known = packet._replace(source=packet.source or _REMOTE_CLIENTS[packet.destination.version])
             zones = (_ZONE.fullmatch(name) for name in self._ruleset.follow(known, entry).passed)
             return "firewalld", next((found[1] for found in zones if found), "")
         if has("ufw-user-input") or has("ufw6-user-input"):

@@ -1,5 +1,9 @@
 """Evaluates one nf_tables rule for a simulated packet, as the kernel would. This module does no I/O.
 
+`kubevip doctor` uses the result to tell whether the firewall blocks a port. A rule is a list of expressions that share
+registers. For example, `tcp dport 22 accept` loads the protocol into a register and compares it, does the same with the
+port, and then sets the verdict. An expression's fields are netlink attributes, which are addressed by number.
+
 The simulation cannot know some values: the packet's mark, the state of a rate limit, and the result of any expression
 that this module does not implement. A test of such a value has the result "unknown" (None) instead of true or false. A
 missing feature of this module therefore never makes an open port look blocked.
@@ -34,6 +38,16 @@ JUMP = -3
 GOTO = -4
 RETURN = -5
 
+# Attribute numbers (NFTA_...). SREG is the source register, and DREG the destination register.
+_LOAD_DREG = 1  # of `payload`, `meta` and `ct`
+_IMMEDIATE_DREG = 1
+_IMMEDIATE_DATA = 2
+_BITWISE_OP = 6
+_LOOKUP_SET = 1
+_LOOKUP_SREG = 2
+_LOOKUP_DREG = 3
+_LOOKUP_FLAGS = 5
+
 _CLIENT_PORT = 49152
 # The headers that a `payload` expression can read (enum nft_payload_bases).
 _NETWORK = 1
@@ -44,9 +58,9 @@ _NEW = 0x8
 _STATUS_DNAT = 0x20
 _XT_STATE_DNAT = 0x80
 _REGISTER_BYTES = 80
-_COMPARISONS = (operator.eq, operator.ne, operator.lt, operator.le, operator.gt, operator.ge)
-_AT_MOST = 3
-_AT_LEAST = 5
+_COMPARISONS = (operator.eq, operator.ne, operator.lt, operator.le, operator.gt, operator.ge)  # nft_cmp_ops
+_LESS_OR_EQUAL = 3
+_GREATER_OR_EQUAL = 5
 _WITHOUT_EFFECT = ("counter", "log")
 #: The iptables targets that end the evaluation. Queues and proxies are treated as ACCEPT, because they may accept.
 _TARGETS = {"REJECT": DROP, "NFQUEUE": ACCEPT, "SYNPROXY": ACCEPT, "TPROXY": ACCEPT}
@@ -112,25 +126,27 @@ class Rule:
         return self._verdict, is_certain
 
     def _run_one(self, it: Expression) -> Match:
+        """Evaluate one expression, and return whether the rule still matches."""
         match it.name:
-            case "payload" | "meta" | "ct" if 1 in it.fields:  # without a register in field 1, they write the packet
-                self._store(it.number(1), _load(it, self._packet))
-            case "immediate" if it.number(1):
-                self._store(it.number(1), [*it.value(2)])
+            case "payload" | "meta" | "ct" if _LOAD_DREG in it.fields:  # without that field, they modify the packet
+                self._store(it.number(_LOAD_DREG), _load(it, self._packet))
+            case "immediate" if it.number(_IMMEDIATE_DREG):  # register 0 is the verdict
+                self._store(it.number(_IMMEDIATE_DREG), [*it.value(_IMMEDIATE_DATA)])
             case "immediate":
-                self._verdict = read_verdict(it.fields[2])
-            case "bitwise" if not it.number(6):  # mask and xor, not a shift
-                triples = zip(self._read(it.number(1)), it.value(4), it.value(5), strict=False)
-                masked = [None if byte is None and mask else (byte or 0) & mask ^ xor for byte, mask, xor in triples]
-                self._store(it.number(2), masked)
+                self._verdict = read_verdict(it.fields[_IMMEDIATE_DATA])
+            case "bitwise" if not it.number(_BITWISE_OP):  # mask and xor, not a shift
+                self._run_bitwise(it)
             case "cmp":
-                return _compare(self._read(it.number(1)), it.number(2), it.value(3))
+                return _compare(self._read(it.number(1)), operation=it.number(2), wanted=it.value(3))
             case "range":
-                return _negate(_is_between(self._read(it.number(1)), it.value(3), it.value(4)), it.number(2))
+                is_inside = _is_between(self._read(it.number(1)), minimum=it.value(3), maximum=it.value(4))
+                return _negate(is_inside, is_negated=it.number(2))
             case "lookup":
                 return self._run_lookup(it)
             case "match":
-                return _match_of_iptables(it.text(1), it.number(2), it.fields.get(3, b""), self._packet)
+                return _match_of_iptables(
+                    name=it.text(1), revision=it.number(2), info=it.fields.get(3, b""), packet=self._packet
+                )
             case "target":
                 self._verdict = Verdict(_TARGETS.get(it.text(1), CONTINUE))
             case "reject":
@@ -144,13 +160,23 @@ class Rule:
                 pass
         return True
 
+    def _run_bitwise(self, it: Expression) -> None:
+        """Compute `(register & mask) ^ xor`. An unknown byte stays unknown unless the mask clears all of it."""
+        source = it.number(1)
+        destination = it.number(2)
+        triples = zip(self._read(source), it.value(4), it.value(5), strict=False)
+        masked = [None if byte is None and mask else (byte or 0) & mask ^ xor for byte, mask, xor in triples]
+        self._store(destination, masked)
+
     def _run_lookup(self, it: Expression) -> Match:
-        match, data = self._look_up(it.text(1), self._read(it.number(2)))
-        if 3 in it.fields and it.number(3):
-            self._store(it.number(3), [*attributes_of(data, 0).get(1, b"")] if match else None)
-        elif 3 in it.fields and match is not False:  # a verdict map; assume ACCEPT if the key is unknown
+        """Look a register up in a set. If the set is a map, store the element's value, or apply it as the verdict."""
+        match, data = self._look_up(it.text(_LOOKUP_SET), self._read(it.number(_LOOKUP_SREG)))
+        is_map = _LOOKUP_DREG in it.fields
+        if is_map and it.number(_LOOKUP_DREG):
+            self._store(it.number(_LOOKUP_DREG), [*attributes_of(data, 0).get(1, b"")] if match else None)
+        elif is_map and match is not False:  # a verdict map; assume ACCEPT if the key is unknown
             self._verdict = read_verdict(data) if match else Verdict(ACCEPT)
-        return _negate(match, it.number(5) & 1)
+        return _negate(match, it.number(_LOOKUP_FLAGS) & 1)
 
     def _read(self, register: int) -> Bytes:
         return self._registers[_offset(register) :]
@@ -177,9 +203,16 @@ def _load(it: Expression, packet: Packet) -> Bytes | None:
     """Return the bytes that a `payload`, `meta` or `ct` expression loads, or None if they are unknown."""
     key = it.number(2)
     if it.name == "payload":
-        header = _network_header(packet) if key == _NETWORK else _transport_header(packet) if key == _TRANSPORT else []
-        part = header[it.number(3) : it.number(3) + it.number(4)]
-        return part if len(part) == it.number(4) else None
+        header: Bytes = []
+        if key == _NETWORK:
+            header = _network_header(packet)
+        elif key == _TRANSPORT:
+            header = _transport_header(packet)
+        offset = it.number(3)
+        length = it.number(4)
+        loaded = header[offset : offset + length]
+        return loaded if len(loaded) == length else None
+
     is_ipv4 = packet.destination.version == 4
     if it.name == "ct":
         known = {
@@ -226,7 +259,7 @@ def _compare(found: Bytes, operation: int, wanted: bytes) -> Match:
 
 
 def _is_between(found: Bytes, minimum: bytes, maximum: bytes) -> Match:
-    results = (_compare(found, _AT_LEAST, minimum), _compare(found, _AT_MOST, maximum))
+    results = (_compare(found, _GREATER_OR_EQUAL, minimum), _compare(found, _LESS_OR_EQUAL, maximum))
     if False in results:
         return False
     return None if None in results else True
@@ -243,12 +276,12 @@ def _match_of_iptables(name: str, revision: int, info: bytes, packet: Packet) ->
             tests = (ports[0] <= _CLIENT_PORT <= ports[1], ports[2] <= packet.port <= ports[3], mask & 0x02 == wanted)
             is_met = all(_negate(test, negated >> bit & 1) for bit, test in enumerate(tests))
             return None if is_met and option else is_met
-        case "multiport" if revision == 1:  # struct xt_multiport_v1: a marked port begins a range
+        case "multiport" if revision == 1:  # struct xt_multiport_v1: a flagged port begins a range
             side = info[0]
             count = info[1]
             ports = struct.unpack_from("=15H", info, 2)
-            marks = info[32:47]
-            ranges = [(ports[at], ports[at + bool(marks[at])]) for at in range(count)]
+            starts_range = info[32:47]
+            ranges = [(ports[at], ports[at + bool(starts_range[at])]) for at in range(count)]
             own = ((_CLIENT_PORT,), (packet.port,), (_CLIENT_PORT, packet.port))[side]
             return _negate(any(minimum <= port <= maximum for port in own for minimum, maximum in ranges), info[47])
         case "conntrack" if revision >= 2:  # struct xt_conntrack_mtinfo2 and 3

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from kubevip_netfilter.nftables_reader import Chain, Hook, RulesetReader
 
 
-class Way(NamedTuple):
+class Trace(NamedTuple):
     """The possible outcomes for a packet in a chain.
 
     `accepted_by` has the chain name and position of each rule that may accept the packet. `may_return` says whether the
@@ -58,14 +58,14 @@ class Ruleset:
         hooks = (NF_INET_LOCAL_IN,) if packet.is_translated else (NF_INET_PRE_ROUTING, NF_INET_LOCAL_IN)
         return [it for it, hook in self._entries.items() if FAMILIES[it.family] != other and hook.number in hooks]
 
-    def follow(self, packet: Packet, entry: Chain) -> Way:
+    def follow(self, packet: Packet, entry: Chain) -> Trace:
         """Trace `packet` through the base chain `entry`. The chain's policy is reported as a rule at position -1."""
-        way = self._follow(packet, entry, {})
-        if way.may_return and self._entries[entry].policy == ACCEPT:
-            return way._replace(accepted_by=way.accepted_by | {(entry.name, -1)})
-        return way
+        trace = self._follow(packet, entry, {})
+        if trace.may_return and self._entries[entry].policy == ACCEPT:
+            return trace._replace(accepted_by=trace.accepted_by | {(entry.name, -1)})
+        return trace
 
-    def _follow(self, packet: Packet, chain: Chain, known: dict[str, Way]) -> Way:
+    def _follow(self, packet: Packet, chain: Chain, known: dict[str, Trace]) -> Trace:
         """Trace `packet` through `chain`, and follow both branches of each rule whose match is uncertain.
 
         The recursion ends, because the kernel does not allow loops between chains. `known` caches the results by chain.
@@ -75,23 +75,23 @@ class Ruleset:
         may_return = False
         for position, expressions in enumerate(self._rules(chain.family, chain.table, chain.name)):
             (code, target), is_certain = Rule(packet, partial(self._look_up, chain)).run(expressions)
-            comes_back = code == CONTINUE
+            may_continue = code == CONTINUE
             if code in (JUMP, GOTO):
                 if target not in known:
                     known[target] = self._follow(packet, chain._replace(name=target), known)
                 accepted_by |= known[target].accepted_by
                 passed |= dict.fromkeys(known[target].passed)
-                comes_back = code == JUMP and known[target].may_return
+                may_continue = code == JUMP and known[target].may_return
                 may_return |= code == GOTO and known[target].may_return
             elif code in (ACCEPT, QUEUE):
                 accepted_by.add((chain.name, position))
             elif code not in (DROP, CONTINUE):
                 may_return = True
-            if is_certain and not comes_back:
+            if is_certain and not may_continue:
                 break
         else:
             may_return = True
-        return Way(frozenset(accepted_by), may_return, tuple(passed))
+        return Trace(frozenset(accepted_by), may_return, tuple(passed))
 
     def _look_up(self, chain: Chain, name: str, registers: Bytes) -> tuple[Match, bytes]:
         """Look up the key at the start of `registers` in the set `name`; see `Rule`."""

@@ -1,4 +1,8 @@
-"""The observer "history" records the daemon's events. A thread writes the file, so no failover waits for the disk."""
+"""Records the daemon's events, such as failovers, for `kubevip history`. It is an observer: a plugin that gets events.
+
+A thread writes the file, so no failover waits for the disk. A group is a set of virtual IPs that fail over together,
+and a node's fitness (0 to 100) says how much of a group the node could serve.
+"""
 
 from __future__ import annotations
 
@@ -64,7 +68,7 @@ class History:
         self._unsaved = deque[HistoryRow](maxlen=MAX_RECORDS)
         # Health changes that have no record yet: (state, reason) -> (time of the first change, affected groups).
         self._health: dict[tuple[str, str], tuple[float, list[str]]] = {}
-        self._unwell: set[str] = set()
+        self._degraded_groups: set[str] = set()
         self._changed = anyio.Event()
         self._thread = CapacityLimiter(1)
         self._has_failed = False
@@ -96,12 +100,12 @@ class History:
         group = text(event.fields, "group")
         fitness = number(event.fields, "fitness") or 0
         if fitness < FULL_FITNESS:
-            self._unwell.add(group)
+            self._degraded_groups.add(group)
             state = "is less fit for" if fitness else "is unfit for"
             reason = f": {event.fields['reason']}" if event.fields.get("reason") else ""
             change = ("is drained, and avoids", "") if event.fields.get("is_drained") else (state, reason)
-        elif group in self._unwell:
-            self._unwell.remove(group)
+        elif group in self._degraded_groups:
+            self._degraded_groups.remove(group)
             change = ("can again hold", "")
         else:
             return
