@@ -1,4 +1,10 @@
-"""Renders a draft as YAML with its remarks as comments, and produces the summary."""
+"""Writes the output of `kubevip import`, which converts another program's configuration into kubevip's.
+
+A `Draft` is the converted configuration, together with a `Remark` for each input line that was not converted exactly.
+Such a line is *lost* if it affects behaviour and has no equivalent, *changed* if it is kept in another form, and *left
+out* if it only concerns logging or tuning. `write_draft` returns the YAML with the remarks as comments, and `summarize`
+returns a short report for the terminal.
+"""
 
 from __future__ import annotations
 
@@ -20,8 +26,9 @@ if TYPE_CHECKING:
 
 _WIDTH = 120
 _KEYS = ("elections", "groups", "virtualIPs", "loadBalancers", "observers")
+# The sections that are YAML lists, each with the noun for one item.
 _LISTS = {"virtualIPs": "virtual IP", "loadBalancers": "load balancer"}
-_EXTRAS = {"process": "checks"}  # by provider, where the names differ
+_EXTRAS = {"process": "checks"}  # the pip extra of a plugin, where the two names differ
 _MAX_SUMMARY_REASONS = 10  # reasons for lost lines
 
 
@@ -42,7 +49,8 @@ def write_draft(draft: Draft) -> str:
     """Return the configuration as text. Remarks on lost lines come before it, and the other remarks after it."""
     document: dict[str, object] = {"apiVersion": "kubevip/v1"}
     for key in _KEYS:
-        if named := draft.sections[key]:
+        named = draft.sections[key]
+        if named:
             document[key] = [{"name": name, **it} for name, it in named.items()] if key in _LISTS else named
     body = yaml.dump(document, Dumper=Dumper, sort_keys=False, default_flow_style=None, width=_WIDTH)
     top = [f"Converted from {', '.join(draft.files)}.", *_list_extras(draft), *draft.advice]
@@ -63,12 +71,13 @@ def summarize(draft: Draft) -> list[str]:
         "the comments name each"
     ]
     reasons = list(_by_reason(draft, RemarkKind.LOST).items())
-    lines += [f"lost: {it[0].file}:{it[0].line}: {it[0].text}: {why}" for why, it in reasons[:_MAX_SUMMARY_REASONS]]
+    for reason, (first, *_) in reasons[:_MAX_SUMMARY_REASONS]:
+        lines.append(f"lost: {first.file}:{first.line}: {first.text}: {reason}")
     return [printable(line) for line in (*lines, *draft.advice)]
 
 
 def list_providers(draft: Draft) -> set[tuple[Kind, str]]:
-    """Return the kind and the name of each provider that the configuration uses."""
+    """Return the plugins that the configuration uses, each as its kind and name, such as (ELECTION, "raft")."""
     sections = draft.sections
     checks = [check for it in sections["groups"].values() for check in it.get("healthCheck", ())]
     return {
@@ -81,13 +90,16 @@ def list_providers(draft: Draft) -> set[tuple[Kind, str]]:
 
 
 def _list_extras(draft: Draft) -> list[str]:
+    """Return the sentence that names the pip extras to install, or nothing if none are needed."""
     extras = {_EXTRAS.get(name, name) for _, name in list_providers(draft)}
     return [f"It needs kubevip[{','.join(sorted(extras))}]."] if extras else []
 
 
 def _list_remarks(draft: Draft, kind: RemarkKind) -> Iterator[str]:
+    """Yield a heading for `kind`, and then each reason followed by the input lines that it applies to."""
     for number, (reason, remarks) in enumerate(_by_reason(draft, kind).items()):
-        yield from ("", kind.value) if number == 0 else ()
+        if number == 0:
+            yield from ("", kind.value)
         yield from textwrap.wrap(f"- {reason}", _WIDTH - 2, subsequent_indent="  ")
         yield from (f"    {it.file}:{it.line}: {it.text}" for it in remarks)
 

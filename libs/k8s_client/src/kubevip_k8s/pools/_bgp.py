@@ -42,16 +42,17 @@ def read_bfd_profile(spec: Spec) -> Mapping[str, object]:
 
 
 def read_peer(name: str, spec: Spec, profiles: Mapping[str, object], secrets: Mapping[str, str]) -> Peer:
-    """Return a peer.
+    """Translate the BGPPeer `name` into the settings of one BGP session, and the nodes that open it.
 
+    :param profiles: the result of `read_bfd_profile` for each BFDProfile, by name.
     :param secrets: the key `password` of each Secret, in base64.
-    :raises InvalidField: when a field is invalid, or names an object that is not there.
+    :raises InvalidField: when a field is invalid, or names an object that does not exist.
     """
-    own = _read_asn(spec, "myASN")
+    my_asn = _read_asn(spec, "myASN")
     section: dict[str, object] = {
         "name": name,
         **_read_connection(spec),
-        "localAsn": _read_asn(spec, "localASN", default=own),
+        "localAsn": _read_asn(spec, "localASN", default=my_asn),
         "asn": _read_dynamic_asn(spec) or _read_asn(spec, "peerASN"),
         "port": spec.number("peerPort", 1, 65535, default=179),
         "holdTime": f"{_read_hold_seconds(spec)}s",
@@ -75,7 +76,7 @@ def read_peer(name: str, spec: Spec, profiles: Mapping[str, object], secrets: Ma
         section["gracefulRestart"] = f"{_RESTART_SECONDS}s"
     if spec.flag("dualStackAddressFamily"):
         section["families"] = ["ipv4", "ipv6"]
-    spec.flag("disableMP")  # one family for each BGP session is the default
+    spec.flag("disableMP")  # accepted without effect, because one family for each BGP session is the default
     return Peer(name=name, nodes=spec.selectors("nodeSelectors"), section=section)
 
 
@@ -116,6 +117,7 @@ def _read_dynamic_asn(spec: Spec) -> str:
 
 
 def _read_hold_seconds(spec: Spec) -> int:
+    """Return the BGP hold time: `holdTime`, else three times `keepaliveTime`, else MetalLB's default."""
     hold, keepalive = (spec.convert(it, spec.text(it), _read_seconds) for it in ("holdTime", "keepaliveTime"))
     seconds = round(hold or 3 * keepalive or _HOLD_SECONDS)
     minimum, maximum = bgp_values.HOLD_SECONDS
@@ -127,14 +129,16 @@ def _read_hold_seconds(spec: Spec) -> int:
 
 
 def _read_seconds(text: str) -> float:
+    """Parse a Go duration such as "1m30s". An empty text gives 0."""
     if _DURATION.sub("", text) not in ("", "0"):
         raise ValueError(f'expected a duration such as 1m30s, got "{text[:40]}"')
     return sum(float(number) * _UNITS[unit] for number, unit in _DURATION.findall(text))
 
 
 def _read_password(spec: Spec, secrets: Mapping[str, str]) -> str:
+    """Return the password from the Secret that the peer names, else from its field `password`, else ""."""
     reference = spec.inner("passwordSecret")
-    reference.text("namespace")  # MetalLB, too, reads only its own
+    reference.text("namespace")  # accepted without effect: MetalLB also reads Secrets only in its own namespace
     name = "password"
     password = spec.text("password")
     secret = reference.text("name")

@@ -2,8 +2,8 @@
 
 The result configures the announcer `bgp`, the plugin that advertises the node's virtual IPs to routers. No I/O.
 
-The annotations are kube-vip's: `PREFIX/peer-ip`, `PREFIX/bgp-peers-1-peer-ip` and so on. A numbered peer takes a value
-that it lacks from peer 0, which may be written without a number.
+The annotations have kube-vip's format. For example, `PREFIX/peer-ip: 10.0.0.1` and `PREFIX/peer-asn: 65000` describe
+peer 0. `PREFIX/bgp-peers-1-peer-ip: 10.0.0.2` adds peer 1, which takes its AS and other missing values from peer 0.
 """
 
 from __future__ import annotations
@@ -36,10 +36,12 @@ _MAX_METALLB_PEERS = 48
 def make_announcer(
     config: K8sSourceConfig, labels: Mapping[str, str], annotations: Mapping[str, str], further: Sequence[Peer] = ()
 ) -> tuple[Instance, list[str]]:
-    """Return the announcer of this node, and one line for each annotated peer that is left out.
+    """Return the configured BGP plugin for this node, and a message for each peer that is left out.
 
-    :param annotations: those with the prefix `peerAnnotations`, without it.
-    :param further: this node's peers among MetalLB's objects.
+    The peers come from the configuration, from the annotations, and from MetalLB's objects.
+
+    :param annotations: the Node's annotations that start with the configured prefix, with that prefix removed.
+    :param further: the MetalLB BGPPeers that select this node.
     """
     section: dict[str, Any] = {**(config.bgp or {}), "labels": dict(labels)}  # Any: the announcer checks it
     problems: list[str] = []
@@ -60,6 +62,7 @@ def make_announcer(
 
     is_excluded = labels.get(EXCLUDED, "false") not in NOT_EXCLUDED
     if is_excluded and NodeState.EXCLUDED in config.drain_when and not config.last_resort:
+        # This node is labelled as excluded from load balancers and will announce nothing, so it opens no session.
         # A router accepts one BGP session from each address, and the control plane's Pod may need that session.
         section["peers"] = []
 
