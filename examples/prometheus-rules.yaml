@@ -39,7 +39,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has no BGP peering with {{ $labels.peer }}"
+          summary: "{{ $labels.instance }} has no BGP session with {{ $labels.peer }}"
           description: "`kubevip status` on that node says why."
       - alert: KubevipManyTakeovers
         expr: sum by (job) (increase(kubevip_takeovers_total{cause=~"lost|restarted|returned|unfit"}[15m])) > 5

@@ -141,6 +141,9 @@ def providers_page(kind: Kind) -> Iterator[str]:
             yield f"Write these keys in `groups.NAME.healthCheck`, beside `type: {name}`."
         elif attrs.fields(provider.config):
             yield f"Write these keys in `{section}.{name}`."
+        if kind is Kind.SOURCE and name in registry.providers(Kind.AGENT):
+            yield f"This source only starts the [agent `{name}`](agents.md#{name}), and has the same keys."
+            continue
         yield from describe_class(provider.config, f"{kind.value} {name}")
         if provider.options is not None:
             place = "virtualIPs[].announce[]" if kind is Kind.ANNOUNCER else "loadBalancers[]"

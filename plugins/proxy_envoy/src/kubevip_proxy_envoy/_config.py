@@ -38,10 +38,7 @@ class EnvoyConfig:
 
 @frozen(kw_only=True)
 class EnvoyOptions:
-    """These options apply to one load balancer that has `proxy: envoy`.
-
-    Write them under the load balancer's key `envoy`.
-    """
+    """These options apply to one load balancer that has `proxy: envoy`."""
 
     http2: bool = False
     """If true, Envoy uses HTTP/2 towards the backends, which gRPC backends need. This key does not affect clients,

@@ -101,10 +101,7 @@ class AccessLog:
 
 @frozen(kw_only=True)
 class HttpOptions(RelayOptions):
-    """These options apply to one load balancer that uses the proxy `http`.
-
-    Write them under the load balancer's key `http`.
-    """
+    """These options apply to one load balancer that uses the proxy `http`."""
 
     tries: int = 3
     """How many backends the proxy tries for one request, from 1 to 16. It tries each backend at most once. If all tries

@@ -27,10 +27,7 @@ class NftConfig:
 
 @frozen(kw_only=True)
 class NftOptions:
-    """These options apply to one load balancer that uses the proxy `nft`.
-
-    Write them under the load balancer's key `nft`.
-    """
+    """These options apply to one load balancer that uses the proxy `nft`."""
 
     balance: Literal["random", "roundRobin"] = "random"
     """How the kernel chooses a backend for a new connection: at random, or in turn. In both cases each backend gets a

@@ -81,10 +81,7 @@ class Route:
 
 @frozen(kw_only=True)
 class TcpOptions(RelayOptions):
-    """These options apply to one load balancer that uses the proxy `tcp`.
-
-    Write them under the load balancer's key `tcp`.
-    """
+    """These options apply to one load balancer that uses the proxy `tcp`."""
 
     source_ranges: tuple[IPv4Network | IPv6Network, ...] = ()
     """The networks whose clients may connect, such as `[192.168.0.0/24]`. The proxy resets the connections of all other

@@ -72,7 +72,7 @@ class GroupSecret:
             except (AlreadyExists, Conflict):
                 continue  # another node was faster
             if founding_of(made) == new:
-                log.info("wrote a key into Secret %s: this node founds the group", self._config.secret)
+                log.info("wrote a key into Secret %s: this node bootstraps the cluster", self._config.secret)
             elif inner(made, "data") != inner(found, "data"):
                 log.info("wrote the group's key back into Secret %s, which was replaced", self._config.secret)
             return made
