@@ -141,7 +141,8 @@ def providers_page(kind: Kind) -> Iterator[str]:
             yield f"Write these keys in `groups.NAME.healthCheck`, beside `type: {name}`."
         elif attrs.fields(provider.config):
             yield f"Write these keys in `{section}.{name}`."
-        if kind is Kind.SOURCE and name in registry.providers(Kind.AGENT):
+        agent = registry.provider(Kind.AGENT, name)
+        if kind is Kind.SOURCE and agent is not None and agent.config is provider.config:
             yield f"This source only starts the [agent `{name}`](agents.md#{name}), and has the same keys."
             continue
         yield from describe_class(provider.config, f"{kind.value} {name}")

@@ -103,7 +103,7 @@ class RaftConfig:
     brain.
 
     Say in one of three ways who belongs to the cluster: list the `members`, let the machines `join` at a virtual IP, or
-    name a `groupFile`. The section is the same on all machines, except for `first`, `address` and `standFirst`.
+    name a `groupFile`. Use the same settings on all machines, except for `first`, `address` and `standFirst`.
     """
 
     members: tuple[MemberConfig, ...] = ()
@@ -131,9 +131,9 @@ class RaftConfig:
     control plane you can use `/etc/kubernetes/pki/ca.key`. This needs the extra `keys`.
     """
     group_file: Path | None = field(default=None, validator=_check_path)
-    """The absolute path of a file in which another program lists the nodes and names their shared key. Use it instead
-    of `members` and `join`. In a Kubernetes cluster, the agent `k8s-group` writes this file. It cannot be combined with
-    `insecure` or `pki`.
+    """The absolute path of a file in which another program lists the nodes, and names the private key with which the
+    nodes authenticate each other. Use it instead of `members` and `join`. In a Kubernetes cluster, the agent
+    `k8s-group` writes this file. It cannot be combined with `insecure` or `pki`.
     """
     max_voters: int = field(default=5, validator=_check_max_voters, metadata={"old_key": "mostVoters"})
     """With `join` or `groupFile`: the maximum number of voting members, an odd number from 1 to 9. Further machines
