@@ -255,7 +255,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         (failover, 15, "another node took over"),
         (connections, 15, "another node took over"),
         (many, 60, "the nodes hold all addresses"),
-        (chaos, 30, "each step has its result"),
+        (chaos, 60, "each step has its result"),  # after an upgrade, a restarted voter may wait up to 49 s
         (idle, 30, "all nodes are ready"),
         (load, 30, "all nodes are ready"),
         (soak, 300, "all nodes are ready again"),
