@@ -249,8 +249,9 @@ class BgpConfig:
 
     asn: int | None = field(default=None, validator=_check_asn)
     """The AS number of the nodes, from 1 to 4294967295, except the reserved number 23456. It is required unless every
-    peer has a `localAsn`. Give all nodes the same AS number. After a failover, the new holder advertises a lower MED
-    (multi-exit discriminator) so that routers prefer it, and routers compare MEDs only between routes from the same AS.
+    peer has a `localAsn`. If you can, give all nodes the same AS number. After a failover, the new holder advertises a
+    lower MED (multi-exit discriminator) so that routers prefer it, and by default routers compare MEDs only between
+    routes from the same AS.
     """
     router_id: IPv4Address | None = field(default=None, validator=_check_router_id)
     """The BGP router ID of the node, written as an IPv4 address. For a session over IPv4, the default is the node's

@@ -73,8 +73,8 @@ class LeaseConfig(ApiOptions):
     """How long the holder keeps its addresses if it cannot renew the Lease, counted from when it sent its last
     successful renewal. This time must be shorter than `leaseDuration`, so that the holder withdraws the addresses
     before another node takes the Lease. With the defaults, the holder survives an API server outage of 1.8 seconds.
-    That is less than `renewDeadline`, because the last renewal may already be `retryPeriod` old when the outage begins.
-    kube-vip's default is `10s`.
+    That is less than `renewDeadline`, because the last renewal may already be `retryPeriod` old when the outage begins,
+    and the next renewal needs about 0.2 seconds. kube-vip's default is `10s`.
     """
     retry_period: Duration = field(default=Duration(1.0))
     """How often the holder renews the Lease. It must be less than `renewDeadline` divided by 1.2. kube-vip's default is

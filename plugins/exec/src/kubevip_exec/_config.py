@@ -89,7 +89,7 @@ class HookConfig:
     command: Words = field(default=(), validator=_check_command)
     """A command that runs for every event, after the event's own command such as `onGained`. The variable
     `KUBEVIP_EVENT` tells it the event. If you set `arguments` to use a keepalived script, the command runs only when
-    the node changes between keepalived's states `MASTER`, `BACKUP` and `FAULT`.
+    the node changes between keepalived's states `MASTER`, `BACKUP`, `FAULT` and `STOP`.
     """
     on_started: Words = field(default=(), validator=_check_command)
     """The command to run once for each group when kubevip starts or the group is added. It runs only if this node does
@@ -190,8 +190,8 @@ class AnnouncerConfig:
     """How long each command may run before kubevip kills it, from `100ms` to `1h`."""
     reserve: Duration = field(default=Duration(5.0))
     """How long the next holder waits at most for the command `after` to finish on the old holder, up to `1m`. This key
-    applies only with the election `raft`. A node that has crashed cannot report that `after` has finished, so all
-    groups on that node wait this long before they fail over.
+    applies only with the election `raft`. A machine that has died cannot report that `after` has finished, so all
+    groups on that machine wait this long before they fail over.
     """
     environment: Mapping[str, Secret] = field(factory=dict[str, str], validator=_check_environment, repr=False)
     """Environment variables for the commands. The commands inherit no variables from kubevip. They get only these,
