@@ -1,7 +1,14 @@
-"""Reports to each candidacy which member holds its group, and until when.
+"""Tells kubevip's core which member holds each group of virtual IPs, and until when.
 
-A candidacy is the core's request that this node stand for one group of virtual IPs. A tenure is one uninterrupted
-period of holding that group. `RaftElection` passes each new state of the raft node to `Candidates`.
+A *candidacy* is the core's request that this node try to hold one group. `RaftElection` passes each new state of the
+raft node to `Candidates`, which sends every affected candidacy a report. `Leading` means that this node holds the
+group, and `Following` means that it does not. Neither says anything about who the raft leader is.
+
+A *tenure* is one uninterrupted period of holding a group. Most groups share one `Lease` object, so a renewal updates
+that object and needs no report for each group.
+
+A *subgroup* such as `services+96` has some of the addresses of its *parent* `services`. The candidacy for a subgroup
+leads while this node holds either of the two.
 """
 
 from __future__ import annotations
@@ -23,11 +30,12 @@ from kubevip_election_raft._consensus.values.sizes import REPORTS_PER_ITERATION
 from kubevip_election_raft._consensus.values.subgroups import parent_of
 from kubevip_netfilter.clock import Clock
 
-#: An election may take this long. Meanwhile there is no leader, but each member keeps its groups.
+#: Without a raft leader, a member still reports the last known holders for the longer of these two times, because an
+#: election may take that long. The second time is in promise lengths; a promise is a voter's short lease to a holder.
 LEADERLESS_SECONDS = 1.0
 LEADERLESS_PROMISES = 3.0
 
-#: For each `Cause.kind`, the reasons that belong to it, without the member's name that may precede them. A log entry
+#: Maps the text in a log entry to a `Cause.kind`: "n1 is silent" ends with "is silent", so it is "lost". A log entry
 #: has no field for the kind: the leader of every release, this one included, sends and stores only the text. So these
 #: phrases must not change. Only `_decode_cause` compares them, and its result is used only in reports.
 _PHRASES = {
@@ -58,9 +66,9 @@ class Candidate:
     candidacy: Candidacy
     term: int
     own: str
-    _tenure: int = 0
-    _held_group: str = ""
-    _until: float = -math.inf
+    _tenure: int = 0  # the number of the tenure that was last reported; 0 while this node does not hold the group
+    _held_group: str = ""  # which of `groups` this node held last
+    _until: float = -math.inf  # the end that was last reported; infinity while the shared lease decides the end
     _cause: Cause | None = None
     _following: Following | None = None
     _offer: Offer | None = None
@@ -124,6 +132,7 @@ class Candidate:
         self._held_group = group
 
     def _report_leading(self, holding: Holding, offset: float, lease: Lease | None) -> None:
+        """Report `Leading` when a tenure begins, and when it gets an end that differs from the shared lease."""
         is_new = holding.tenure != self._tenure
         valid_until = holding.until + offset
         if is_new:
@@ -150,7 +159,10 @@ class Candidate:
             self._tenure = 0
 
     def offer(self) -> Offer:
-        """Return this member's offer for the group; the same object while the offer is unchanged."""
+        """Return the message that tells the leader how well this member could serve the group.
+
+        The result is the same object for as long as its content is unchanged.
+        """
         placement = self.candidacy.placement
         fitness = min(max(self.candidacy.fitness.value, 0), 100)
         is_drained = self.candidacy.is_drained.value

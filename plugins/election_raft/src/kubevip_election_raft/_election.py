@@ -1,8 +1,12 @@
-"""The election as the core sees it: any number of groups, each held by the member that the cluster has chosen.
+"""The raft election as kubevip's core uses it: the core names groups of virtual IPs, and learns which this node holds.
 
-The core calls `campaign` for each group of virtual IPs that this node could hold. `RaftElection` turns these
-candidacies into offers to the raft leader, and turns the state of the raft node into reports to the core. It also
-serves the operator's requests: to move a group, to change the members, and to upgrade.
+The core calls `campaign` with a *candidacy* for each group that this node could hold. `RaftElection` sends the raft
+leader an *offer* for each candidacy, and the leader *places* (assigns) each group on one member. That member holds the
+group while a quorum of voters renews its *promises*, which are short leases. `RaftElection` reports each change of the
+holder to the candidacy.
+
+`RaftElection` also serves the operator's requests: to move a group, to change the members, and to upgrade. When kubevip
+stops, `relieve` first moves this member's groups to other members.
 """
 
 from __future__ import annotations
@@ -50,8 +54,8 @@ VOTE_SECONDS = 3.2
 #: A stopping leader stays and votes until its successor leads, for at most this many promises.
 SUCCESSOR_PROMISES = 2
 
-#: A new member of a later epoch probes the addresses that it takes within this time: the election cannot rule out that
-#: a node which was declared off still answers for them.
+#: After a recovery from a lost quorum (a new epoch), a new member probes each address for conflicts before using it.
+#: It does so for this long, because a node that was declared to be off may in fact still answer for the address.
 PROBE_SECONDS = 30.0
 
 
@@ -126,7 +130,11 @@ class RaftElection:
         return True
 
     def marks(self, group: str) -> Sequence[str]:
-        """Return the random disk ids of all members, this member's first. Announcements carry the sender's id."""
+        """Return the ids by which announcements from this cluster are recognized, this member's id first.
+
+        Each announcement of a virtual IP carries its sender's id, which is the random number in the sender's state
+        file.
+        """
         state = self._state.value
         if (state.members, state.non_voters) != self._marked:  # asked for each announcement that is sent or heard
             self._marked = state.members, state.non_voters
@@ -223,7 +231,7 @@ class RaftElection:
                 await answer.wait_until(lambda received: received is not None)
             if answer.value is not None:
                 left = answer.value.kept
-                is_in_parts = held - left > MANY_GROUPS  # a leader of an earlier release counts only the first
+                is_in_parts = held - left > MANY_GROUPS  # an older leader counts only the first batch
                 await self._wait_until_left(0 if is_in_parts else left, held)
         if answer.value is not None and answer.value.passes_vote:
             with move_on_after(VOTE_SECONDS):
@@ -316,7 +324,7 @@ class RaftElection:
                 self._candidates.report_renewal(state)
             return
         if state.agreed.members is not before.agreed.members:
-            self._offering.send_soon()  # it may be a witness now, or none any more
+            self._offering.send_soon()  # this member may have become a witness, which only votes, or ceased to be one
         self._state.set(state)
         self._candidates.report_change(state)
         self._releases.withdraw(state.leaving)
@@ -348,7 +356,7 @@ class RaftElection:
     # Releasing groups
 
     async def _wait_until_withdrawn(self, group: str) -> None:
-        """Return when the addresses of `group` are withdrawn; its candidacy has the report that the tenure ended."""
+        """Return when the addresses of `group` are withdrawn. Its candidacy already knows that it lost the group."""
         if self._previous.may_be_up(group):
             await self._previous.wait_until_down(group)
             return

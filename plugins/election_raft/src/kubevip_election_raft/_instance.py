@@ -1,7 +1,12 @@
-"""Starts a member: reads its state, finds its peers, opens its port, and connects the parts.
+"""Starts this node's member of a raft cluster: reads its state, finds its peers, opens its port, and starts its tasks.
 
-The plugin calls `open_instance` for each configured raft election. `_Member` connects the protocol, which does no I/O,
-to the disk and the network, and yields the `RaftElection` through which the core uses it.
+The plugin calls `open_instance` for each configured raft election. `_Member` connects the protocol (`Node`), which does
+no I/O, to the disk and the network. The core then uses the resulting `RaftElection`.
+
+The members are either listed in the configuration, or they find each other; such a cluster is *self-organizing*. In
+Kubernetes, a background task of kubevip describes the cluster in a *group file*, which `GroupLink` follows.
+`GoodbyeAction` lets the parent process tell the peers if this process dies. An *introduction* is the list of members
+that a peer sends when it connects.
 """
 
 from __future__ import annotations
@@ -58,7 +63,8 @@ logger = logging.getLogger("kubevip.raft")
 
 LISTEN_BACKLOG = 128
 
-#: A longer silence after a start is logged. The promises of an upgrade can cause one.
+#: After a start, a member does not vote until the leases (promises) that it gave earlier have expired. A wait longer
+#: than this is logged. The long promises of an upgrade can cause such a wait.
 LONG_SILENCE_SECONDS = 2.0
 
 #: By state directory and cluster, the last terms that this process reported: an election that is opened again must not
@@ -119,8 +125,9 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
 class _Start:
     """The facts that a member starts from.
 
-    `discovery` is None where the configuration lists the members; `before` is the member of the version that upgrades.
-    `link` is None outside Kubernetes.
+    `discovery` says where to look for the cluster, and is None if the configuration lists the members. `rotation` is
+    set while the cluster changes to a new shared key. `before` is the state that the previous version handed over in an
+    upgrade. `link` is None outside Kubernetes.
     """
 
     config: RaftConfig
@@ -300,6 +307,7 @@ class _Member:
         return self._node.roster.has_other_disk(sender)
 
     def on_introduction(self, sender: Process, introduction: Introduction, source: str) -> None:
+        """Pass an introduction to the node, after checking whether it shows that either side's cluster is obsolete."""
         if self._start.finds_itself and not source and introduction.has_state:
             self._locator.note_records(it for it in introduction.records if it.name == sender.name)
             if is_bootstrapped_again(self._node.records, sender, introduction):

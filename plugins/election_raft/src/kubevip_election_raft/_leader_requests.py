@@ -1,4 +1,9 @@
-"""Sends requests to the leader, which may be this member: to move a group, or to add or remove a member."""
+"""Sends an operator's requests to the raft leader: to move a group of virtual IPs, or to add or remove a member.
+
+`RaftElection` calls this module on whichever member received the command, which may be the leader itself. Each request
+is repeated until it succeeds, is refused for good, or runs out of time. A move has succeeded when this member has given
+the new holder its *promise*, the short lease that a holder needs from a quorum of voters.
+"""
 
 from __future__ import annotations
 
@@ -57,7 +62,7 @@ class LeaderRequests:
         """Begin without requests.
 
         :param state: the node's state, kept up to date.
-        :param rng: numbers the requests, so that an answer to an earlier run is taken for nothing.
+        :param rng: numbers the requests, so that an answer to an earlier process matches no request.
         :param advise: names the remedy if the cluster has no quorum, or returns "".
         """
         self._advise = advise

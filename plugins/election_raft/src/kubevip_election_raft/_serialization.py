@@ -6,7 +6,7 @@ other exception. cattrs does the parsing, with hooks that never coerce types and
 
 The items of a long list mostly differ only in one field, which their class marks as its key. Adjacent items that differ
 only in the key form a *run*, whose other fields are written and parsed once. A *packed* run is written as one item with
-a list of keys.
+a list of keys. For example, `{"group":["a","b"],"why":"moved"}` stands for two items that differ only in `group`.
 """
 
 from __future__ import annotations

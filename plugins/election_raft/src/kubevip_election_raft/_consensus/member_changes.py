@@ -1,8 +1,20 @@
-"""Adds and removes members on the leader: voters one at a time (Raft thesis 4.1), non-voters at any time.
+"""Adds, removes and replaces the members of the raft cluster. Runs on the leader; `Node` calls it.
 
-In a self-organizing cluster, a machine that asks to join and has proven its name becomes a non-voter, and `quorum`
-chooses the voters. Neither happens if the configuration lists the members. In both kinds of cluster, the leader
-replaces a voter whose machine was reinstalled, if `lost_disks` has proof of that.
+Voters change one at a time (Raft thesis 4.1). Non-voters can hold virtual IPs but do not affect the quorum, so they
+change at any time. The log calls them `guests`. Before a member is removed, `Placing` moves its groups of virtual IPs
+to other members.
+
+The holder of a group relies on *promises*, which are short leases from the voters. After each change of the voters, the
+leader therefore waits until all promises of the previous voters have expired. A method that has to wait returns a
+refusal with `wait_seconds`, and the caller asks again. For example, the first request to remove n3 starts to move its
+groups and is refused. A later request removes n3.
+
+A cluster is *self-organizing* if no configuration lists its members. There, a machine that asks to join and has proven
+its name becomes a non-voter, and `quorum` chooses the voters.
+
+A member is identified by its name and its *disk id*, a random number in its state file. A reinstalled machine has a new
+disk id. In both kinds of cluster, the leader gives it the old member's place if `lost_disks` has proof of the
+reinstallation.
 """
 
 from __future__ import annotations
@@ -44,7 +56,7 @@ class MemberChanges:
         self._voter = voter
         self._delays = delays
         self._resign = resign
-        self._recorded: tuple[object, ...] = ()  # the facts about the members that are in the log
+        self._recorded: tuple[object, ...] = ()  # the input of the last `record_disks`, to skip unchanged input
         self._review_at = -math.inf
         self._disk_review_at = -math.inf
         self._admitted_count = -1  # the count of introductions at the last search for applicants
@@ -59,10 +71,10 @@ class MemberChanges:
     def change(self, member: MemberRecord, *, is_removal: bool, now: float, stays: bool = False) -> MembersResponse:
         """Add or remove one member. A refusal says why, and whether to retry.
 
-        Voters change one at a time. After a change is committed, the next change waits for the longest promise, so that
-        no lease still depends on the previous voters. The voters that committed the change have reported that length.
-        Every lease needs a promise from at least one of them, so this also covers holders that the leader has never
-        heard from.
+        After a change of the voters is committed, the next change waits for the length of the longest promise, so that
+        no lease still depends on the previous voters. The leader knows that length even for a holder that it has never
+        heard from. The voters that committed the change have reported their longest promises, and they are a majority,
+        so every lease needs a promise from at least one of them.
 
         :param stays: a removed voter stays in the cluster as a non-voter.
         """
@@ -83,6 +95,7 @@ class MemberChanges:
         wait = self._seconds_until_next_change(now)
         if wait:
             return refuse("another change of the members is still under way", wait)
+        # In Kubernetes, the voters may be at most one change ahead of the list on the API server (see `recording`).
         if not recording.permits_change(roster.cluster.recorded, self._leader.log, is_removal=is_removal):
             return refuse("the API server has not recorded the present voters yet", timing.heartbeat_seconds)
         return self._remove_voter(name, now, stays=stays) if is_removal else self._add_voter(member, now)
@@ -126,6 +139,7 @@ class MemberChanges:
         )
 
     def _set_voters(self, changed: str, command: SetMembers, now: float) -> MembersResponse:
+        """Append the new list of voters, unless too few of them have ever been heard from to form a quorum."""
         unheard = [record.name for record in command.members if not record.disk_id]
         count = len(command.members)
         if self._roster.process.disk_id and count - len(unheard) <= count // 2:
@@ -139,6 +153,7 @@ class MemberChanges:
 
     @property
     def _groups_first(self) -> MembersResponse:
+        """The refusal for a member that can be removed only after its groups have moved."""
         return refuse("its groups have to move to others first", self._leader.timing.promise_seconds)
 
     # Non-voters
@@ -294,8 +309,9 @@ class MemberChanges:
         return quorum.next_change(members, self._roster.max_voters, self._delays)
 
     def _describe(self, record: MemberRecord, now: float) -> quorum.Member:
+        """Collect the facts about a member from which `quorum` decides whether the member should vote."""
         roster = self._roster
-        # None: this leader
+        # `peer` and `follower` are None for the leader itself.
         peer = roster.peers.get(record.name)
         follower = self._leader.followers.get(record.name)
         hung_since = follower.disk.hung_since if follower is not None else now  # a member cannot vote without its disk

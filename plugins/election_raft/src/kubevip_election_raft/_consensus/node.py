@@ -1,5 +1,13 @@
 """The state machine of one cluster member. It takes messages and the time, and returns what to save and to send.
 
+The members elect a raft leader, and the leader assigns groups (sets of virtual IPs that fail over together) to members.
+A group reaches its holder in three steps:
+
+- Each member *offers* to hold the groups that it could serve, and says how well it could (its *fitness*).
+- The leader *places* the group: it writes a log entry that assigns the group to one of these members.
+- That member asks every voter for a *promise* to support no other holder for a short time, and repeats the request with
+  each heartbeat. The member *holds* the group while a majority has promised it.
+
 A node does no I/O: it reads no clock, opens no socket, never waits, and takes random numbers from the given `rng`. The
 caller must do the following:
 
@@ -57,7 +65,8 @@ from kubevip_election_raft._consensus.values.ready import Ready, Role, SoftState
 from kubevip_election_raft._consensus.values.sizes import OFFERS_PER_VOTE
 from kubevip_election_raft._consensus.values.timing import Timing
 
-#: A message that is further ahead is ignored. At one term a millisecond, this many terms take a month and a half.
+#: A message whose term exceeds this member's term by more than this is ignored, because it could use up the term
+#: numbers. At one election a millisecond, this many terms take a month and a half.
 MAX_TERMS_AHEAD = 2**32
 
 
@@ -97,14 +106,14 @@ class Node:
         self.member_changes: MemberChanges | None = None  # only while this member leads
         self._awake_since = now
         self._deadline: float | None = None  # None: must be recomputed
-        self._shown: SoftState | None = None
+        self._shown: SoftState | None = None  # the last value of `state`
         self.raft.timer.position = initial.position_of(process.name)
         self.raft.timer.form(self.voter.silent_until, stands_first=initial.stands_first)
         self.raft.update_members()
         self.leases.count_on_agreed_voters(now)
 
     def continuation(self, now: float) -> Continuation:
-        """Return the state that the next version needs to continue as this member."""
+        """Return the state that the next version of kubevip needs, in an upgrade, to continue as this member."""
         holder = self.leases.holder
         return Continuation(
             process=self.process,
@@ -241,9 +250,9 @@ class Node:
         return self._finish_step(now)
 
     def meet(self, process: Process, introduction: wire.Introduction, now: float, source: str = "") -> Ready:
-        """Handle the introduction of a member, or of a machine that wants to be one.
+        """Handle an introduction: the list of members that a machine sends when it connects.
 
-        :param source: the address that it came from, unless its name was proven.
+        :param source: the address that the introduction came from; "" if the sender has proven its name.
         """
         self._begin_step(now)
         self._on_introduction(
@@ -273,7 +282,7 @@ class Node:
         self.raft.step_down(now)
         return self._finish_step(now)
 
-    # Requests of the owner
+    # Requests from the code that runs this node
 
     def offer(
         self,
@@ -286,7 +295,8 @@ class Node:
     ) -> Ready:
         """Set the groups that this member is willing to hold, and its fitness for each.
 
-        A member with subgroups must call this again after an introduction, and when the voters have changed.
+        A member that splits a group into parts (subgroups) may offer the parts only if all voters support that. Such a
+        member must therefore call this again after an introduction, and when the voters have changed.
 
         :param is_leaving: the member wants to keep only the groups that no other member takes.
         :param promise_seconds: the minimum length of promises to this member. Raising it ends the current holdings.
@@ -296,6 +306,7 @@ class Node:
         self._awake_since = now  # a first offer moves the election timer into the past; that is not a delay
         raft = self.raft
         roster = self.roster
+        # A released group cannot be held again under the same log entry. `spent` tells the leader to write a new one.
         spent = self.leases.find_spent(self.leases.holder.released)
         offers = add_parents(offers, may_split=roster.may_split)
         marked = tuple(
@@ -506,7 +517,7 @@ class Node:
             placing.place_soon(now)
 
     def _on_goodbye(self, sender: Process, now: float, *, is_newest: bool) -> None:
-        """Replace a dead process, whose keeper has taken down all its addresses."""
+        """Handle the report of a peer's parent process that the peer is dead and its addresses are down."""
         self.leases.on_goodbye(sender, now)
         if self.placing is not None:
             self.placing.place_and_send(now)
@@ -517,7 +528,7 @@ class Node:
         peer = self.roster.peers[name]
         own = self.roster.offers
         if peer.offers is None and name in self.members and len(own.offers) > OFFERS_PER_VOTE:
-            self.outbox.send((name,), own)  # it has just started, and needs them if it comes to lead
+            self.outbox.send((name,), own)  # that voter has just started, and needs the offers if it becomes leader
         if peer.learn(offers) and self.placing is not None:
             self.placing.place_and_send(now)
         answer = self.answer_leaving(name, offers.request, now) if offers.request else None
@@ -570,7 +581,11 @@ class Node:
                 self.placing.place_soon(now)
 
     def _set_offers(self, offers: wire.Offers) -> None:
-        """Store changed offers under the next version, and send them to voters that would not get them with a vote."""
+        """Store this member's changed offers under the next version number.
+
+        A new leader normally learns a voter's offers from its vote. A non-voter has no vote, and a long list would
+        delay the vote. In these two cases the offers are sent to the other voters in advance.
+        """
         roster = self.roster
         if offers != roster.offers:
             roster.offers = evolve(offers, version=roster.offers.version + 1)

@@ -1,4 +1,16 @@
-"""The leader's side of placement: finds the live members, asks `placement` where groups go, and logs the result."""
+"""Runs on the raft leader: finds out which members are alive, and writes the holder of each group into the log.
+
+A group is a set of virtual IPs that fail over together. To *place* a group is to assign it to a member. Each member
+sends *offers*, which list the groups that it could hold. `choices.placement` chooses among the offers, and this module
+supplies its input and records its output. `Node` creates one `Placing` each time it becomes the leader.
+
+A member may use a group's addresses only while it has a lease, which consists of short *promises* from a quorum of
+voters. The leader moves a group when its holder is dead, and also when the holder is alive but gets no lease.
+
+For example, promises last 180 ms, and the holder n1 loses power. n1's lease would have ended after 150 ms. After 165 ms
+of silence, the leader assigns n1's groups to n2. n2's request is therefore already waiting at the voters when their
+promises to n1 expire.
+"""
 
 from __future__ import annotations
 
@@ -36,12 +48,13 @@ PREFER_HEARTBEATS = 10
 #: groups again.
 ABANDONED_SECONDS = 4.0
 
-#: The offers of a witness. Always the same object, so that the placer examines it only once.
+#: The offers of a witness, a member that votes but holds no groups. This is always the same object, so that the placer
+#: examines it only once.
 _NOTHING: Mapping[str, Offer] = {}
 
 
 class Placing:
-    """Places groups during one leadership. `leaving_members` will be removed once their groups have moved.
+    """Keeps every group assigned to a live member, for as long as this member is the leader.
 
     :param append: appends a command to the log, at the given time.
     :param promises: the promises of the leader's own voter. They show which processes are dead, and which request their
@@ -69,7 +82,7 @@ class Placing:
             settle_seconds=heartbeat_seconds,
             prefer_seconds=PREFER_HEARTBEATS * heartbeat_seconds,
         )
-        self.leaving_members: dict[str, float] = {}  # with the time of the last request
+        self.leaving_members: dict[str, float] = {}  # members to remove once their groups have moved; when last asked
         self._excused_until = now  # until then, the leader's own delays have been credited to the followers
         self._silence_at: float | None = None  # when the first holder will count as silent; None: must be recomputed
         self.placer.record_placement(leader.log.agreed.placements)
@@ -115,7 +128,7 @@ class Placing:
         placer.unserved = self.watchdog.overdue
         live = self._find_live_members(now)
         decided = placer.decide(live, lambda process: self._explain_absence(process, now), now)
-        if roster.max_voters:
+        if roster.max_voters:  # only a cluster that chooses its own voters rebalances groups
             decided = decided or self._spreader.decide(placer, live, now)
             soonest = now + self._leader.timing.heartbeat_seconds
             placer.review_at = min(placer.review_at, max(self._spreader.review_at, soonest))
@@ -162,7 +175,10 @@ class Placing:
     # Groups without a lease
 
     def find_unserved(self, holder: Holder, now: float) -> None:
-        """Let the watchdog review the groups if that is due. `holder` is the leader's own."""
+        """Report to the watchdog which groups are assigned to a live member but have no lease, if a review is due.
+
+        :param holder: has the leases of the leader itself.
+        """
         if now < self.watchdog.review_at:
             return
         unserved: dict[str, Placement] = {}
@@ -187,14 +203,16 @@ class Placing:
         promised_to = self._promises.holder(group, now - REVIEW_SECONDS)
         if promised_to is None:
             return True
-        return group in unheld and promised_to == process  # any member would have to wait for the holder before
+        # While the group is still promised to its previous holder, any other member would have to wait, too.
+        return group in unheld and promised_to == process
 
     # Live members
 
     def excuse_followers(self, now: float) -> None:
         """Do not count followers as silent for the time by which this leader's own heartbeat is late.
 
-        Otherwise a busy leader would move their groups, and become even busier.
+        For example, a leader that was paused for 200 ms has sent no heartbeat that the followers could have answered.
+        Without this correction it would move their groups, and become even busier.
         """
         if now <= self._leader.beat_at + self._leader.timing.ask_seconds:
             return

@@ -1,8 +1,18 @@
-"""Raft itself: leader election and log replication for one member (Raft thesis 3, 4.1, 5, 9.6).
+"""Raft itself: leader election and log replication for one member. Numbers such as 9.6 refer to Ongaro's Raft thesis.
 
 The roles are FOLLOWER -> PRE_CANDIDATE (asks whether it would win; 9.6) -> CANDIDATE -> LEADER. A leader steps down
-when no majority responds (CheckQuorum, 6.2). This module knows nothing about groups or promises. It reports commits and
-changes of leadership to a `RaftEvents`. `state.leader` has the leader's side of replication.
+when no majority responds (CheckQuorum, 6.2). `Node` calls this module with messages and the time, and receives commits
+and changes of leadership as `RaftEvents`. `state.leader` has the leader's side of replication.
+
+This module does not decide who holds a virtual IP. It differs from textbook Raft in these ways:
+
+- The leader's heartbeats list its *successors* in order, and a member's *rank* is its index in that list. If the leader
+  n1 lists (n2, n3) and dies, n2 starts an election first, and n3 about 40 ms later. This avoids split votes.
+- The election timeout is `Timing.promise_seconds`, 180 ms by default.
+- Members that could hold virtual IPs run for leader first. A member's *offers* list the groups of addresses that it
+  could hold, and its *fitness* says how well. This module also carries the offers to the leader.
+- A member without saved state may have lost a vote with its disk. It votes only after the *introductions* of its peers,
+  the lists of members that they send on connecting, have shown that voting is safe.
 """
 
 from __future__ import annotations
@@ -122,7 +132,7 @@ class Raft:
         elif now < self._give_up_at:
             self._request_votes(now)
         elif self.role is Role.CANDIDATE and self._outbox.is_saving:
-            self._give_up_at = now + self.timing.heartbeat_seconds  # its own vote may be the only one that it lacks
+            self._give_up_at = now + self.timing.heartbeat_seconds  # wait, because its own vote is still being saved
         else:
             self.give_up(now)
 
@@ -144,7 +154,7 @@ class Raft:
 
     @property
     def _vote_free_at(self) -> float:
-        """When this member may vote for itself; a time in the past if it may now."""
+        """When this member may vote for itself: not while a leader is heard, nor right after a start."""
         return self._voter.free_at(self._name)
 
     # Members
@@ -234,7 +244,8 @@ class Raft:
         wait = self._seconds_until_vote(sender, now)
         offers = self._roster.offers if len(self._roster.offers.offers) <= OFFERS_PER_VOTE else None
         if request.is_succession and self._voter.can_vote:
-            # The leader is gone, so leader stickiness does not apply. Only the wait after a start does.
+            # A voter normally refuses candidates while it has recently heard a leader (4.2.3). This leader has resigned
+            # or is known to be dead, so only the wait after a start applies.
             wait = max(self._voter.silent_until - now, 0.0)
         if request.term > self.term and wait == 0:
             self._enter_term(request.term, None, now)
@@ -270,7 +281,10 @@ class Raft:
             self.succeed_leader(message.successor, now)
 
     def succeed_leader(self, successor: str | None, now: float) -> None:
-        """Replace a leader that has resigned, or whose keeper sent a goodbye. `successor` skips the pre-vote."""
+        """Replace a leader that has resigned, or whose parent process has reported its death.
+
+        The member `successor` starts an election at once, without a pre-vote. The other members wait for their turn.
+        """
         self._voter.forget_leader()
         self._follow(None, now)
         if successor == self._name and self.timer.is_candidate:
@@ -339,7 +353,9 @@ class Raft:
         )
         if log.saved == log.last_index:
             self._outbox.send(due, request)
-        else:  # after a crash it could run in the same term with a shorter log, and count these votes
+        else:
+            # Save the log first. Otherwise this member could crash, run again in the same term with a shorter log, and
+            # count the votes that were given for the longer log.
             for name in due:
                 self._outbox.send_after_save(name, request)
         if len(granted) >= quorum and self._name in granted:
@@ -428,9 +444,10 @@ class Raft:
         return True
 
     def hand_over_if_unfit(self, leader: Leader, now: float) -> None:
-        """Transfer leadership to an up-to-date successor if this leader offers no group or its disk hangs.
+        """Transfer leadership to an up-to-date successor if this leader can hold no virtual IP, or if its disk hangs.
 
-        In a cluster with non-voters a leader stays without offers, because its job is to place groups on other members.
+        In a cluster with non-voters, a leader that can hold nothing stays, because it assigns addresses to other
+        members.
         """
         roster = self._roster
         stands = (roster.offers.offers or roster.leads_for_others) and self._name not in roster.witnesses
@@ -446,7 +463,8 @@ class Raft:
             return
         successor = self.leader.choose_successor(now)
         message = TimeoutNow(term=self.term, successor=successor, why=f"{self._name} {why}")
-        self._outbox.send(sorted(self._roster.other_voters, key=lambda name: name == successor), message)  # it is last
+        # The successor gets the message after all other voters.
+        self._outbox.send(sorted(self._roster.other_voters, key=lambda name: name == successor), message)
         self._resigned_term = self.term
         self._follow(None, now)
         self.timer.wait(now + self.timing.promise_seconds, len(self._roster.members))
@@ -477,7 +495,8 @@ class Raft:
     def on_append(self, sender: Process, message: AppendEntries | InstallSnapshot, now: float) -> bool:
         """Follow `sender` and respond, unless its term is over. Return whether the message had nothing new."""
         if message.term < self.term or message.term == self._resigned_term:
-            # An answer with the newer term frees a member that is stuck with it (thesis 9.6 and etcd's CheckQuorum).
+            # Tell the outdated leader this member's term. Otherwise a member with a higher term could never follow that
+            # leader, nor make it step down (thesis 9.6 and etcd's CheckQuorum).
             self._outbox.send_after_save(sender.name, AppendResponse(term=self.term, round=message.round))
             return False
         if message.term > self.term:
@@ -487,7 +506,7 @@ class Raft:
         elif self.role is not Role.FOLLOWER or self.leader_name != sender.name:
             self._follow(sender.name, now)
         self._voter.record_leader(sender.name, message.seconds, now)
-        if self._roster.removed_by is not None:  # it was added again
+        if self._roster.removed_by is not None:  # this member had been removed, and was added again
             self._roster.removed_by = None
             self.update_members()
         self.timer.follow(message.successors, now + message.seconds)
@@ -499,7 +518,7 @@ class Raft:
         matched = self._merge(message, now)
         if not message.entries:  # compact only when idle
             self.compact()
-        if self._name in message.unknown:
+        if self._name in message.unknown:  # the leader lacks this member's newest offers
             self._outbox.send((sender.name,), self._roster.offers)
         response = self._respond_to(message, matched)
         if matched is None:

@@ -14,7 +14,10 @@ Its frames are a subset of those of version 3, so one decoder reads both.
 A frame above the length limit is refused before it is buffered. Unknown fields are ignored, so that later versions can
 add fields. Any other invalid frame raises FrameError, and no other exception.
 
-An idle member repeats the same messages with only a new round, so both sides cache the rest.
+A *round* is the sequence number of a heartbeat. An idle member repeats the same messages with only a new round, so a
+typical frame is `{"k":"AppendEntries","r":42}`, and both sides cache the rest. The *incarnation* numbers the runs of
+the sender's process, and the *disk id* identifies its installation. The *epoch* changes when the cluster is recovered
+from a lost quorum.
 """
 
 from __future__ import annotations

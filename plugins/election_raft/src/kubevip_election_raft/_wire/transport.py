@@ -1,4 +1,7 @@
-"""Carries frames between members over TCP, with one connection for each direction between two peers.
+"""Carries messages between the members of a raft cluster over TCP, with one connection for each direction.
+
+A `Link` is the outgoing connection to one peer. Each connection starts with a *greeting*, in which one side sends
+`Hello` and the other answers `Welcome`. After that, each message travels as one length-prefixed *frame* (see `codec`).
 
 Delivery is not guaranteed, because the protocol retries by itself. A message that cannot be sent at once waits in a
 short queue, where a newer message replaces an older message of the same kind. A broken connection loses its unsent
@@ -7,8 +10,11 @@ messages.
 `send` needs no task switch if the kernel has buffer space. A batch of messages to one peer is one write. So a heartbeat
 costs one system call on each side, plus the encryption of a few hundred bytes.
 
-With TLS, no frame is parsed before the other side has proven its name. Without TLS, its source address must match. A
-goodbye from the keeper of a dead peer needs neither, because its secret authenticates it (see `death_notices`).
+With TLS, no frame is parsed before the other side has proven its name. Without TLS, its source address must match.
+
+The same port accepts two more kinds of connection. A *goodbye* is the report of a peer's parent process that the peer
+has died. It needs no TLS, because a secret authenticates it (see `death_notices`). *Notes* are data that members copy
+to each other outside the raft log, such as lists of open connections (see `notes`).
 """
 
 from __future__ import annotations
@@ -408,9 +414,9 @@ class Transport:
                 self._handler.on_messages(sender, messages)
 
     def _message_of(self, sender: Process, frame: Frame) -> Message | None:
-        """Return the message, unless it is one between transports.
+        """Return the raft message in a frame; None for a ping or a greeting, which the transport handles itself.
 
-        :raises FrameError: when it is not one of `sender`.
+        :raises FrameError: when the frame names another sender, cluster or epoch than the connection has.
         """
         identity = self._identity
         if frame.sender != sender or frame.cluster != identity.cluster or frame.epoch != identity.epoch:

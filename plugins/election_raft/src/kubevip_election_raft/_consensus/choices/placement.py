@@ -1,16 +1,28 @@
-"""Decides, on the leader, which member should hold each group. The input is the offers of the live members.
+"""Decides, on the raft leader, which member should hold each group (a set of virtual IPs that fail over together).
 
-Each decision is computed from the current state, not from events. A move interrupts clients, so a group moves only for
-one of these reasons:
+Every member sends the leader one *offer* for each group that it could hold. The offer has the member's *fitness*, a
+number from 0 to 100 that says how much of the group the member could serve. `placing` passes the offers to
+`Placer.decide`, and writes the result into the raft log. A *placement* is such an assignment of a group to a member.
+
+The best member for a group is the first by these criteria:
+
+1. It has not recently failed to get a lease, the voters' permission to use the addresses.
+2. It can serve more of the group.
+3. It is not overloaded.
+4. It comes earlier in the group's `prefer` list.
+5. The groups that it already has weigh less in total.
+
+For example, n1 dies while it holds `web`. n2 and n3 can both serve all of `web`, and n2 already holds two groups. n3
+holds none, so n3 gets `web`. When n1 returns, `web` stays on n3, because a move interrupts clients. A group moves only
+for one of these reasons:
 
 - Its holder is dead or restarted, or no longer offers to hold the group, or does not get the lease.
-- Another member is fitter than an unfit holder, or could serve more of the group.
+- Its holder cannot serve all of the group, and another member could serve more.
 - The holder's disk hangs, and another member is just as fit.
 - An operator asked for the move, or a preferred member has been back for long enough.
 
-An overloaded member gets a group only if no other member can serve as much of it. A member that cannot get a lease
-comes last, because it would serve nothing. Each member makes its offers from its own configuration, so offers can
-disagree while the configuration is being rolled out.
+Each decision is computed from the current state, not from events. Each member makes its offers from its own
+configuration, so offers can disagree while a new configuration is being rolled out.
 """
 
 from __future__ import annotations
@@ -37,17 +49,18 @@ from kubevip_election_raft._consensus.values.sizes import (
     SETTLE_SECONDS_PER_GROUP,
 )
 
-#: A group leaves an unfit holder at most this often.
+#: The minimum interval between two moves of the same group to a fitter member.
 UNFIT_MOVE_SECONDS = 10.0
 
-#: A member with a lower fitness cannot serve all of a group. Differences above this value never move a group.
+#: The lowest fitness at which a member can serve all of a group. Differences above this value never move a group: a
+#: holder with 60 keeps its group although another member has 100, but a holder with 40 loses it.
 WHOLE_FITNESS = 50
 
 
 #: Returns the reason why a process is gone, for the operator; "" if the process may still be running.
 Gone = Callable[[Process], str]
 
-#: By member, the weight of the groups that it is to hold.
+#: For each member's name, the total weight of the groups that are assigned to that member.
 Load = Mapping[str, int]
 
 
@@ -57,7 +70,10 @@ def choose_batch_size(groups: int) -> int:
 
 
 class BatchLimit:
-    """Limits the number of decisions per batch. A batch starts with its first decision, so a few never wait."""
+    """Spreads many moves over time, so that an address is down only while its own batch moves.
+
+    A batch lasts BATCH_SECONDS from its first decision. A few decisions fit into one batch, and therefore never wait.
+    """
 
     def __init__(self) -> None:
         self._size = 0
@@ -82,18 +98,19 @@ class BatchLimit:
 
 @frozen(kw_only=True)
 class LiveMember:
-    """A live member: its process, and its offers by group."""
+    """The facts about one running member that decide which groups it gets. `offers` is keyed by group name."""
 
     process: Process
     offers: Mapping[str, Offer] = field(factory=dict[str, Offer])
     preferring: Sequence[Offer] = ()  # the offers whose groups prefer certain members
-    split: SplitOffers = field(factory=SplitOffers)
-    is_leaving: bool = False  # it keeps only the groups that no other member takes
+    split: SplitOffers = field(factory=SplitOffers)  # used by `subgroups`, for groups that are split into parts
+    is_leaving: bool = False  # the member is stopping, and keeps only the groups that no other member takes
     is_being_removed: bool = False  # an operator asked for that; such a member counts as leaving, too
     is_overloaded: bool = False
     has_hung_disk: bool = False  # as the leader sees it; such a member counts as overloaded, too
-    #: When the member last failed to get a lease, while it is on probation; it then counts as overloaded, too. Infinity
-    #: means that the member itself reports that it would fail.
+    #: When the member last failed to get a lease, as long as `watchdog` avoids the member for that failure. Such a
+    #: member counts as overloaded, too. Minus infinity means no recent failure.
+    #: Plus infinity means that the member itself reports that it would fail.
     failed_at: float = -math.inf
 
     @property
@@ -103,7 +120,7 @@ class LiveMember:
 
     @classmethod
     def of(cls, process: Process, offers: Offers) -> LiveMember:
-        """Return the live member that `process` is with `offers`."""
+        """Build a `LiveMember` from the offers that `process` has sent."""
         return cls(
             process=process,
             offers=offers.by_group,
@@ -117,10 +134,13 @@ class LiveMember:
 
 @define(eq=False)
 class Placer:
-    """Decides where groups go, during one leadership. `own` is the leader, and `order` lists all members.
+    """Assigns groups to members, for as long as this member is the leader.
 
-    A new group is placed as soon as all members have offered to hold it, or `settle_seconds` after the first offer. If
-    the offer of a preferred member is still missing, the wait is `prefer_seconds` instead.
+    `own` is the leader's name, and `order` has the names of all members.
+
+    Members do not all offer a new group at the same moment, and the fastest member would get every group. So a new
+    group is assigned when all members have offered to hold it, or `settle_seconds` after the first offer. If the offer
+    of a preferred member is still missing, the wait is `prefer_seconds` instead.
     """
 
     own: str
@@ -131,7 +151,7 @@ class Placer:
     wanted: dict[str, Placement] = field(factory=dict[str, Placement])
     #: by member, how many groups it is to hold
     held: Counter[str] = field(factory=Counter[str])
-    #: the members that were not there at the last decision
+    #: the members that were unreachable or dead at the last decision
     gone: frozenset[str] = frozenset()
     #: by group, a placement whose member does not get the lease
     unserved: Mapping[str, Placement] = field(factory=dict[str, Placement])
@@ -140,16 +160,17 @@ class Placer:
     #: when the next batch of postponed groups moves; afterwards, when the last batch moved
     next_batch_at: float = -math.inf
     _postponed: list[str] = field(factory=list[str])  # the groups that wait for a later batch
-    _moves: BatchLimit = field(factory=BatchLimit)
-    _firsts: BatchLimit = field(factory=BatchLimit)
+    _moves: BatchLimit = field(factory=BatchLimit)  # for groups whose holder is still serving them
+    _firsts: BatchLimit = field(factory=BatchLimit)  # for groups that get their first holder
     _unplaced: dict[str, None] = field(factory=dict[str, None])  # offered, but not placed yet
     _live: Mapping[str, LiveMember] = field(factory=dict[str, LiveMember])  # at the last decision
-    _offered_at: dict[str, float] = field(factory=dict[str, float])
+    _offered_at: dict[str, float] = field(factory=dict[str, float])  # by new group, when its wait for offers began
+    # by (member, group), since when the member has been able to take the group; the wait of `failBack` counts from then
     _there_since: dict[tuple[str, str], float] = field(factory=dict[tuple[str, str], float])
-    _moved_unfit_at: dict[str, float] = field(factory=dict[str, float])
+    _moved_unfit_at: dict[str, float] = field(factory=dict[str, float])  # by group, its last move to a fitter member
 
     def record_placement(self, placements: Mapping[str, Placement | None]) -> None:
-        """Record a decision: by group its placement, or None."""
+        """Update `wanted` and `held` with placements from the log. None means that the group has no holder any more."""
         for before, run in groupby([self.wanted.pop(group, None) for group in placements]):
             if before is not None:
                 self.held[before.process.name] -= len([*run])
@@ -173,8 +194,10 @@ class Placer:
         if not (down or served or self._unplaced):
             return ()
         load = dict(self.load(live))
+        # Groups that are down move first. Only the CPU time of one step limits their number.
         max_urgent = max(MAX_AT_ONCE * FEW_MEMBERS // max(len(live), FEW_MEMBERS), 1)
         urgent = tuple(islice(self._decide_each(down.items(), live, load, now), max_urgent))
+        # Groups that are still served, and new groups, are assigned in batches.
         waiting = iter(served.items())
         new = ((group, "first") for group in self._unplaced)
         moves = self._moves.admit(self._decide_each(waiting, live, load, now), choose_batch_size(len(self.wanted)), now)
@@ -214,6 +237,7 @@ class Placer:
             has_hung_disk = member.has_hung_disk
             for group in groups:
                 offer = offers.get(group)
+                # `spent` means that the member has released the group, and needs a new log entry to hold it again.
                 if offer is None or (offer.spent is not None and placement.grant <= offer.spent):
                     down[group] = stopped
                 elif is_leaving:
@@ -275,6 +299,11 @@ class Placer:
     def _decide_one(
         self, group: str, why: str, live: Mapping[str, LiveMember], takers: Sequence[LiveMember], load: Load, now: float
     ) -> Placed | None:
+        """Return the new assignment of one group, or None if nothing changes now.
+
+        :param why: the reason why the group must move; "" if it moves only to a better member.
+        :param takers: the live members that accept further groups, because they are not leaving.
+        """
         placement = self.wanted.get(group)
         if placement is None and not self._is_settled(group, _offering(group, live.values()), now):
             return None
@@ -301,7 +330,10 @@ class Placer:
         return now >= due
 
     def _awaits_preferred(self, group: str, member: LiveMember, candidates: Sequence[LiveMember]) -> bool:
-        """Return whether `member` prefers, for a group, a member that has not offered to hold it yet."""
+        """Return whether the group should wait for the offer of a member that is preferred to all `candidates`.
+
+        For example, `member` has `prefer: [n1, n2]` for the group, and so far only n2 and n3 have offered to hold it.
+        """
         held_offer = member.offers[group]
         if not held_offer.prefer:
             return False
@@ -329,7 +361,8 @@ class Placer:
             else:
                 why = "was drained" if holder.offers[group].is_drained else "is unfit"
             return Placed(group=group, process=best.process, why=f"{holder.process.name} {why}")
-        # Skip overloaded members: the holder serves as much as they could.
+        # No member is fitter. That leaves two reasons to move: a hung disk, and the return to a preferred member.
+        # Skip overloaded members, because the holder serves as much as they could.
         held_offer = holder.offers[group]
         able = [member for member in others if not member.is_overloaded]
         if holder.has_hung_disk:
@@ -344,7 +377,7 @@ class Placer:
             for member in able
             if _rank(member, held_offer) < _rank(holder, held_offer)
             and 0 < _effective_fitness(member, group) >= holder_fitness
-            and member.offers[group].prefer == held_offer.prefer  # by another list it might pass the group on, or back
+            and member.offers[group].prefer == held_offer.prefer  # with another list, the group might move again
         ]
         for member in sorted(ranked, key=lambda member: _rank(member, held_offer)):
             due = self._there_since[member.process.name, group] + held_offer.fail_back_seconds
@@ -360,6 +393,7 @@ class Placer:
 
     @staticmethod
     def _weight(live: Mapping[str, LiveMember], group: str) -> int:
+        """Return the weight of a group from the first offer for it; 1 if no member offers to hold it."""
         for member in live.values():
             offer = member.offers.get(group)
             if offer is not None:
@@ -367,7 +401,7 @@ class Placer:
         return 1
 
     def _note_offers(self, live: Mapping[str, LiveMember]) -> None:
-        """Record the groups that are new in the members' offers; most offers are known already."""
+        """Update `_unplaced`, the groups that some member offers to hold and that have no holder yet."""
         offers = {name: member.offers for name, member in live.items()}
         known = {name: member.offers for name, member in self._live.items()}
         new = [offered for name, offered in offers.items() if known.get(name) is not offered]
@@ -379,6 +413,7 @@ class Placer:
         self._live = live
 
     def _note_live_members(self, live: Mapping[str, LiveMember], now: float) -> None:
+        """Update `_there_since`. A member's time starts again after it was absent, leaving, overloaded or unfit."""
         there = {
             (name, offer.group)
             for name, member in live.items()
@@ -415,11 +450,15 @@ def _effective_fitness(member: LiveMember, group: str) -> int:
 
 
 def _rank(member: LiveMember, held_offer: Offer) -> int:
+    """Return the member's index in the offer's `prefer` list. 0 is best, and a member that is not listed comes last."""
     name = member.process.name
     return held_offer.prefer.index(name) if name in held_offer.prefer else len(held_offer.prefer)
 
 
 def split(placed: Sequence[Placed]) -> list[tuple[Placed, ...]]:
-    """Split decisions into chunks that fit into one entry each. Sort by member, because runs are cheaper to handle."""
+    """Split decisions into chunks that fit into one log entry each.
+
+    The decisions are sorted by member, because adjacent groups with the same holder are encoded and handled together.
+    """
     placed = sorted(placed, key=lambda it: it.process.name if it.process is not None else "")
     return [tuple(placed[start : start + GROUPS_PER_ENTRY]) for start in range(0, len(placed), GROUPS_PER_ENTRY)]

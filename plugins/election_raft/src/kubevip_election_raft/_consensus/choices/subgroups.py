@@ -1,8 +1,13 @@
-"""Decides whether parent groups or their subgroups are placed. Safety depends on the voters, not on this choice.
+"""Decides whether the leader assigns a group of virtual IPs as a whole, or split into parts.
 
-A member offers the parent of its subgroups, too. The leader places the parents while any member offers a parent without
-subgroups, and the subgroups otherwise. It places the new groups before it removes the old ones, so the next holders
-wait at the voters already when the addresses are released.
+A *subgroup* is such a part: `services+96` has some of the addresses of its *parent*, the group `services`. Splitting
+lets several members share the addresses. During a rolling update, only some members may split the group.
+
+A member that offers to hold subgroups therefore offers to hold their parent, too. The leader assigns the parent while
+any member offers only the parent, and the subgroups otherwise. When the leader switches, it assigns the new groups
+before it removes the old ones. The next holders are then already waiting at the voters when the addresses are released.
+
+Safety does not depend on this choice, because a voter never promises a parent and its subgroup to different processes.
 """
 
 from __future__ import annotations
@@ -34,10 +39,15 @@ def add_parents(offers: Iterable[Offer], *, may_split: bool) -> list[Offer]:
 
 
 def select_offers(live: Mapping[str, LiveMember], placed: Container[str]) -> Mapping[str, LiveMember]:
-    """Return the members with only those offers that are to be placed, or to stay placed for now."""
+    """Hide either the offers for parents or those for subgroups, so that the leader assigns only one kind.
+
+    During a switch, both kinds stay visible until the new kind is in `placed`, the groups that have a holder in the
+    log.
+    """
     parents = {parent for member in live.values() for parent in member.split.parents}
     if not parents:
         return live
+    # Does any member offer a parent without its subgroups?
     if any(it in member.offers for member in live.values() for it in parents - member.split.parents):
         if not all(it in placed for it in parents):
             return live

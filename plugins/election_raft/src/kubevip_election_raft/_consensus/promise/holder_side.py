@@ -1,19 +1,29 @@
-"""The holder's side of the promise rule: requests promises for groups, and computes the leases that result.
+"""Asks the voters of the raft cluster for permission to use virtual IPs, and computes how long that permission lasts.
 
-A promise is one voter's short lease on a group of virtual IPs. A process holds a group while a majority of the voters
-has promised the group to it. A voter counts the length of a promise from the receipt of the request. The holder counts
-length / 1.2 from *before* it sent the request. So the lease ends before the promise does, even if each clock runs
-8.3 % off. A response names the round of its request, and the holder never uses the time at which a response arrives.
+`Leases` owns one `Holder`, sends its requests, and passes it the responses. The terms in this module are:
 
-With each heartbeat the holder sends every voter one request for all groups, no matter which member leads. A response
-covers all claims except the refused ones. So all groups without a refusal share one lease, and renewing thousands of
-groups costs as much as renewing one. Groups that change together form a `ClaimSet`, which is evaluated once.
+- A *group* is a set of virtual IPs that fail over together.
+- A *grant* identifies the raft log entry that *placed* a group here, which means assigned it to this process.
+- A *claim* is one item of a request: a group and its grant.
+- A *promise* is one voter's commitment to give the group to no other process for a short time.
+- The *lease* lasts while a majority of the voters has promised the group. The process *holds* the group that long.
+- A *round* is one numbered request to all voters, with its responses. There is one round for each heartbeat.
 
-The holder counts only the voters of the newest list that it knows to be *committed*. If a voter's log has a newer list,
-its promise does not count until the holder knows that list as committed, too. So any two holders use the same list or
-consecutive lists, and the majorities of such lists share a voter. A holder that is one list behind loses all its
-promises before a further list is appended, because a majority already has the next list in its log. An uncommitted list
-gives no such guarantee, because the other members may commit a different list instead.
+For example, the holder sends round 7 at time 0, and asks for 180 ms. Each voter counts 180 ms from the receipt of the
+request. Once a majority has responded, the holder has a lease until 150 ms (180 / 1.2), no matter when the responses
+arrived. So the lease ends before the promises do, even if each clock runs 8.3 % off.
+
+One request names all groups, and a response promises all of them except those that it refuses. All groups without a
+refusal therefore share one lease, and renewing thousands of groups costs as much as renewing one. Groups in the same
+state form a `ClaimSet`. A set that is new, or that a voter refuses, is *separate*: its lease is computed individually
+until it can share the common lease.
+
+The list of voters can change, and two holders must never count majorities that have no voter in common. So the holder
+counts only the voters of the newest list that it knows to be *committed*. If a voter's log has a newer list, that
+voter's promise does not count until the holder knows that the newer list is committed. Any two holders therefore use
+the same list, or lists that differ by one voter, and the majorities of such lists share a voter. A holder that is one
+list behind loses all its promises before a further list is appended, because a majority already has the next list in
+its log. An uncommitted list gives no such guarantee, because the other members may commit a different list.
 """
 
 from __future__ import annotations
@@ -46,7 +56,7 @@ class Holder:
         self._timing = timing
         self.min_promise_seconds = 0.0
         self._claim_sets = ClaimSets()
-        self._claims: tuple[Claim, ...] | None = None  # the claims to ask for; None: to be put together again
+        self._claims: tuple[Claim, ...] | None = None  # cache of `claims`; None: must be recomputed
         self._replies = Replies()
         self.round = 0  # of the newest request
         self._tenures = 0  # how many periods of holding have begun; it numbers them
@@ -57,11 +67,11 @@ class Holder:
         # The earliest and the latest end of a lease among the separate claim sets.
         self._first_end = math.inf
         self._last_end = -math.inf
-        self._is_lease_used = False
+        self._is_lease_used = False  # whether any held group shares `_lease`
         self._dropped: list[str] = []  # the groups that were given up since the last update
         self._is_batch = False
         self.beat_at = math.inf  # when the next request is due
-        self.holdings: Mapping[str, Holding] = {}
+        self.holdings: Mapping[str, Holding] = {}  # the result: the groups that this process holds now
         self.leaving: Mapping[str, Holding] = {}  # placed elsewhere, but their addresses may still be up here
 
     # Groups to hold
@@ -104,7 +114,13 @@ class Holder:
     def place(
         self, groups: Collection[str], grant: Grant, failover: Failover, *, is_committed: bool, now: float
     ) -> None:
-        """Start to request promises for `groups`. The groups are held only after the placement is committed."""
+        """Start to request promises for `groups`, which the log entry `grant` assigns to this process.
+
+        The groups are held only after that entry is committed. A group that this process has already released under the
+        same or a newer grant is skipped.
+
+        :param failover: why and when the groups moved here; used only in reports.
+        """
         runs = groupby(groups, self.released.get)
         groups = [group for released, run in runs if released is None or released < grant for group in run]
         # An existing holding changes only when the placement is committed.
@@ -207,8 +223,9 @@ class Holder:
     def _shorten(self) -> None:
         """Limit all received promises to the length that is requested now.
 
-        This guarantees that the promises of a later round never end before those of an earlier round.
-        `_update_separate_sets` relies on that.
+        For example, a process that was the only member had promises of 6 s, and now asks for 180 ms. Without this
+        limit, the promises of a later round could end before those of an earlier round. `_update_separate_sets` relies
+        on that never happening.
         """
         self._replies.shorten(self._lease_seconds)
 
@@ -250,7 +267,10 @@ class Holder:
         return any(SEPARATOR in claim.group for claim in self.claims)
 
     def ask(self, now: float) -> PromiseRequest | None:
-        """Start a round and return its request, or None if there are no claims. Do not send it before `now`."""
+        """Start a round, and return its request; None if there is no group to ask for.
+
+        The lease counts from `now`, so the caller must not send the request before that time.
+        """
         claims = self.claims
         if not claims:
             self.beat_at = math.inf
@@ -294,7 +314,7 @@ class Holder:
         if refuses_many and voter != self._process.name and replies.has_quorum_without(voter, response.round):
             return  # ignore it, or each refused group would need its own lease at every heartbeat
         refused = frozenset([refusal.group for refusal in response.refused]) if response.refused else frozenset[str]()
-        # out of order: it counts only for groups refused since
+        # A response that arrives after a newer one matters only for the groups that the newer response refused.
         if newest is not None and response.round < newest.round:
             self._count_late(voter, response.round, until, newest.refused - refused)
         else:
@@ -353,7 +373,7 @@ class Holder:
             return
         until = self._replies.find_shared_end()
         lease = self._lease
-        if min(until, lease.until) <= now:  # it ran out, or there was none: the next lease is a new one
+        if min(until, lease.until) <= now:  # the shared lease has expired or never began, so start a new one
             self._lease = Lease(until=until, is_shared=True)
             if self._is_lease_used:
                 self._claim_sets.separate_all()
@@ -388,12 +408,12 @@ class Holder:
             elif claim_set.promised or claim_set.kept_until > -math.inf or claim_set.first_round <= common_round:
                 until = self._replies.find_lease_end(claim_set)
             else:
-                until = -math.inf  # too few voters know of it yet
+                until = -math.inf  # no majority has answered a request for this set yet
             if claim_set.is_leaving:
                 _discard(holdings, claim_set.claims)
                 leaving |= describe_holdings(claim_set, until, leaving)
             elif until <= now or not claim_set.is_committed:
-                if claim_set.tenure:  # it ran out, so the next tenure is a new one
+                if claim_set.tenure:  # the set was held, and its lease has expired
                     ended = until if until > -math.inf else now
                     claim_set.failover = Failover(why="its lease had run out", silent_since=ended, stood_at=ended)
                     claim_set.tenure = 0

@@ -1,21 +1,27 @@
-"""The voter's side of the promise rule: at most one process holds a group at any instant, under any leader.
+"""Gives or refuses one voter's promises, which ensure that no two processes use the same virtual IP at once.
 
-A voter promises a group to one process at a time. While the promise lasts, the voter refuses every other process
-(including its own), every other incarnation, and every older grant. A promise ends when it expires on the voter's
-clock, or when the process or its keeper reports that the addresses are withdrawn. Promises are not saved to disk.
+A *group* is a set of virtual IPs that fail over together. A process may hold a group only while a majority of the raft
+voters has *promised* it the group. Each item of its request is a *claim*: the group, and the *grant*, which identifies
+the log entry that assigned the group to the process. `holder_side` sends these requests.
+
+The rule: a voter promises a group to one process at a time. While the promise lasts, the voter refuses every other
+process, including its own and a restarted process of the same member. It also refuses every older grant. Any two
+majorities share a voter, so two processes never hold the group at once. Safety needs nothing else: terms, votes and the
+log only decide who *should* hold.
+
+For example, the group `web` is promised to n1 for another 100 ms when n2 asks for it. The voter refuses, and keeps n2's
+request as *deferred*. When the promise to n1 ends, the voter promises `web` to n2 without being asked again. The voter
+counts the new promise from that moment, and n2 counts it from the time of its request.
+
+A promise ends when it expires on the voter's clock, or when the process reports that its addresses are withdrawn. After
+a crash, its parent process (the *keeper*) sends that report, which is called a goodbye. Promises are not saved to disk.
 Instead, a voter that starts gives no promise until the longest promise that it may have given has expired.
 
-A promise for a parent group also covers all its subgroups, and a promise for a subgroup also covers the parent.
-
-`holder_side` has the other half of the rule. Any two majorities share a voter, and that voter has promised the group to
-only one process. Safety needs nothing else: terms, votes and the log only decide who *should* hold.
+A *subgroup* such as `services+96` has some of the addresses of its *parent* `services`. So a promise for the parent
+blocks all its subgroups for other processes, and a promise for a subgroup blocks the parent.
 
 A process repeats all its claims with each heartbeat. The voter extends one `Period` for all claims that it has already
 promised, and evaluates only the other claims. So thousands of groups cost as much as one.
-
-If the voter refuses part of a request, it keeps the newest such request of each process. When the conflicting promise
-ends, the voter responds again without being asked. The voter counts the new promise from that moment, and the process
-counts from the time of its request.
 """
 
 from __future__ import annotations
@@ -82,19 +88,23 @@ AddressedResponse = tuple[Process, PromiseResponse]
 
 
 class Promises:
-    """The promises of one voter."""
+    """The promises that one voter has given. `ask` handles a request, and `release` ends promises early.
+
+    :param silent_until: the voter refuses every claim before this time, because promises from before its start may
+        still be running.
+    """
 
     def __init__(self, *, silent_until: float) -> None:
         self.silent_until = silent_until
         self._reserved_for = ""
         self._reserved_until = -math.inf
         self.members_index = 0  # of the entry that set the members, as this voter knows them
-        self._given: dict[str, Promise] = {}
-        self._max_records = FEW_RECORDS
-        self._granted: dict[str, _Granted] = {}  # by name
-        self._newest: dict[Member, tuple[int, int]] = {}  # incarnation and round of the newest request
-        self._waiting: dict[str, _Deferred] = {}
-        self._dead: dict[Member, int] = {}  # the incarnation that the keeper said goodbye for
+        self._given: dict[str, Promise] = {}  # by group, the newest promise, which may have ended
+        self._max_records = FEW_RECORDS  # ended promises are discarded when `_given` grows beyond this size
+        self._granted: dict[str, _Granted] = {}  # by member name, the promises that its next request extends
+        self._newest: dict[Member, tuple[int, int]] = {}  # the newest request: (run of the process, request number)
+        self._waiting: dict[str, _Deferred] = {}  # by member name, its newest request if that has to wait
+        self._dead: dict[Member, int] = {}  # the newest run (incarnation) that the member's keeper reported as dead
 
     @property
     def free_at(self) -> float:
@@ -169,7 +179,7 @@ class Promises:
             self._forget_old(now)
         refused = self._evaluate_request(process, request, agreed, now)
         self._waiting.pop(process.name, None)
-        waits = {*refused.values()} - {0.0}
+        waits = {*refused.values()} - {0.0}  # 0 means an outdated grant, for which waiting does not help
         if waits:
             many = len(refused) if len(refused) > FEW_RECORDS else 0
             answer_at = now + many * ANSWER_SECONDS_PER_CLAIM
@@ -328,7 +338,7 @@ class Promises:
             return self._reserved_until - now
         if agreed is not None and grant < agreed.grant:
             return 0.0
-        if before is None:
+        if before is None:  # this voter has no record of an earlier promise for the group
             return None
         if before.to != process:
             return before.until - now if before.until > now else None
@@ -337,6 +347,7 @@ class Promises:
         return 0.0 if is_older or is_released else None
 
     def _answer_deferred(self, agreed: Mapping[str, Placement], now: float) -> list[AddressedResponse]:
+        """Evaluate the deferred requests again, and return the responses that promise at least one group."""
         answers: list[AddressedResponse] = []
         for deferred in tuple(self._waiting.values()):
             if now < deferred.answer_at:
@@ -356,6 +367,7 @@ class Promises:
             self._waiting[process.name] = evolve(deferred, request=evolve(deferred.request, claims=left))
 
     def _forget_old(self, now: float) -> None:
+        """Discard the records of promises that have ended."""
         over = {promise for promise in {*self._given.values()} if promise.until <= now}
         if over:
             self._given = {group: promise for group, promise in self._given.items() if promise not in over}

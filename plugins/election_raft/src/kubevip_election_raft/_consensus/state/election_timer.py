@@ -1,7 +1,12 @@
-"""Decides when this member starts an election.
+"""Decides when this member starts a raft election.
 
-The leader names its successors in every heartbeat. Each successor starts a little later than the previous one, so there
-is one candidate at a time and no split vote. Random timeouts are used only after a failed round (Raft thesis 3.4).
+The leader lists its successors in every heartbeat, and a member's *rank* is its index in that list. Each rank starts a
+little later than the previous rank, so there is one candidate at a time and no split vote. With the list (n2, n3) and
+the default timing, n2 starts about 180 ms after the last heartbeat, and n3 about 40 ms later. Random timeouts are used
+only after a failed round (Raft thesis 3.4).
+
+Members that could hold virtual IPs go first. Such a member *offers* to hold a group of addresses, and its *fitness*
+says how well it could serve them. Times are multiples of `Timing.promise_seconds`, which is the election timeout.
 """
 
 from __future__ import annotations

@@ -1,5 +1,8 @@
 """Stores the introductions of peers, and decides from them whether a new cluster may be bootstrapped.
 
+An *introduction* is the first message on a connection. It says whether the sender has saved raft state, and which
+members the sender knows. A *disk id* is a random number in the state file, and changes when a machine is reinstalled.
+
 A member without state may have lost its disk, and with it a vote. So it must not vote until it knows that it was not
 part of an existing cluster. It asks every member in its configuration, until one of two things happens:
 

@@ -1,4 +1,12 @@
-"""The leader's side of replication (Raft thesis 3.5): sends followers the entries they lack, and counts responses.
+"""The leader's side of log replication: sends followers the entries that they lack, and counts their responses.
+
+`Raft` creates a `Leader` when this member wins an election. Numbers such as 3.5 refer to Ongaro's Raft thesis. A
+*round* is one numbered sending to the followers. A response repeats the number, so the leader knows how recent the
+contact is.
+
+Heartbeats also list the leader's successors, and ask for missing *offers*: the groups of virtual IPs that a member
+could hold. Responses report the longest *promise*, or short lease, that the follower may have given to the holder of a
+group. The leader must wait that long between two changes of the voters.
 
 Non-voters are followers, too. They get entries once these are committed, and otherwise one heartbeat a second. That is
 enough, because a non-voter requests its promises directly from the voters.
@@ -76,14 +84,14 @@ class Leader:
         self._non_voters = dict[str, Progress]()
         self._sent: dict[int, float] = {}  # by round, when it was sent
         self._own_disk = DiskLag()
-        self._inherited = log.last_index
+        self._inherited = log.last_index  # the last entry from before this leadership
         self._round = 0
         self._records = roster.records  # the voters at the last update
         self._began_at = self.beat_at = now
         self.members_since = math.inf
         self._long_promises: dict[
             float, float
-        ] = {}  # by length, when those that voters have reported end at the latest
+        ] = {}  # for each promise length that a voter has reported, the time by which such promises have expired
         self.update_followers()
 
     def update_followers(self) -> None:
@@ -147,7 +155,10 @@ class Leader:
 
     @property
     def _own_commit(self) -> int:
-        """The commit index if this leader has advanced it, else 0. Only that proves that most disks work now."""
+        """The commit index if this leader has committed an entry of its own, else 0.
+
+        Only such a commit proves that most disks work now. `DiskLag` compares each member's disk with it.
+        """
         return self.log.commit if self.log.commit > self._inherited else 0
 
     def _last_for(self, name: str) -> int:
@@ -197,9 +208,9 @@ class Leader:
         return self._round
 
     def beat(self, now: float) -> None:
-        """Send a heartbeat, with the entries that each follower lacks, and plan the next one.
+        """Send a heartbeat, with the entries that each follower lacks, and schedule the next heartbeat.
 
-        That is one interval after this one was due, or soon while no majority has answered yet.
+        The next heartbeat is due one interval after this one was due, or sooner while no majority has answered yet.
         """
         unknown = self._find_unknown_offers(now)
         for name in unknown:
@@ -317,6 +328,7 @@ class Leader:
         return disk.is_hung != was_hung
 
     def _when_it_ends(self) -> float:
+        """Return when this leader must step down, unless a majority responds again before then."""
         contacts = sorted([math.inf, *[follower.contact for follower in self._voters]], reverse=True)
         newest = contacts[len(contacts) // 2]  # of the majority, this leader included
         return max(newest + self.timing.promise_seconds, self._began_at + 2 * self.timing.promise_seconds)

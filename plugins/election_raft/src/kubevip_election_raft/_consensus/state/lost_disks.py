@@ -1,12 +1,14 @@
-"""Detects voters whose machines were reinstalled, and decides whether the cluster can repair itself.
+"""Detects raft voters whose machines were reinstalled, and decides whether the cluster can repair itself.
 
-A machine that has lost its disk has forgotten its votes, so it is a new member under an old name. The members act
-without an operator only on proof: the machine has a certificate for the name, and the member that had the name before
-has been silent for longer than any promise.
+A machine that has lost its disk has forgotten its votes, so it is a new member under an old name. Its peers recognize
+it by its new *disk id*, a random number in the state file, which arrives with its *introduction* when it connects. The
+members act without an operator only on proof. The machine must have a certificate for the name. The previous member of
+that name must have been silent for longer than any *promise*, a voter's short lease on virtual IPs.
 
 - If the other voters have a quorum, the leader gives the name to the new disk (see `member_changes`).
-- If they have none, the cluster can never decide anything again. When every listed member is present, no machine is
-  left that could know better. Each member then puts its state aside, and all bootstrap a cluster as on the first day.
+- If they have none, as when two of three machines are reinstalled, the cluster can never commit an entry again. Each
+  member then puts its state aside, and all bootstrap a new cluster. They first wait until every configured member is
+  present, because an absent member might know a newer list of voters.
 """
 
 from __future__ import annotations

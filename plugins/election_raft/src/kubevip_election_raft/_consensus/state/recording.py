@@ -1,8 +1,10 @@
-"""Keeps the voters at most one change ahead of the record on a Kubernetes API server.
+"""Keeps the raft voters at most one change ahead of the *record*, a copy of their list on the Kubernetes API server.
 
-The nodes start the next epoch when a majority of the recorded voters cannot act. That is safe only if this majority has
-a voter in common with every quorum that can still form. Majorities of two lists that differ by one voter always have
-one (Raft thesis 4.1). So a leader changes the voters only after the record names the present ones.
+The nodes replace a cluster that has lost its quorum when a majority of the recorded voters cannot act. That is safe
+only if the remaining voters cannot form a quorum. For example, the record has A, B and C, and A and B are off. If the
+leader has since added D, then C and D are two of four voters, which is no quorum. If it had added D and E, then C, D
+and E would be a quorum. So a leader changes the voters only after the record names the present ones (see also Raft
+thesis 4.1).
 
 A cluster of two nodes has one voter, which passes its vote on in two changes when it stops. The API server may be
 stopping with it. So the record names both nodes. A majority of two is both, and that covers either node as the only

@@ -1,9 +1,15 @@
-"""One member's view of the cluster: the voters, the non-voters, and their offers (the groups that each would hold).
+"""One member's view of the raft cluster: who the voters and non-voters are, and whether this member may vote.
 
-The log defines the members. Until it does, they come from the configuration and from the introductions of peers. An
-introduction is the list of members that a peer sends when it connects. Through introductions a new member bootstraps or
-discovers the cluster, and a removed member learns of its removal. `introductions` has the rules. The wire format calls
-the non-voters `guests`.
+The raft log defines the members. Until it does, they come from the configuration and from the *introductions* of peers.
+An introduction is the list of members that a peer sends when it connects. Through introductions a new member bootstraps
+or discovers the cluster, and a removed member learns of its removal. `introductions` has the rules.
+
+A member is identified by its name and its *disk id*, a random number in its state file; 0 means not yet known. For
+example, n2 is reinstalled, and comes back with another disk id. It has forgotten its votes, so it may not vote until
+the log records its new disk id. A *founder* is one of the members that bootstrapped the cluster.
+
+The roster also stores each member's *offers*, the groups of virtual IPs that the member could hold. An *epoch* is the
+life of the cluster between two recoveries from a lost quorum. The wire format calls the non-voters `guests`.
 """
 
 from __future__ import annotations
@@ -35,7 +41,7 @@ class Roster:
         self.max_voters = max_voters
         self._log = log
         self._seeds = initial.voters  # the voters until the log names them
-        self._asks = initial.asks
+        self._asks = initial.asks  # whether a member without state asks its peers before it votes
         self.members = tuple(record.name for record in initial.voters)
         self.non_voters: Mapping[str, MemberRecord] = {}
         self.peers = Peers()
@@ -63,7 +69,8 @@ class Roster:
         if not self.is_new:
             self.introductions.forget(before - names)
         self._disk_ids = {record.name: record.disk_id for record in self.records}
-        # a non-voter that lost its disk lost no vote; an outdated voter would lose non-voters from the log
+        # Accept a non-voter with any disk id (0), because it has no vote to lose. Accept no process (-1) of a voter
+        # whose release does not support non-voters, because that voter would drop them from the log.
         if self.non_voters:
             outdated = [name for name in self.members if self.introductions.supports_non_voters(name) is False]
             self._disk_ids |= dict.fromkeys(self.non_voters, 0) | dict.fromkeys(outdated, -1)
@@ -126,7 +133,7 @@ class Roster:
     @property
     def may_vote(self) -> bool:
         """Whether this member may vote, which requires that every vote it has given is on its disk."""
-        # A member that joins a later epoch votes for those that were kept: it has given no vote in that epoch.
+        # A member that joins a later epoch may vote, because it has given no vote in that epoch yet.
         return self.membership is Membership.MEMBER or self.joins_epoch or self._is_named
 
     @property
@@ -141,9 +148,9 @@ class Roster:
 
     @property
     def own_fitness(self) -> int:
-        """This member's fitness to lead.
+        """How suitable this member is as the leader, from 0 to 100; NO_CANDIDATE if it is only a last resort.
 
-        A member that the log lists as a witness has none, whatever its configuration.
+        A member that the log lists as a witness, which only votes, gets NO_CANDIDATE whatever its configuration says.
         """
         is_able = self.is_member and self.process.name not in self.witnesses
         return fitness_of(self.offers, for_others=self.leads_for_others) if is_able else NO_CANDIDATE
@@ -182,7 +189,7 @@ class Roster:
 
     @property
     def may_split(self) -> bool:
-        """Whether subgroups may be offered: no voter is known to run a release without them."""
+        """Whether this member may offer to hold parts of a group (subgroups): no voter is known to lack support."""
         received = map(self.introductions.find, self.other_voters)
         return all(it is None or it.introduction.knows_subgroups for it in received)
 
@@ -220,7 +227,7 @@ class Roster:
     # Introductions
 
     def introduce_to(self, peer: str = "") -> Introduction:
-        """Return the introduction that this member sends to `peer`; it says so if that peer is a non-voter."""
+        """Return the introduction that this member sends to `peer`. If `peer` is a non-voter, `guests` includes it."""
         own = self.introductions.own_record
         # A leader may have lost the entry that made this member a voter, and then removed it as a non-voter.
         may_be_removed = self.removed_by is not None or all(it.name != self.process.name for it in self.agreed_voters)
@@ -284,7 +291,7 @@ class Roster:
         known address.
         """
         newer = received.introduction
-        may_return = self.is_non_voter or self.max_voters > 0  # it asks to be let in, and has to find the leader
+        may_return = self.is_non_voter or self.max_voters > 0  # such a member rejoins by asking the leader
         is_newest = self._is_later(received) and newer.members_index >= self._newer_index
         if not is_newest or not (may_return or self._is_listed_by(received)) or newer.members == self.records:
             return False

@@ -1,8 +1,12 @@
-"""The entries of the replicated log, and the state that results from them.
+"""The entries of the replicated raft log, and the state that results from them.
 
-The log records the members, and which member *should* hold each group. Promises decide which member does hold it. These
-classes are sent and saved as JSON, so their names and fields are a released format. In that format, `guests` are the
-non-voting members.
+The log records the members, and which member *should* hold each group (a set of virtual IPs that fail over together).
+For example, a `Place` command with `Placed("web", n2)` is appended in term 3 at index 17. The state then has a
+`Placement` of `web` on n2, with the `Grant` 3.17. n2 shows that grant to the voters when it asks them for *promises*,
+the short leases without which it may not use the addresses.
+
+These classes are sent and saved as JSON, so their names and fields are a released format. In that format, `guests` are
+the non-voting members. A *witness* is a voter that never holds a group.
 """
 
 from __future__ import annotations
@@ -39,7 +43,8 @@ LEFT_OUT_WHEN_EMPTY = {"left_out_when_empty": True}
 #: Marks the first field of a class whose values come in long lists, and mostly differ only in that field.
 KEY = {"key": True}
 
-#: A member's incarnation is that of its process times this, plus how often the process has opened the election before.
+#: One process can open the election several times, and each opening needs a higher incarnation. A member's incarnation
+#: is therefore that of its process times this factor, plus the number of earlier openings.
 OPENINGS_PER_PROCESS = 1_000_000
 
 #: The disk id of a voter that is being replaced. No machine has it, so the voter's place in the quorum stays empty.
@@ -106,7 +111,7 @@ class Placed:
 
 @frozen(kw_only=True)
 class Place:
-    """Places some groups on new holders."""
+    """The log command that assigns groups to new holders."""
 
     placed: tuple[Placed, ...]
 

@@ -1,7 +1,17 @@
-"""The messages that members exchange. Their names and fields are a released wire format.
+"""The messages that the members of a raft cluster exchange. Their names and fields are a released wire format.
 
-Names follow the Raft thesis (Ongaro 2014) where it has one. `Promise...` and `Release` are specific to kubevip. They
-decide which member may hold an address, which is independent of which member leads.
+The messages that elect a leader and replicate the log follow the Raft thesis (Ongaro 2014), to which numbers such as
+3.5 refer. The other messages decide which member holds each *group*, a set of virtual IPs that fail over together. The
+holder need not be the leader. For example, the group `web` reaches the member n2 like this:
+
+1. n2 sends the leader `Offers`, which say that n2 could hold `web`, and how well it could serve it (its *fitness*).
+2. The leader *places* `web` on n2 with a log entry. The position of that entry is n2's `Grant`.
+3. With each heartbeat, n2 sends every voter a `PromiseRequest` that has a `Claim` for `web`. A voter that agrees
+   *promises* to give `web` to no other process for a short time. n2 holds `web` while a majority has promised it.
+4. When `web` moves on, n2 removes the addresses and sends a `Release`, so that the next holder need not wait.
+
+A *subgroup* such as `services+96` has some of the addresses of its *parent* group `services`. An *incarnation* numbers
+the runs of a member's process, and a *disk id* identifies one installation of the member.
 """
 
 from __future__ import annotations
@@ -166,9 +176,11 @@ class Offer:
 
 @frozen(kw_only=True)
 class SplitOffers:
-    """The parents of the subgroups that a member offers, and its offers without the one or the other kind.
+    """Two views of a member's offers, for a leader that assigns either parent groups or their subgroups.
 
-    All fields are empty if the member offers no subgroups.
+    For offers of `web`, `services` and `services+96`, `parents` has `services`. `without_parents` has `web` and
+    `services+96`, and `without_subgroups` has `web` and `services`. All fields are empty if the member offers no
+    subgroups.
     """
 
     parents: frozenset[str] = frozenset()
@@ -205,7 +217,7 @@ class Offers:
 
     @cached_property
     def split(self) -> SplitOffers:
-        """The offers as far as subgroups are concerned."""
+        """The offers without the parent groups, and without the subgroups."""
         parents = frozenset([parent_of(it.group) for it in self.offers]) - {""}
         if not parents:
             return SplitOffers()
@@ -260,9 +272,9 @@ class MembersRequest:
 
 @frozen(kw_only=True)
 class MembersResponse:
-    """Answers a members request; `refusal` is empty when the change is in the leader's log.
+    """Answers a `MembersRequest`. `refusal` is empty when the change is in the leader's log.
 
-    `wait_seconds` as in MoveResponse. `is_so`: the members were as requested already.
+    If `wait_seconds` is above 0, the sender may retry after that time. `is_so` means that there was nothing to change.
     """
 
     request: int = field(validator=COUNT)
@@ -278,8 +290,9 @@ class MembersResponse:
 class PreVoteRequest:
     """Asks whether a vote in `term` would be given; changes no term (Raft thesis 9.6).
 
-    `last_index` and `last_term` are those of the sender's log. `fitness` and `rank` (place in the order of succession)
-    decide between two that ask at the same time.
+    `last_index` and `last_term` describe the sender's log. If two members ask at the same time, a fit member goes
+    before an unfit one, and then the lower `rank` goes first. `rank` is the sender's index in the leader's list of
+    successors.
     """
 
     term: int = field(validator=COUNT)
@@ -291,9 +304,9 @@ class PreVoteRequest:
 
 @frozen(kw_only=True)
 class PreVoteResponse:
-    """Answers the pre-vote for `asked`; `term` is the voter's own.
+    """Answers a `PreVoteRequest`. `asked` is the term of the request, and `term` is the voter's own term.
 
-    A refusal with `wait_seconds` above 0 is worth another request after that time.
+    After a refusal with `wait_seconds` above 0, the candidate may ask again once that time has passed.
     """
 
     term: int = field(validator=COUNT)
@@ -306,8 +319,8 @@ class PreVoteResponse:
 class VoteRequest:
     """Asks for a vote in `term`. `last_index` and `last_term` describe the sender's log.
 
-    `is_succession` means that the leader has resigned or its keeper sent a goodbye, so leader stickiness does not apply
-    (4.2.3).
+    A voter normally refuses candidates while it has recently heard a leader (4.2.3). `is_succession` lifts that rule,
+    because the leader has resigned or a `Goodbye` has reported its death.
     """
 
     term: int = field(validator=COUNT)
@@ -318,7 +331,7 @@ class VoteRequest:
 
 @frozen(kw_only=True)
 class VoteResponse:
-    """Answers the vote for `asked`; `term` is the voter's own.
+    """Answers a `VoteRequest`. `asked` is the term of the request, and `term` is the voter's own term.
 
     A granted vote carries the voter's offers, so that a new leader knows at once where groups can go.
     """
