@@ -1,7 +1,12 @@
-"""Hands a member over to the next version of kubevip, which continues as the same member in the same process.
+"""Lets a raft member keep its virtual IPs while its process switches to the next version of kubevip.
 
-Before the upgrade, the member transfers leadership and gets promises that last several seconds. So the cluster does not
-notice the pause.
+A member holds a group of virtual IPs while the voters renew their *promises* (short leases) to it, and it cannot ask
+for renewals during the switch. So the old version calls `handing_over`, which transfers the leadership, gets promises
+that last several seconds, and describes the member's state.
+
+The new version reads that state as `PreviousMember`, and continues as the same member. Until its groups have started,
+`PreviousHoldings` repeats the old *offers*, which tell the leader how well this member can serve each group. The
+cluster therefore does not notice the pause.
 """
 
 from __future__ import annotations
@@ -35,7 +40,7 @@ POLL_SECONDS = 0.1
 
 @frozen(kw_only=True)
 class PreviousMember:
-    """The member as the previous version left it; `secret` is that of its goodbye."""
+    """The member as the previous version left it. With `secret`, the parent process can report the member's death."""
 
     member: Continuation
     secret: bytes
@@ -61,7 +66,7 @@ def refuse_if_needed(node: Node, silent: Collection[str]) -> None:
         return
     for group, placement in node.state.agreed.placements.items():
         holder = placement.process.name
-        if holder != own:  # also a silent one: it may only be late
+        if holder != own:  # even if that holder does not answer, because it may only be late
             bring_back = f"bring back {', '.join(silent)}, or " if silent else ""
             raise ElectionError(
                 f"{holder} would lose group {group}, as there is no quorum without {own}: "
@@ -126,11 +131,11 @@ class PreviousHoldings:
 
     @property
     def promise_seconds(self) -> float:
-        """For how long others are to promise at least."""
+        """The minimum length of the promises to request: that of the previous version, until the handover is over."""
         return self._promise_seconds if self._is_valid else 0.0
 
     def complete(self, offers: Iterable[Offer]) -> tuple[Offer, ...]:
-        """Return the offers of the candidacies, completed by those of the previous version."""
+        """Return `offers` with at least their previous fitness, plus the previous offers for groups not yet started."""
         offers = tuple(offers)
         if not self._is_valid:
             return offers

@@ -1,8 +1,12 @@
-"""Synchronizes a member with the agent `k8s-group`: follows the agent's group file, and reports the voters to it.
+"""Connects a raft member to `k8s-group`, the agent (background task) that talks to the Kubernetes API server.
 
-The agent may declare on the API server that this member has stopped. It first writes `suspended` into the group file,
-and then waits until no process holds the lock. The member first takes the lock, and then reads the file. So in either
-order, no member runs while the declaration is in effect.
+The two communicate through files. The agent writes the *group file*, which describes the Nodes and the current *epoch*.
+An epoch is the life of the raft cluster between two recoveries from a lost quorum. The member polls that file, and
+writes its own list of voters into a second file.
+
+To allow a recovery, the agent may declare on the API server that this member has stopped. It first writes `suspended`
+into the group file, and then waits until no process holds the lock file. The member first takes the lock, and then
+reads the group file. So in either order, no member runs while the declaration is in effect.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Performs the I/O of a node in the required order: send the early messages, save, then send the other messages.
+"""Runs the timer, the disk writes and the sending for a `Node`, the raft state machine, which does no I/O itself.
+
+For each event the node returns a `Ready`. The driver sends its `early` messages, saves its data, and then sends its
+other messages. A *promise* is a voter's short lease to the holder of a virtual IP, 180 ms by default.
 
 The driver makes no decisions. It passes each event to the node at once, in the task in which the event occurred, even
 while a save is running. The node itself holds back the messages that depend on the disk. So the response to a heartbeat
@@ -142,6 +145,7 @@ class Driver:
             self._alarm.set(self._rings_at - self._clock.now())
 
     def _ring(self) -> None:
+        """Call `Node.tick`. If the event loop was blocked, first let it read the heartbeats that may be waiting."""
         now = self._clock.now()
         if self._iterations_left:
             self._iterations_left -= 1
@@ -161,7 +165,7 @@ class Driver:
             ready = self._unsaved
             assert ready is not None
             seconds = await self._save_until_done(ready, limiter)
-            is_vote = ready.hard_state is not None and not self.node.outbox.is_on_probation  # else maybe a trial
+            is_vote = ready.hard_state is not None and not self.node.outbox.is_on_probation  # not a test of the disk
             if is_vote and seconds > LATE_SAVE * self.node.timing.promise_seconds:
                 logger.warning(
                     "the disk took %.0f ms to save a vote, so elections are late: set `timing: relaxed`", seconds * 1e3

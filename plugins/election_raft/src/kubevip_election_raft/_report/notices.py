@@ -1,4 +1,9 @@
-"""Advice about the members for operators: in `kubevip status` and, once, in the log."""
+"""Explains problems with the membership of the raft cluster to the operator, with a remedy where there is one.
+
+A *notice* is one such message, for example "n4 wants to join: kubevip raft add n4 --address ...". `kubevip status`
+shows the current notices, and `Notices` logs each notice once. Most notices result from *introductions*, the lists of
+members that machines send when they connect.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""The first exchange on a new connection: checks the identity of the other side, and exchanges introductions."""
+"""The first exchange on a connection between raft members: one side sends `Hello`, and the other answers `Welcome`.
+
+The transport calls `Greeting` to check the other side's name, cluster, disk id and epoch. The *disk id* changes when a
+machine is reinstalled, and the *epoch* changes when the cluster is recovered from a lost quorum. Both messages carry an
+*introduction*, the list of members that the sender knows.
+"""
 
 from __future__ import annotations
 
@@ -141,7 +146,7 @@ class Greeting:
             return None
         if frame.epoch != self._identity.epoch:
             return None
-        answer = self._handler.introduce_to(frame.sender.name)  # as it was before: so both sides see the same
+        answer = self._handler.introduce_to(frame.sender.name)  # first, before the sender's introduction changes it
         self._handler.on_introduction(frame.sender, hello.introduction, source if is_stranger else "")
         return answer
 

@@ -1,4 +1,9 @@
-"""Tracks, for each peer, when it was last heard from and how fit it is."""
+"""Tracks, for each other member of the raft cluster, when it was last heard from and how suitable it is as the leader.
+
+A member's *offers* list the groups of virtual IPs that it could hold. Each offer has a *fitness* from 0 to 100, which
+says how much of the group the member could serve. When the leader *places* (assigns) a group on a member, that member
+starts to request *promises*, which are short leases from the voters.
+"""
 
 from __future__ import annotations
 
@@ -91,12 +96,13 @@ class Peers(dict[str, Peer]):
         self.update(kept)
 
     def order_successors(self, names: Iterable[str], heard_since: float, *, for_others: bool) -> tuple[str, ...]:
-        """Return the members of `names` that can succeed, best first.
+        """Return the members of `names` that could become the next leader, best first.
 
-        The unfit come last, and the overloaded just before them. Otherwise the fitter come first, then the order of
-        `names` decides.
+        Unfit members come last, and overloaded members just before them. Otherwise fitter members come first, and the
+        order of `names` breaks ties.
 
-        Skip members that have not answered since then, and non-candidates unless they lead `for_others`.
+        Members that have not answered since `heard_since` are left out. So are members without offers, unless
+        `for_others` is true (see `fitness_of`).
         """
         successors = list[tuple[bool, bool, int, int, str]]()
         for position, name in enumerate(names):
