@@ -11,6 +11,7 @@ from kubevip._contract.snapshot import ServiceStatus
 from kubevip._daemon.log import JsonFormatter, TextFormatter
 from kubevip._daemon.status import status_of
 from kubevip._runtime.supervise import describe_error
+from kubevip.status import redact
 
 MARKER = "73918264"
 
@@ -102,3 +103,8 @@ def test_error_of_a_library_is_redacted_everywhere():
     for text in (describe_error(error), TextFormatter().format(record), JsonFormatter().format(record), str(status)):
         assert "http://***@127.0.0.1:3128" in text
         assert MARKER not in text
+
+
+@pytest.mark.parametrize("text", ["https://me@corp.example:M@h", "url='me@corp.example:M@h:1'"])
+def test_password_is_redacted_after_a_user_name_with_an_at_sign(text):
+    assert MARKER not in redact(text.replace("M", MARKER))

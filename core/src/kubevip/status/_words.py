@@ -12,9 +12,9 @@ _UNITS = (("d", 86400), ("h", 3600), ("m", 60), ("s", 1))
 NOT_EXCLUSIVE = "not exclusive: a partition can leave two holders. The safe way is raft, for a pair with a witness"
 
 
-#: The user and password of a URL, also if the password has a "/" or "@"; and of a quoted URL that lacks its scheme.
+#: The user and password of a URL, and of a quoted URL that lacks its scheme. Both may contain "@", the password "/".
 _CREDENTIALS = re.compile(
-    r"""(?<=://)[^\s/@:]{0,256}(?::\S{0,1024})?@|(?<=["'])[^\s/@:"']{1,256}:(?!//)\S{0,1024}@""",
+    r"""(?<=://)[^\s/:]{0,256}(?::\S{0,1024})?@|(?<=["'])[^\s/:"']{1,256}:(?!//)\S{0,1024}@""",
 )
 
 
