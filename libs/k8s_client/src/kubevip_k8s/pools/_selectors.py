@@ -5,14 +5,11 @@ Address pools and their advertisements use selectors to choose Services, namespa
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Mapping
 
 from attrs import frozen
 
 from kubevip_k8s import fields
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
 
 _OPERATORS = ("In", "NotIn", "Exists", "DoesNotExist")
 
@@ -48,6 +45,11 @@ def read_selector(value: object) -> tuple[Requirement, ...]:
     selector = fields.as_mapping(value)
     if selector is not value or not selector.keys() <= {"matchLabels", "matchExpressions"}:
         raise ValueError("expected selectors with matchLabels or matchExpressions")
+    if not isinstance(selector.get("matchLabels") or {}, Mapping):
+        raise ValueError("matchLabels: expected a mapping, such as {zone: a}")
+    if not isinstance(selector.get("matchExpressions") or (), list | tuple):
+        raise ValueError("matchExpressions: expected a list, such as [{key: zone, operator: Exists}]")
+
     labels = fields.inner(selector, "matchLabels")
     if not all(isinstance(it, str) for it in labels.values()):
         raise ValueError("matchLabels: expected texts; put numbers, true and false in quotes")
