@@ -20,8 +20,9 @@ MAX_WRONG = 20  # how many wrong responses are printed with their reasons
 
 def find_fault(url: str, word: str) -> str:
     """Fetch a page. Return what is wrong with the response, or "" if it is correct."""
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))  # the lab cannot reach the user's proxy
     try:
-        with urllib.request.urlopen(url, timeout=ANSWER_SECONDS) as answer:
+        with opener.open(url, timeout=ANSWER_SECONDS) as answer:
             text = answer.read().decode()
     except (OSError, ValueError, urllib.error.URLError) as error:  # refused, cut short, not UTF-8, or another status
         return f"{url}: {error}"

@@ -59,10 +59,11 @@ def _find_program() -> str:
 
 
 def _wait_until_ready(etcd: Daemon, url: str) -> None:
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))  # the lab cannot reach the user's proxy
     deadline = monotonic() + _START_SECONDS
     while True:
         try:
-            with etcd.host.entered(), urllib.request.urlopen(f"{url}/health", timeout=1):
+            with etcd.host.entered(), opener.open(f"{url}/health", timeout=1):
                 return
         except OSError:
             if etcd.pid is None or monotonic() > deadline:
