@@ -47,9 +47,10 @@ class CheckStep:
     expect: str | None = None
     """Text that the backend's response must contain, at most 4 KiB."""
     expect_hex: str | None = None
-    """Bytes that the backend's response must contain, as pairs of hexadecimal digits. Use it instead of `expect`."""
+    """Bytes that the backend's response must contain, as pairs of hexadecimal digits. Use this key instead of `expect`.
+    """
     expect_pattern: str | None = None
-    """A regular expression that must match somewhere in the backend's response. Use it instead of `expect`."""
+    """A regular expression that must match somewhere in the backend's response. Use this key instead of `expect`."""
 
     @property
     def sent_bytes(self) -> bytes:
@@ -81,17 +82,17 @@ class BackendCheck:
     """
 
     type: Literal["tcp", "tls", "http", "https"]
-    """What a backend has to do to pass. With `tcp` it has to accept a connection, and with `tls` it has to complete a
-    TLS handshake. With `http` and `https` it has to answer a request. `http` also uses TLS if the backend's URL begins
-    with `https://`.
+    """What a backend has to do to pass. With `tcp` the backend has to accept a connection, and with `tls` the backend
+    has to complete a TLS handshake. With `http` and `https` the backend has to answer a request. `http` also uses TLS
+    if the backend's URL begins with `https://`.
     """
     port: int | None = None
     """The port to check, if it is not the port that serves the clients. A check on another port sends no PROXY protocol
     header, does not use HTTP/2, and uses TLS only if `type` is `tls` or `https`.
     """
     host: str | None = None
-    """The `Host` header of the check's request. It is also the TLS server name, unless `backendTls` has a `serverName`.
-    The default is the backend's host name or address. A check of `type: tcp` cannot have this key.
+    """The `Host` header of the check's request. The value is also the TLS server name, unless `backendTls` has a
+    `serverName`. The default is the backend's host name or address. A check of `type: tcp` cannot have this key.
     """
     path: str = "/"
     """The path that an `http` or `https` check requests."""
@@ -114,10 +115,12 @@ class BackendCheck:
     searches only the body of the response.
     """
     expect_hex: str | None = None
-    """Bytes that must appear in the backend's response, as pairs of hexadecimal digits. Use it instead of `expect`."""
+    """Bytes that must appear in the backend's response, as pairs of hexadecimal digits. Use this key instead of
+    `expect`.
+    """
     expect_pattern: str | None = None
     """A regular expression, in Python's syntax, that must match somewhere in the first 64 KiB of the backend's
-    response. Use it instead of `expect`. An `http` or `https` check searches only the body of the response.
+    response. Use this key instead of `expect`. An `http` or `https` check searches only the body of the response.
     """
     then: tuple[CheckStep, ...] = ()
     """Further steps of a `tcp` or `tls` check, each of which sends data, expects data, or both. A step begins when the

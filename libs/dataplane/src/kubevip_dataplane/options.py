@@ -104,8 +104,8 @@ class RelayOptions:
     second, so a connection survives such a loss only if this timeout is longer than that.
     """
     tries: int = 3
-    """How many backends the proxy tries for one client, from 1 to 16. It tries each backend at most once. If none
-    accepts the connection, the proxy resets the client's connection.
+    """How many backends the proxy tries for one client, from 1 to 16. The proxy tries each backend at most once. If
+    none accepts the connection, the proxy resets the client's connection.
     """
     idle_timeout: Duration = field(default=Duration(3600.0))
     """How long a connection may carry no data in either direction before the proxy resets it."""
@@ -134,8 +134,8 @@ class RelayOptions:
     default there is no limit.
     """
     slow_start: Duration = field(default=Duration(0.0))
-    """The time in which a new or recovered backend ramps up from a tenth of its weight to its full weight. Use it for
-    backends that need to warm up. Clients with a sticky session keep their backend. `0s` turns slow start off.
+    """The time in which a new or recovered backend ramps up from a tenth of its weight to its full weight. Use this key
+    for backends that need to warm up. Clients with a sticky session keep their backend. `0s` turns slow start off.
     """
     client_affinity: bool = False
     """If true, the proxy uses sticky sessions by client address. All connections or HTTP requests from one address go
@@ -144,8 +144,8 @@ class RelayOptions:
     """
     proxy_protocol_from: tuple[IPv4Network | IPv6Network, ...] = ()
     """The networks of proxies in front of kubevip that use the PROXY protocol. A connection from these networks must
-    begin with a PROXY header of version 1 or 2, or else kubevip closes it. kubevip treats the address in that header as
-    the client's address.
+    begin with a PROXY header of version 1 or 2, or else kubevip closes the connection. kubevip treats the address in
+    that header as the client's address.
     """
 
     def __attrs_post_init__(self) -> None:
@@ -209,17 +209,17 @@ class FrontTls:
     for (SNI). If none contains that name, the client gets the first certificate.
     """
     client_ca_file: CaFile | None = None
-    """Turns on client certificates (mutual TLS). It names a PEM file with the CAs that may sign them. By default the
-    load balancer asks for no client certificate.
+    """A PEM file with the CAs that may sign client certificates. This key turns on client certificates (mutual TLS). By
+    default the load balancer asks for no client certificate.
     """
     client_certificate: Literal["required", "optional"] = "required"
-    """With `clientCaFile`: whether every client must present a certificate. With `required`, a client without a
-    certificate is turned away. With `optional`, such a client is served.
+    """Whether every client must present a certificate. With `required`, a client without a certificate is turned away.
+    With `optional`, such a client is served. This key applies only with `clientCaFile`.
     """
     least_version: Literal["1.2", "1.3"] = field(
         default="1.2", metadata={"key": "minVersion", "old_key": "leastVersion"}
     )
-    """The oldest TLS version that clients may use. Write it in quotes, as in `"1.3"`."""
+    """The oldest TLS version that clients may use. Write the version in quotes, as in `"1.3"`."""
 
     def __attrs_post_init__(self) -> None:
         if not self.certificates:
@@ -284,8 +284,8 @@ class BackendTls:
     server_name: str | None = None
     """The name that the certificates of all backends must contain. The default is the host in each backend's URL."""
     cert_file: ClientCertificateFile | None = None
-    """A PEM file with the client certificate that the proxy presents to backends that ask for one. By default it
-    presents none.
+    """A PEM file with the client certificate that the proxy presents to backends that ask for one. By default the proxy
+    presents no certificate.
     """
     key_file: Path | None = None
     """The PEM file with the private key of the client certificate. By default kubevip reads the key from `certFile`."""

@@ -38,10 +38,10 @@ class LeasedIPConfig:
     """A virtual IP whose address the DHCP server chooses."""
 
     name: str = field(validator=_check_name)
-    """The name of the virtual IP in the status and in `bindTo`. It must be unique."""
+    """The name of the virtual IP in the status and in `bindTo`. The name must be unique."""
     host_name: str = field(validator=_check_host_name)
     """The host name under which kubevip asks for the address. The DHCP server gets the part before the first dot, and
-    may publish it in DNS. No other DHCP client on the network may use the same name.
+    may publish that part in DNS. No other DHCP client on the network may use the same name.
     """
     group: str | None = None
     """The name of the group that this virtual IP belongs to. By default the virtual IP belongs to a group with the same
@@ -55,12 +55,12 @@ class LeasedIPConfig:
     """The names of the announcers that make the address reachable on its holder, in the order in which they run."""
     hardware_address: str | None = field(default=None, validator=_check_hardware_address)
     """The MAC address under which kubevip asks the DHCP server for this virtual IP. The default is derived from
-    `hostName`, so it is the same on all nodes.
+    `hostName`, so all nodes use the same MAC address.
     """
     identify_by_name: bool = False
     """If true, the DHCP client identifier is the part of `hostName` before the first dot, as with kube-vip. If false,
-    it is the MAC address. Whichever you choose, kubevip keeps an existing DHCP lease under the other identifier,
-    provided that `hostName` resolves to the leased address.
+    the identifier is the MAC address. Whichever you choose, kubevip keeps an existing DHCP lease under the other
+    identifier, provided that `hostName` resolves to the leased address.
     """
 
 
@@ -68,7 +68,7 @@ class LeasedIPConfig:
 class DhcpSourceConfig:
     """The source `dhcp` adds virtual IPs whose addresses a DHCP server chooses.
 
-    It supports only IPv4, and needs the capability `CAP_NET_RAW`.
+    This source supports only IPv4, and needs the capability `CAP_NET_RAW`.
     """
 
     addresses: tuple[LeasedIPConfig, ...]

@@ -58,9 +58,9 @@ class AddressConfig:
     """
     lifetime: Duration = field(default=Duration(10.0))
     """How long the kernel keeps an address that kubevip has stopped renewing, in whole seconds and at least `2s`.
-    kubevip renews 100 addresses at a time, so it lengthens the lifetime on a node that holds more than 100. With 1,000
-    addresses, the lifetime is ten times as long. A node that does not use the fence (see `fence`) ignores this key, and
-    uses 2 seconds.
+    kubevip renews 100 addresses at a time, and therefore lengthens the lifetime on a node that holds more than 100.
+    With 1,000 addresses, the lifetime is ten times as long. A node that does not use the fence (see `fence`) ignores
+    this key, and uses 2 seconds.
     """
     renew: Duration = field(default=Duration(3.0))
     """How often kubevip renews the lifetime of the addresses, from `100ms` to half of `lifetime`. This key applies only
@@ -99,12 +99,14 @@ class AddressConfig:
 class ArpConfig:
     """The announcer `arp` tells the other machines on the network segment that a virtual IP has moved to this node.
 
-    It sends gratuitous ARP for IPv4, and unsolicited neighbour advertisements for IPv6. List it after `address` in
-    `announce`.
+    The announcer sends gratuitous ARP for IPv4, and unsolicited neighbour advertisements for IPv6. List `arp` after
+    `address` in `announce`.
     """
 
     count: int = 3
-    """How many announcements a new holder sends after a failover, from 1 to 20. It sends the first at once."""
+    """How many announcements a new holder sends after a failover, from 1 to 20. The holder sends the first announcement
+    at once.
+    """
     interval: Duration = field(default=Duration(1.1))
     """The time between the announcements after a failover, from `50ms` to `60s`. The default is just over a second,
     because Linux ignores a second change to an ARP entry within one second.
@@ -114,8 +116,8 @@ class ArpConfig:
     at least `1s`, or `0s` to turn the repetition off.
     """
     on_conflict: OnConflict = OnConflict.DEFEND
-    """What the holder does when another machine claims the virtual IP. With `defend`, it announces the address again,
-    at most once in 10 seconds. With `ignore`, it sends nothing. kubevip logs the conflict in both cases.
+    """What the holder does when another machine claims the virtual IP. With `defend`, the holder announces the address
+    again, at most once in 10 seconds. With `ignore`, the holder sends nothing. kubevip logs the conflict in both cases.
     """
     rate: int = 20_000
     """The maximum number of frames per second that the node sends on one interface when it takes many addresses at
@@ -141,7 +143,7 @@ class ArpConfig:
 class ArpOptions:
     """These options change how the announcer `arp` announces one virtual IP.
 
-    Write them in the virtual IP's `announce`, as in `announce: [address, {arp: {alsoOn: [vlan7]}}]`.
+    Write these options in the virtual IP's `announce`, as in `announce: [address, {arp: {alsoOn: [vlan7]}}]`.
     """
 
     also_on: tuple[str, ...] = ()
@@ -165,7 +167,7 @@ class VirtualRoute:
     """The network interface through which the packets leave. The default is the interface that reaches `via`."""
     source: IPAddress | None = None
     """The source address that the node prefers for packets to this destination, such as the virtual IP. By default the
-    kernel chooses it.
+    kernel chooses the source address.
     """
     table: int = 254
     """The number of the routing table that gets the route, from 1 to 4294967295. Table 254 is `main`."""
@@ -194,8 +196,8 @@ class VirtualRoute:
 class VirtualRoutesConfig:
     """The announcer `virtual-routes` adds routes to a node while it holds a virtual IP.
 
-    It corresponds to `virtual_routes` in keepalived. The announcer itself has no keys, because each virtual IP lists
-    its own routes.
+    This announcer corresponds to `virtual_routes` in keepalived. The announcer itself has no keys, because each virtual
+    IP lists its own routes.
     """
 
 

@@ -92,8 +92,8 @@ class BfdConfig:
     peer with `multihop`, because the BFD standard requires both sides of a single-hop session to send from the start.
     """
     minimum_ttl: int = 1
-    """For a peer with `multihop`: the node drops BFD packets that arrive with a TTL below this number, from 1 to 255.
-    Over a single hop the TTL must always be 255.
+    """The lowest TTL that a BFD packet may have when it arrives, from 1 to 255. The node drops packets with a lower
+    TTL. This key applies only to a peer with `multihop`. Over a single hop the TTL must always be 255.
     """
 
     def __attrs_post_init__(self) -> None:
@@ -127,19 +127,19 @@ class PeerConfig:
     names.
     """
     port: Port = field(default=Port(179))
-    """The TCP port of the router. With `passive: true`, it is the port on which the node listens."""
+    """The TCP port of the router. With `passive: true`, this key is the port on which the node listens."""
     nodes: tuple[NodeName, ...] = ()
     """The names of the nodes that have a session with this router. The default is all nodes."""
     node_selector: Mapping[str, str] = field(factory=dict[str, str])
-    """Labels that a node must have to get a session with this router, such as `{rack: r1}`. All of them must be among
-    the announcer's `labels`. By default labels do not matter.
+    """Labels that a node must have to get a session with this router, such as `{rack: r1}`. All these labels must be
+    among the announcer's `labels`. By default labels do not matter.
     """
     local_asn: int | None = field(default=None, validator=_check_asn)
     """The node's AS number in the session with this router. The default is the announcer's `asn`."""
     router_id: IPv4Address | None = field(default=None, validator=_check_router_id)
     """The node's router ID in the session with this router. The default is the announcer's `routerId`."""
     source: IPAddress | None = None
-    """The node's own IP address in the session with this router. By default the kernel chooses it."""
+    """The node's own IP address in the session with this router. By default the kernel chooses the address."""
     families: tuple[Family, ...] = ()
     """The address families whose routes the router gets. The default is the family of the peer's `address`, or both
     families for an unnumbered session.
@@ -155,8 +155,8 @@ class PeerConfig:
     password.
     """
     password_file: Path | None = None
-    """A file that contains the TCP MD5 password. Use it instead of `password`. A change to the file takes effect within
-    seconds. kubevip refuses the configuration if the file is missing.
+    """A file that contains the TCP MD5 password. Use this key instead of `password`. A change to the file takes effect
+    within seconds. kubevip refuses the configuration if the file is missing.
     """
     multihop: int | None = None
     """How many hops away the router may be, from 1 to 255. By default a router in another AS must be directly
@@ -248,10 +248,10 @@ class BgpConfig:
     """
 
     asn: int | None = field(default=None, validator=_check_asn)
-    """The AS number of the nodes, from 1 to 4294967295, except the reserved number 23456. It is required unless every
-    peer has a `localAsn`. If you can, give all nodes the same AS number. After a failover, the new holder advertises a
-    lower MED (multi-exit discriminator) so that routers prefer it, and by default routers compare MEDs only between
-    routes from the same AS.
+    """The AS number of the nodes, from 1 to 4294967295, except the reserved number 23456. This key is required unless
+    every peer has a `localAsn`. If you can, give all nodes the same AS number. After a failover, the new holder
+    advertises a lower MED (multi-exit discriminator) so that routers prefer the new holder's route. By default routers
+    compare MEDs only between routes from the same AS.
     """
     router_id: IPv4Address | None = field(default=None, validator=_check_router_id)
     """The BGP router ID of the node, written as an IPv4 address. For a session over IPv4, the default is the node's
@@ -326,8 +326,8 @@ class Advertisement:
     `no-export-subconfed`, `blackhole` and `graceful-shutdown`.
     """
     local_preference: int | None = None
-    """The local preference of the route, from 0 to 4294967295. Only peers in the node's own AS receive it. The default
-    is 100.
+    """The local preference of the route, from 0 to 4294967295. Only peers in the node's own AS receive the local
+    preference. The default is 100.
     """
     med: int | None = None
     """The MED (multi-exit discriminator) of the route, from 0 to 1073741823. A router that gets this route from several
@@ -357,7 +357,8 @@ class Advertisement:
 class BgpOptions(Advertisement):
     """These options set the attributes of the BGP route to one virtual IP.
 
-    Write them in the virtual IP's `announce`, as in `announce: [address, {bgp: {communities: ["65000:100"]}}]`.
+    Write these options in the virtual IP's `announce`, as in
+    `announce: [address, {bgp: {communities: ["65000:100"]}}]`.
     """
 
     also: tuple[Advertisement, ...] = ()
@@ -375,7 +376,7 @@ class BgpOptions(Advertisement):
 class RouteConfig:
     """The announcer `route` writes a route for each virtual IP of this node into a kernel routing table.
 
-    Use it when a routing daemon on the node, such as BIRD or FRR, should advertise the addresses:
+    Use this announcer when a routing daemon on the node, such as BIRD or FRR, should advertise the addresses:
     `announce: [address, route]`.
     """
 
@@ -388,8 +389,8 @@ class RouteConfig:
     `lo`.
     """
     metric: int | None = None
-    """The metric of the routes, from 1 to 4294967295. kubevip uses it to tell its own routes from those of other
-    programs and other kubevip instances. The default is derived from the name of the instance.
+    """The metric of the routes, from 1 to 4294967295. kubevip uses the metric to tell its own routes from those of
+    other programs and other kubevip instances. The default is derived from the name of the instance.
     """
     clean: bool = False
     """If true, kubevip deletes all routes with this `table` and `protocol` when it starts, such as routes that kube-vip
@@ -411,7 +412,7 @@ class RouteConfig:
 class AnycastConfig:
     """With the election `anycast`, all nodes hold the virtual IPs at once, and routers spread the clients over them.
 
-    Use it with the announcer `bgp` or `route`.
+    Use this election with the announcer `bgp` or `route`.
     """
 
     when_unfit: WhenUnfit = WhenUnfit.DEMOTE

@@ -39,7 +39,7 @@ class HttpConfig:
     test the holder's server instead of its own.
     """
     path: str = "/"
-    """The path that the check requests. It may include a query."""
+    """The path that the check requests. The path may include a query."""
     host: str = ""
     """The `Host` header of the request, and the server name in the TLS handshake. The default is the value of
     `address`.
@@ -51,8 +51,8 @@ class HttpConfig:
     tls: bool = False
     """If true, the check uses HTTPS."""
     ca_file: CaFile | None = None
-    """A PEM file with the CAs that may sign the server's certificate. It needs `tls: true`. Without this key the check
-    accepts any certificate.
+    """A PEM file with the CAs that may sign the server's certificate. This key needs `tls: true`. Without this key the
+    check accepts any certificate.
     """
 
     def __attrs_post_init__(self) -> None:
@@ -86,7 +86,8 @@ class ProcessConfig:
     name. Only the first 15 bytes are compared, because the kernel keeps no more.
     """
     pid_file: Path | None = None
-    """A file whose first line is the process ID. Use it instead of `name`. kubevip needs permission to read the file.
+    """A file whose first line is the process ID. Use this key instead of `name`. kubevip needs permission to read the
+    file.
     """
     immediate: bool = True
     """If true, the node becomes unfit as soon as the process exits, so even a restart of the service causes a failover.

@@ -32,14 +32,14 @@ class CloudProviderConfig(PoolOptions):
     entries: bool = True
     """If true, the agent also keeps a ConfigMap `plndr` in each namespace, which lists the addresses of that
     namespace's Services. A source `k8s` with `mode: configmap` reads this ConfigMap. To give the agent permission to
-    write it, pass `--namespace-lists` to `kubevip manifest`.
+    write the ConfigMap, pass `--namespace-lists` to `kubevip manifest`.
     """
     annotate: bool | None = None
     """If true, the agent also writes each Service's addresses and interface into the annotations that kube-vip reads.
     You need these annotations only while kube-vip, rather than kubevip, announces the Services. If you leave this key
     out and the same kubevip process runs a source `k8s`, the agent writes the annotations only during a migration,
     while that source waits for kube-vip to release its Lease. If you leave the key out and the process runs no source
-    `k8s`, the agent always writes them.
+    `k8s`, the agent always writes the annotations.
     """
 
     @property

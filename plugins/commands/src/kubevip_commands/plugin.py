@@ -190,7 +190,7 @@ def kubevip_commands() -> Iterable[Command]:
 class HistoryConfig:
     """The observer `history` records the last failovers, changes and commands in the node's state directory.
 
-    It is always on, so it needs no entry in the configuration. `kubevip history` prints the records.
+    This observer is always on, so it needs no entry in the configuration. `kubevip history` prints the records.
     """
 
 

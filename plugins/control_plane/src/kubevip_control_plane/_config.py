@@ -14,7 +14,7 @@ from kubevip import CaFile, CertificateSource, ClientCertificateFile, IPAddress,
 class ApiServerConfig:
     """The check `apiserver` passes while the Kubernetes API server on this node is ready.
 
-    Use it for the virtual IP of a control plane, so that the address leaves a node whose API server has failed.
+    Use this check for the virtual IP of a control plane, so that the address leaves a node whose API server has failed.
     """
 
     address: IPAddress = field(factory=lambda: ip_address("127.0.0.1"))
@@ -33,18 +33,18 @@ class ApiServerConfig:
     """
     ca_file: CaFile | None = None
     """A PEM file with the CA that signed the API server's certificate. By default the check looks for the CA file of
-    kubeadm, k3s, rke2 or k0s. If it finds none, it uses the CA and the token of the Pod's service account. While the CA
-    file does not exist yet, the node is unfit to hold the group. kubevip reads the file again after it has been
-    renewed.
+    kubeadm, k3s, rke2 or k0s. If the check finds no such file, it uses the CA and the token of the Pod's service
+    account. While the CA file does not exist yet, the node is unfit to hold the group. When the CA file is renewed,
+    kubevip reads the file again.
     """
     cert_file: ClientCertificateFile | None = None
-    """A client certificate, for an API server that refuses anonymous requests. It needs `keyFile` and `caFile`. With
-    kubeadm, the check uses no client certificate by default. With k3s, rke2 and k0s, the default is the administrator's
-    certificate on the node. If the check finds none, it uses the certificate that the command
-    `kubevip client-certificate` made for kubevip's Pod.
+    """A client certificate, for an API server that refuses anonymous requests. `certFile` needs `keyFile` and `caFile`.
+    With kubeadm, the check uses no client certificate by default. With k3s, rke2 and k0s, the default is the
+    administrator's certificate on the node. If the check does not find that certificate, it uses the certificate that
+    the command `kubevip client-certificate` made for kubevip's Pod.
     """
     key_file: Path | None = None
-    """The private key of the client certificate in `certFile`. Set both keys or neither."""
+    """The private key of the client certificate in `certFile`. Set both `certFile` and `keyFile`, or neither."""
 
     def __attrs_post_init__(self) -> None:
         """Check how the settings relate.

@@ -37,8 +37,8 @@ def _check_prefix(_: object, __: object, value: str) -> None:
 class EtcdConfig:
     """The election `etcd` uses an etcd cluster to choose the holder of each group.
 
-    It needs etcd 3.4 or later, which may run on the nodes or on other machines. All nodes that use the same etcd
-    cluster and the same `prefix` take part. kubevip reads the certificate and password files again for every new
+    This election needs etcd 3.4 or later, which may run on the nodes or on other machines. All nodes that use the same
+    etcd cluster and the same `prefix` take part. kubevip reads the certificate and password files again for every new
     connection.
     """
 
@@ -53,12 +53,12 @@ class EtcdConfig:
     machine trusts.
     """
     cert_file: ClientCertificateFile | None = None
-    """This node's client certificate, if etcd asks for one. It needs `keyFile`."""
+    """This node's client certificate, if etcd asks for one. `certFile` needs `keyFile`."""
     key_file: Path | None = None
     """The private key of the client certificate in `certFile`."""
     username: str | None = None
     """The etcd user that this node logs in as, if etcd has authentication turned on. The user needs permission to read
-    and write all keys below `prefix`. It needs `passwordFile`.
+    and write all keys below `prefix`. `username` needs `passwordFile`.
     """
     password_file: Path | None = None
     """A file whose first line is the password of the etcd user in `username`."""
@@ -69,7 +69,7 @@ class EtcdConfig:
     the TTL is below etcd's own minimum, kubevip reports an error that says which value to set.
     """
     prefix: str = field(default="/kubevip", validator=_check_prefix)
-    """The prefix of all keys that kubevip writes to etcd. It begins with a slash, and does not end with one.
+    """The prefix of all keys that kubevip writes to etcd. The prefix begins with a slash, and does not end with one.
     Installations that share an etcd cluster each need their own prefix.
     """
 

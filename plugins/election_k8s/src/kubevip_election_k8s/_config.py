@@ -55,15 +55,17 @@ class LeaseConfig(ApiOptions):
     `k8s` chooses the Leases of each group. Use `named` if that source has `leasePerService: true`.
     """
     leases: tuple[str, ...] = field(default=(), validator=validators.deep_iterable(_check_lease))
-    """With `scope: named`, the source `k8s` chooses the Leases for the groups of its Services. This key lists the
-    Leases, each as `NAMESPACE/NAME`, for all other groups of this election. A node holds those groups only while it
-    holds all the listed Leases.
+    """The Leases, each as `NAMESPACE/NAME`, for the groups of this election. A node holds these groups only while it
+    holds all the listed Leases. The groups of Services are an exception, because the source `k8s` chooses their Leases.
+    This key needs `scope: named`.
     """
     namespace: str | None = None
-    """With `scope: named`: the only namespace in which kubevip watches Leases. The default is all namespaces."""
+    """The only namespace in which kubevip watches Leases. The default is all namespaces. This key needs `scope: named`.
+    """
     may_patch: bool = True
-    """Set this to false if kubevip has permission to update Leases, but not to patch them. kubevip patches the Lease to
-    tell the other nodes which backends you have drained on this node, so with `false` they do not learn of it.
+    """Set this key to false if kubevip's role allows the RBAC verb `update` on Leases, but not the verb `patch`.
+    kubevip patches the Lease to tell the other nodes which backends you have drained on this node. With `false`, the
+    other nodes do not learn which backends you have drained.
     """
     lease_duration: Duration = field(default=Duration(5.0))
     """How long the Lease must go without a renewal before another node takes it. Each node counts from the last renewal
@@ -77,11 +79,11 @@ class LeaseConfig(ApiOptions):
     and the next renewal needs about 0.2 seconds. kube-vip's default is `10s`.
     """
     retry_period: Duration = field(default=Duration(1.0))
-    """How often the holder renews the Lease. It must be less than `renewDeadline` divided by 1.2. kube-vip's default is
-    `2s`.
+    """How often the holder renews the Lease. This period must be less than `renewDeadline` divided by 1.2. kube-vip's
+    default is `2s`.
     """
     control_plane: bool = False
-    """Set this to true on a control-plane node. kubevip then connects to the node's own API server at
+    """Set this key to true on a control-plane node. kubevip then connects to the node's own API server at
     `https://127.0.0.1:6443`, with the server name `kubernetes`, whatever the kubeconfig says. If you do not set
     `kubeconfig`, kubevip logs in as the service account of its Pod. If kubevip has no service account, it waits until
     kubeadm's `admin.conf` or the kubeconfig of k3s or rke2 exists, and uses that file. While the API server rejects the

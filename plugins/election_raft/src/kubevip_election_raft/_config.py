@@ -50,7 +50,7 @@ class MemberConfig:
     """A member is a machine that votes in the raft cluster."""
 
     name: MemberName = field(validator=_check_name)
-    """The node name of the machine, which is normally its host name. It must be unique."""
+    """The node name of the machine, which is normally its host name. The name must be unique."""
     address: IPAddress
     """The machine's own IP address, on which it listens for the other members and from which it connects to them. Never
     use a virtual IP. The addresses of the members must be all IPv4 or all IPv6.
@@ -78,9 +78,9 @@ class TimingConfig:
     heartbeat: Duration
     """The time between two heartbeats of the raft leader, at least `5ms`."""
     promise: Duration
-    """How long the members wait before they replace a holder that has stopped responding. It must be at least three
-    times `heartbeat`, and at most `60s`. A shorter time gives faster failovers, but tolerates less delay on the network
-    and on the nodes.
+    """How long the members wait before they replace a holder that has stopped responding. This time must be at least
+    three times `heartbeat`, and at most `60s`. A shorter time gives faster failovers, but tolerates less delay on the
+    network and on the nodes.
     """
 
     def __attrs_post_init__(self) -> None:
@@ -113,32 +113,32 @@ class RaftConfig:
     or `groupFile`.
     """
     join: IPAddress | None = None
-    """A virtual IP of the cluster, instead of a list of `members`. This machine asks the holder of that address to
-    admit it as a member, and waits until the holder answers. It never starts a new cluster unless you set `first`.
-    `join` cannot be combined with `insecure`.
+    """A virtual IP of the cluster, instead of a list of `members`. This machine asks the holder of that address for
+    admission as a member, and waits until the holder answers. This machine never starts a new cluster unless you set
+    `first`. `join` cannot be combined with `insecure`.
     """
     first: bool = False
-    """With `join`: if true, this machine starts a new cluster when it has no saved raft state and no member answers at
-    the `join` address. Set it on one machine only.
+    """If true, this machine starts a new cluster when it has no saved raft state and no member answers at the `join`
+    address. Set this key on one machine only. This key needs `join`.
     """
     address: IPAddress | None = None
-    """With `join`: the address on which this machine listens for the other members. The default is the machine's own
-    address in the subnet of the `join` address.
+    """The address on which this machine listens for the other members. The default is the machine's own address in the
+    subnet of the `join` address. This key needs `join`.
     """
     ca_key: Path | None = field(default=None, validator=_check_path)
-    """With `join`: the absolute path of a private key (PEM) that all machines of the cluster share, and that nobody
-    else has. Each machine derives its own certificate from this key, so it needs no files in `pki`. On a Kubernetes
-    control plane you can use `/etc/kubernetes/pki/ca.key`. This needs the extra `keys`.
+    """The absolute path of a private key (PEM) that all machines of the cluster share, and that nobody else has. Each
+    machine derives its own certificate from that private key, so the machine needs no files in `pki`. On a Kubernetes
+    control plane you can use `/etc/kubernetes/pki/ca.key`. `caKey` needs `join`, and the extra `keys`.
     """
     group_file: Path | None = field(default=None, validator=_check_path)
     """The absolute path of a file in which another program lists the nodes, and names the private key with which the
-    nodes authenticate each other. Use it instead of `members` and `join`. In a Kubernetes cluster, the agent
-    `k8s-group` writes this file. It cannot be combined with `insecure` or `pki`.
+    nodes authenticate each other. Use `groupFile` instead of `members` and `join`. In a Kubernetes cluster, the agent
+    `k8s-group` writes this file. `groupFile` cannot be combined with `insecure` or `pki`.
     """
     max_voters: int = field(default=5, validator=_check_max_voters, metadata={"old_key": "mostVoters"})
-    """With `join` or `groupFile`: the maximum number of voting members, an odd number from 1 to 9. Further machines
-    become non-voting members, which can hold virtual IPs too. Three voters tolerate the loss of one, and five tolerate
-    the loss of two. If the machines have different values, the raft leader's value applies.
+    """The maximum number of voting members, an odd number from 1 to 9. Further machines become non-voting members,
+    which can hold virtual IPs too. Three voters tolerate the loss of one, and five tolerate the loss of two. If the
+    machines have different values, the raft leader's value applies. This key applies only with `join` or `groupFile`.
     """
     cluster: str = field(default="default", validator=_check_cluster)
     """The name of the raft cluster. A member refuses messages and saved state that carry another name. If the election
@@ -159,11 +159,12 @@ class RaftConfig:
     """
     insecure: bool = False
     """If true, the members use plain TCP and need no certificates. Anybody who can connect to the raft port from a
-    member's IP address can then vote. The option `--insecure` has the same effect. It cannot be combined with `pki`.
+    member's IP address can then vote. The option `--insecure` has the same effect. This key cannot be combined with
+    `pki`.
     """
     stand_first: bool = False
-    """If true, this member runs for leader before the other members when the cluster starts. It does not replace an
-    existing leader. In the original format this key is called `startAsLeader`.
+    """If true, this member runs for leader before the other members when the cluster starts. The member does not
+    replace an existing leader. In the original format this key is called `startAsLeader`.
     """
 
     def __attrs_post_init__(self) -> None:

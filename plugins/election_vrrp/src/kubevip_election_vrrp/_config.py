@@ -56,7 +56,7 @@ class RouterConfig:
 
     id: int
     """The VRRP router ID, from 1 to 255, which keepalived calls `virtual_router_id`. No other virtual router on the
-    segment may use it.
+    segment may use the same ID.
     """
     interface: str = "auto"
     """The network interface on which this router sends and receives advertisements. `auto` chooses the interface of the
@@ -68,9 +68,9 @@ class RouterConfig:
     group in keepalived.
     """
     addresses: tuple[IPAddress, ...] = ()
-    """The addresses that this router's advertisements list, at most 255. They must be all IPv4 or all IPv6. By default
-    the router lists the virtual IPs of its group. If the group has several routers, each router lists only the virtual
-    IPs on its own interface.
+    """The addresses that this router's advertisements list, at most 255. The addresses must be all IPv4 or all IPv6. By
+    default the router lists the virtual IPs of its group. If the group has several routers, each router lists only the
+    virtual IPs on its own interface.
     """
     peers: tuple[IPAddress, ...] = ()
     """Makes this router send its advertisements by unicast to these addresses, instead of by multicast. The list may
@@ -100,7 +100,7 @@ class VrrpConfig:
 
     id: int | None = None
     """The VRRP router ID, from 1 to 255, which keepalived calls `virtual_router_id`. No other virtual router on the
-    network segment may use it. It is required unless you use `routers`.
+    network segment may use the same ID. This key is required unless you use `routers`.
     """
     interface: str = "auto"
     """The network interface on which the node sends and receives advertisements. `auto` chooses the interface of the
@@ -108,7 +108,7 @@ class VrrpConfig:
     """
     addresses: tuple[IPAddress, ...] = ()
     """The addresses that the advertisements list. A keepalived peer must list the same addresses. By default kubevip
-    lists the group's IPv4 addresses, or its IPv6 addresses if it has no IPv4 address. It lists at most 255 IPv4
+    lists the group's IPv4 addresses, or its IPv6 addresses if it has no IPv4 address. kubevip lists at most 255 IPv4
     addresses or 90 IPv6 addresses.
     """
     peers: tuple[IPAddress, ...] = ()
@@ -133,8 +133,8 @@ class VrrpConfig:
     Other faults, such as a link that is down, do so whatever the weight is. A weight never changes a priority of 255.
     """
     unicast: bool = False
-    """If true, the node sends its advertisements by unicast to the addresses in `members`, instead of by multicast. It
-    needs at least two members, each with an `address`.
+    """If true, the node sends its advertisements by unicast to the addresses in `members`, instead of by multicast.
+    This key needs at least two members, each with an `address`.
     """
     version: int = 3
     """The VRRP version, 2 or 3. keepalived uses version 2 for IPv4 by default. IPv6 needs version 3, so in a list of
@@ -147,11 +147,12 @@ class VrrpConfig:
     200 ms or less, kubevip uses real-time scheduling if it has permission.
     """
     password: Secret = field(default="", repr=False)
-    """The password for VRRP version 2, which keepalived calls `auth_pass`. Only the first 8 bytes are used. It gives no
-    security, because every advertisement contains it in plain text. By default there is no password.
+    """The password for VRRP version 2, which keepalived calls `auth_pass`. Only the first 8 bytes are used. The
+    password gives no security, because every advertisement contains the password in plain text. By default there is no
+    password.
     """
     password_file: Path | None = None
-    """A file whose first line is the password for VRRP version 2. Use it instead of `password`."""
+    """A file whose first line is the password for VRRP version 2. Use this key instead of `password`."""
     checksum: Checksum = "keepalived"
     """How the node computes the checksum of its advertisements, for version 3 over IPv4. Use `rfc9568` with hardware
     routers, and with a keepalived that has `v3_checksum_as_v2`. Use `keepalived-1.3` with a keepalived that has
@@ -164,8 +165,8 @@ class VrrpConfig:
     tested.
     """
     startup_delay: Duration = field(default=Duration(0.0))
-    """How long the node only listens after kubevip starts, from `0s` to `1h`. Use it for bonds and switch ports that
-    lose packets for a while after a boot. An edit of the configuration or an upgrade does not repeat the delay.
+    """How long the node only listens after kubevip starts, from `0s` to `1h`. Use this key for bonds and switch ports
+    that lose packets for a while after a boot. An edit of the configuration or an upgrade does not repeat the delay.
     """
     cluster: str = ""
     """This key has no effect, because VRRP advertisements carry no cluster name. Only `id` keeps clusters apart. The

@@ -57,7 +57,7 @@ class CheckConfig:
     """
     environment: Mapping[str, Secret] = field(factory=dict[str, str], validator=_check_environment, repr=False)
     """Environment variables for the command, such as `{PGUSER: postgres}`. The command inherits no variables from
-    kubevip. It gets only these, `PATH`, and some variables that begin with `KUBEVIP_`.
+    kubevip, and gets only the variables in this key, `PATH`, and some variables that begin with `KUBEVIP_`.
     """
     privileged: bool = False
     """If false, the command runs without capabilities, inside the sandbox of kubevip's systemd unit. If true, systemd
@@ -80,20 +80,20 @@ class HookConfig:
     """The observer `exec` runs hooks: commands that start when the state of a group changes on this node.
 
     Set at least one command. Each command is a list of the program and its arguments, such as
-    `[systemctl, start, dnsmasq]`, and no shell reads it. The commands run one at a time, in the order of the events. A
-    failover never waits for a hook.
+    `[systemctl, start, dnsmasq]`, and no shell reads the command. The commands run one at a time, in the order of the
+    events. A failover never waits for a hook.
 
     Error messages may repeat a command's arguments, so put a password into `environment` instead.
     """
 
     command: Words = field(default=(), validator=_check_command)
     """A command that runs for every event, after the event's own command such as `onGained`. The variable
-    `KUBEVIP_EVENT` tells it the event. If you set `arguments` to use a keepalived script, the command runs only when
-    the node changes between keepalived's states `MASTER`, `BACKUP`, `FAULT` and `STOP`.
+    `KUBEVIP_EVENT` tells the command which event has occurred. If you set `arguments` to use a keepalived script, the
+    command runs only when the node changes between keepalived's states `MASTER`, `BACKUP`, `FAULT` and `STOP`.
     """
     on_started: Words = field(default=(), validator=_check_command)
-    """The command to run once for each group when kubevip starts or the group is added. It runs only if this node does
-    not hold the group at that time.
+    """The command to run once for each group when kubevip starts or the group is added. The command runs only if this
+    node does not hold the group at that time.
     """
     on_gained: Words = field(default=(), validator=_check_command)
     """The command to run when this node has become the holder of a group, and has announced its addresses."""
@@ -138,8 +138,8 @@ class HookConfig:
     itself stops, it gives such a command 3 more seconds and then kills it.
     """
     environment: Mapping[str, Secret] = field(factory=dict[str, str], validator=_check_environment, repr=False)
-    """Environment variables for the commands. The commands inherit no variables from kubevip. They get only these,
-    `PATH`, and variables that begin with `KUBEVIP_` and describe the event.
+    """Environment variables for the commands. The commands inherit no variables from kubevip, and get only the
+    variables in this key, `PATH`, and variables that begin with `KUBEVIP_` and describe the event.
     """
     privileged: bool = False
     """If false, the commands run without capabilities, inside the sandbox of kubevip's systemd unit. If true, systemd
@@ -170,16 +170,16 @@ class AnnouncerConfig:
     the announcer's commands have finished, whereas it never waits for the hooks of the observer `exec`. List `exec`
     first in `announce`, for every virtual IP of the group. Each command runs once for the whole group.
 
-    Set `before`, `after` or both. Each is a list of the program and its arguments, and no shell reads it. Do not rely
-    on this announcer to keep two nodes from writing to a shared disk, because a holder that crashes or freezes cannot
-    run `after` in time.
+    Set `before`, `after` or both. Each is a list of the program and its arguments, and no shell reads the command. Do
+    not rely on this announcer to keep two nodes from writing to a shared disk, because a holder that crashes or freezes
+    cannot run `after` in time.
 
     Error messages may repeat a command's arguments, so put a password into `environment` instead.
     """
 
     before: Words = field(default=(), validator=_check_command)
-    """The command that has to succeed before this node announces the group's addresses. If it fails, another node tries
-    to take the group.
+    """The command that has to succeed before this node announces the group's addresses. If the command fails, another
+    node tries to take the group.
     """
     after: Words = field(default=(), validator=_check_command)
     """The command that runs when this node has withdrawn the group's addresses. The next holder waits for this command
@@ -194,8 +194,8 @@ class AnnouncerConfig:
     groups on that machine wait this long before they fail over.
     """
     environment: Mapping[str, Secret] = field(factory=dict[str, str], validator=_check_environment, repr=False)
-    """Environment variables for the commands. The commands inherit no variables from kubevip. They get only these,
-    `PATH`, and variables that begin with `KUBEVIP_` and describe the group.
+    """Environment variables for the commands. The commands inherit no variables from kubevip, and get only the
+    variables in this key, `PATH`, and variables that begin with `KUBEVIP_` and describe the group.
     """
     privileged: bool = False
     """If false, the commands run without capabilities, inside the sandbox of kubevip's systemd unit. If true, systemd

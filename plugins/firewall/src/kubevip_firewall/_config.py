@@ -45,8 +45,8 @@ class EgressRule:
     address: VirtualAddress
     """The source address that the selected connections get."""
     sources: tuple[IPAddress, ...]
-    """The addresses behind this node, such as those of Pods, whose connections the rule selects. They must be of the
-    same family as `address`. The node's own connections are never translated.
+    """The addresses behind this node, such as those of Pods, whose connections the rule selects. These addresses must
+    be of the same family as `address`. The node's own connections are never translated.
     """
     ports: tuple[str, ...] = field(default=(), validator=_check_ports)
     """Limits the rule to connections to these destination ports, written as `tcp/443`, `udp/53` or `sctp/9`. By default
@@ -55,7 +55,8 @@ class EgressRule:
     allowed: tuple[IPv4Network | IPv6Network, ...] = ()
     """Limits the rule to connections to these networks. By default the rule applies to all destinations."""
     denied: tuple[IPv4Network | IPv6Network, ...] = ()
-    """Exempts connections to these networks from the rule, so that they keep their usual source address."""
+    """Exempts connections to these networks from the rule, so that these connections keep their usual source address.
+    """
     internal: bool = False
     """If true, the rule also applies to connections inside the cluster: those to Services, and those to the networks in
     `cluster`.
@@ -70,8 +71,8 @@ class EgressRule:
 class EgressConfig:
     """The agent `egress` changes the source address of forwarded connections to a virtual IP (source NAT).
 
-    The source `k8s` configures this agent if it has `egress: true`. If you configure the agent yourself, set its key
-    `group` to the group of the virtual IPs in `rules`, so that the agent runs on the node that holds them.
+    A source `k8s` that has `egress: true` configures this agent. If you configure the agent yourself, set its key
+    `group` to the group of the virtual IPs in `rules`, so that the agent runs on the node that holds these virtual IPs.
     """
 
     rules: tuple[EgressRule, ...] = ()
@@ -86,8 +87,8 @@ class EgressConfig:
 class PortFilterConfig:
     """The agent `port-filter` closes all ports of a virtual IP except those that you list.
 
-    Without the filter, every server on the node that listens on all addresses is also reachable at the virtual IP. The
-    source `k8s` configures this agent if it has `onlyServicePorts` or `resetUnknown`.
+    Without the filter, every server on the node that listens on all addresses is also reachable at the virtual IP. A
+    source `k8s` that has `onlyServicePorts` or `resetUnknown` configures this agent.
     """
 
     open: Mapping[IPAddress, tuple[str, ...]] = field(factory=dict[IPAddress, tuple[str, ...]], validator=_check_open)
@@ -102,13 +103,13 @@ class PortFilterConfig:
     devices: Mapping[IPv4Address, tuple[str, ...]] = field(factory=dict[IPv4Address, tuple[str, ...]])
     """The only interfaces on which the kernel answers ARP requests for each IPv4 address, as in
     `{192.168.0.80: [eth1]}`. For an address that is not listed, the kernel answers on all interfaces. The source `k8s`
-    fills this in from the `interfaces` of a pool.
+    fills in this key from the `interfaces` of an address pool.
     """
     reset_unknown: tuple[IPAddress, ...] = ()
     """Virtual IPs at which the node resets unknown TCP connections, so that the clients of a previous holder reconnect
     at once after a failover. The node sends a reset when destination NAT would forward a packet as a new connection,
-    although the packet is not a SYN. This needs the kernel module `nft_reject_inet`; without the module, kubevip logs a
-    warning.
+    although the packet is not a SYN. This key needs the kernel module `nft_reject_inet`; without the module, kubevip
+    logs a warning.
     """
 
     def __attrs_post_init__(self) -> None:

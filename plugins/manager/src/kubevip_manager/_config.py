@@ -29,7 +29,7 @@ class HostName:
     """A DNS name whose address becomes the virtual IP of the control plane."""
 
     name: str = field(validator=_check_host_name)
-    """The DNS name. kubevip looks it up every 3 seconds, and keeps the last address while the lookup fails."""
+    """The DNS name. kubevip looks the name up every 3 seconds, and keeps the last address while the lookup fails."""
     families: Literal["first", "ipv4", "ipv6", "dual"] = "first"
     """Which addresses of the name to use. `first` uses the address family of the first answer, `ipv4` and `ipv6` use
     that family, and `dual` uses both. If the name has several addresses of one family, kubevip uses the lowest.
@@ -92,8 +92,8 @@ class Leftovers:
     that have another prefix length.
     """
     of_services: bool = True
-    """If true, kubevip also removes leftover addresses of Services. If false, it removes only those of the control
-    plane.
+    """If true, kubevip also removes leftover addresses of Services. If false, kubevip removes only the leftover
+    addresses of the control plane.
     """
     on_loopback: bool = False
     """If true, kubevip also removes leftover addresses from the interface `lo`. Set this key if the addresses are
@@ -118,14 +118,14 @@ class ManagerConfig(ApiOptions):
     node.
     """
     host_name: HostName | None = None
-    """Takes the virtual IP of the control plane from a DNS name. It needs `group`."""
+    """Takes the virtual IP of the control plane from a DNS name. This key needs `group`."""
     balance: Balance | None = None
     """Makes the holder of the control plane's virtual IPs distribute connections over the API servers of all
     control-plane Nodes. By default this source adds no load balancer.
     """
     services: Services | None = None
-    """Selects the Services that `nodeLabels` and `leftovers` apply to. Without this key, both apply only to the control
-    plane.
+    """Selects the Services that `nodeLabels` and `leftovers` apply to. Without this key, `nodeLabels` and `leftovers`
+    apply only to the control plane.
     """
     node_labels: bool = False
     """If true, the holder's Node gets kube-vip's labels for the addresses that it holds: `kube-vip.io/has-ip` and

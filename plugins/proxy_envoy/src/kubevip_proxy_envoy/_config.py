@@ -19,7 +19,7 @@ from kubevip_dataplane.options import BackendTls, FrontTls, find_bad_numbers, fi
 class EnvoyConfig:
     """The proxy `envoy` runs Envoy to balance HTTP/2, HTTP/3 and gRPC.
 
-    A load balancer chooses it with `type: http` and `proxy: envoy`.
+    A load balancer chooses this proxy with `type: http` and `proxy: envoy`.
     """
 
     workers: int = 1
@@ -46,7 +46,7 @@ class EnvoyOptions:
     """
     http3: bool = False
     """If true, clients may also use HTTP/3, on the UDP port with the same number. Responses advertise HTTP/3 in the
-    header `alt-svc`. It needs `tls`.
+    header `alt-svc`. This key needs `tls`.
     """
     connect_timeout: Duration = field(default=Duration(1.0))
     """How long a backend may take to accept a connection before Envoy tries the next backend."""
@@ -64,11 +64,11 @@ class EnvoyOptions:
     wait in the listen queue until a connection ends.
     """
     max_header_bytes: int = 61_440
-    """The maximum size of the URL and the headers of a request together, from 1024 to 1048576 bytes. It is rounded up
-    to whole KiB. A value above the default also raises the limit for the headers of responses.
+    """The maximum size of the URL and the headers of a request together, from 1024 to 1048576 bytes. The value is
+    rounded up to whole KiB. A value above the default also raises the limit for the headers of responses.
     """
     reuse_connections: bool = True
-    """If true, Envoy keeps a connection to a backend open for further requests. If false, it closes the connection
+    """If true, Envoy keeps a connection to a backend open for further requests. If false, Envoy closes the connection
     after each response.
     """
     balance: Literal["roundRobin", "leastConnections"] = "roundRobin"

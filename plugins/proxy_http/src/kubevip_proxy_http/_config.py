@@ -46,7 +46,7 @@ _OWN_ERRORS = (400, 403, 404, 408, 414, 431, 501, 502, 503, 504, 505)
 class HttpConfig:
     """The proxy `http` balances HTTP/1.1 requests, and can terminate TLS and route by host and path.
 
-    It serves the load balancers of `type: http`, unless they name another `proxy`.
+    This proxy serves the load balancers of `type: http`, unless they name another `proxy`.
     """
 
     workers: int | Literal["auto"] = 1
@@ -72,7 +72,7 @@ class ErrorPage:
     file: Path | None = None
     """A file that contains the body of the page. kubevip reads the file again when it changes."""
     text: str | None = None
-    """The body of the page, at most 64 KiB. Use it instead of `file`."""
+    """The body of the page, at most 64 KiB. Use this key instead of `file`."""
     content_type: str = "text/html; charset=utf-8"
     """The `Content-Type` header of the page."""
 
@@ -104,10 +104,10 @@ class HttpOptions(RelayOptions):
     """These options apply to one load balancer that uses the proxy `http`."""
 
     tries: int = 3
-    """How many backends the proxy tries for one request, from 1 to 16. It tries each backend at most once. If all tries
-    fail, the client gets the status 502. If a backend may already have received the request, the proxy retries only
-    under two conditions. The method must be idempotent, such as GET or PUT, and the client must have sent the whole
-    body together with the headers.
+    """How many backends the proxy tries for one request, from 1 to 16. The proxy tries each backend at most once. If
+    all tries fail, the client gets the status 502. If a backend may already have received the request, the proxy
+    retries only under two conditions. The method must be idempotent, such as GET or PUT, and the client must have sent
+    the whole body together with the headers.
     """
     header_timeout: Duration = field(default=Duration(10.0))
     """How long a client may take to send the headers of a request, counted from their first byte. A slower client gets
@@ -118,7 +118,8 @@ class HttpOptions(RelayOptions):
     408. This is also the default for `keepAliveTimeout`.
     """
     response_timeout: Duration = field(default=Duration(60.0))
-    """How long a backend may take to begin its response. If it takes longer, the client gets the status 504."""
+    """How long a backend may take to begin its response. If the backend takes longer, the client gets the status 504.
+    """
     idle_timeout: Duration = field(default=Duration(3600.0))
     """How long a response may carry no data before the proxy resets the connection. The same limit applies to a
     connection that has switched to another protocol, such as a WebSocket or `kubectl exec`.
@@ -129,17 +130,18 @@ class HttpOptions(RelayOptions):
     response, but is never less than 32 KiB there. If a backend sends larger headers, the client gets the status 502.
     """
     keep_alive_timeout: Duration | None = None
-    """How long the proxy keeps a client's connection open between two requests. With `0s`, it closes the connection
-    after each response. The default is `requestTimeout`.
+    """How long the proxy keeps a client's connection open between two requests. With `0s`, the proxy closes the
+    connection after each response. The default is `requestTimeout`.
     """
     reuse_connections: bool = True
-    """If true, the proxy keeps a connection to a backend open for further requests. If false, it sends each request
-    with `Connection: close`, and closes the connection after the response.
+    """If true, the proxy keeps a connection to a backend open for further requests. If false, the proxy sends each
+    request with `Connection: close`, and closes the connection after the response.
     """
     cookie_affinity: str | None = None
     """Turns on sticky sessions by cookie, and gives the cookie's name: 1 to 64 letters, digits, `_` or `-`. The cookie
-    keeps a client on its backend, even after that backend has been drained. Unlike `clientAffinity`, it tells apart
-    clients behind one NAT address. Its value reveals nothing about the backend. By default the proxy sets no cookie.
+    keeps a client on its backend, even after that backend has been drained. Unlike `clientAffinity`, the cookie tells
+    apart clients behind one NAT address. The cookie's value reveals nothing about the backend. By default the proxy
+    sets no cookie.
     """
     routes: tuple[Route, ...] = ()
     """Rules that send requests to different backends, or treat them differently, according to their host, path or other
@@ -166,8 +168,8 @@ class HttpOptions(RelayOptions):
     https_port: int = 443
     """The port in the URLs to which `redirectToHttps` redirects."""
     request_headers: RequestHeaders = field(factory=RequestHeaders)
-    """Changes to the headers of every request. They are applied after the proxy has added its own headers, such as
-    `X-Forwarded-For`. Values are plain text, without variables. You can set `Host`, but not add or remove it. You
+    """Changes to the headers of every request. The changes are applied after the proxy has added its own headers, such
+    as `X-Forwarded-For`. Values are plain text, without variables. You can set `Host`, but not add or remove it. You
     cannot change `Connection`, `Content-Length`, `Keep-Alive`, `TE`, `Transfer-Encoding` or `Upgrade`, because the
     proxy writes these headers for each connection.
     """

@@ -90,8 +90,8 @@ class Condition:
     address.
     """
     field_name: str = field(default="", metadata={"key": "field"})
-    """With `of: field`: the name of the header to test, such as `User-Agent`. If the header has several lines or
-    comma-separated values, the condition tests each value separately.
+    """The name of the header to test, such as `User-Agent`. If the header has several lines or comma-separated values,
+    the condition tests each value separately. This key applies only with `of: field`.
     """
     equals: tuple[str, ...] = field(default=(), metadata={"key": "is"})
     """The condition holds if the tested part equals one of these values. With `of: source`, list IP addresses and
@@ -109,8 +109,8 @@ class Condition:
     matches `www.shop.org:80`, but not `myshop.org`.
     """
     matches: tuple[str, ...] = ()
-    """The condition holds if one of these regular expressions matches anywhere in the tested part. They use Python's
-    syntax, as in `^/v[0-9]+/`.
+    """The condition holds if one of these regular expressions matches anywhere in the tested part. The expressions use
+    Python's syntax, as in `^/v[0-9]+/`.
     """
     ignore_case: bool = False
     """If true, the comparison treats upper-case and lower-case ASCII letters as the same."""
@@ -190,7 +190,7 @@ class Answer:
     keep_path: bool = False
     """If true, the proxy appends the path and the query of the request to `location`."""
     scheme: Literal["http", "https"] | None = None
-    """Redirects to the request's own host, path and query, but with this scheme. Use it instead of `location`."""
+    """Redirects to the request's own host, path and query, but with this scheme. Use this key instead of `location`."""
 
     def __attrs_post_init__(self) -> None:
         check_content(self.text, self.content_type)
@@ -235,7 +235,7 @@ class Route:
     route uses those of the load balancer's `backends` that are not listed in any route.
     """
     answer: Answer | None = None
-    """Makes the proxy answer the route's requests itself, for example with a redirect. It cannot be combined with
+    """Makes the proxy answer the route's requests itself, for example with a redirect. This key cannot be combined with
     `backends`, `replacePrefix` or `rewritePath`.
     """
     replace_prefix: str | None = None
@@ -246,23 +246,23 @@ class Route:
     """
     rewrite_path: tuple[Rewrite, ...] = ()
     """Changes the path by regular expressions before the backend gets the request. Each entry works on the result of
-    the previous entry. The proxy does not reverse these changes in `Location` headers. It cannot be combined with
+    the previous entry. The proxy does not reverse these changes in `Location` headers. This key cannot be combined with
     `replacePrefix`.
     """
     source_ranges: tuple[IPv4Network | IPv6Network, ...] = ()
     """The networks whose clients may send requests that match this route. Other clients get the status 403, even if
-    another route would serve the request. By default every client may send them.
+    another route would serve the request. By default every client may send such requests.
     """
     redirect_to_https: bool | None = None
-    """Whether the route's requests are redirected to HTTPS. Set it to false to exempt a path such as
+    """Whether the route's requests are redirected to HTTPS. Set this key to false to exempt a path such as
     `/.well-known/acme-challenge`. The default is the load balancer's `redirectToHttps`.
     """
     request_headers: RequestHeaders | None = None
-    """Changes to the headers of the route's requests. They are applied after the load balancer's own `requestHeaders`,
-    and have the same restrictions.
+    """Changes to the headers of the route's requests. The changes are applied after the load balancer's own
+    `requestHeaders`, and have the same restrictions.
     """
     response_headers: Headers | None = None
-    """Changes to the headers of the route's responses. They are applied before the load balancer's own
+    """Changes to the headers of the route's responses. The changes are applied before the load balancer's own
     `responseHeaders`, and have the same restrictions.
     """
     cookie_affinity: str | None = None
@@ -290,8 +290,8 @@ class Route:
     `responseTimeout`.
     """
     idle_timeout: Duration | None = None
-    """How long a response or a WebSocket of this route may carry no data before the proxy resets it. The default is the
-    load balancer's `idleTimeout`.
+    """How long a response or a WebSocket of this route may carry no data before the proxy resets the connection. The
+    default is the load balancer's `idleTimeout`.
     """
     health_check: BackendCheck | None = None
     """The health check for the route's own `backends`. Routes that share a backend must have the same check. The

@@ -14,14 +14,14 @@ from kubevip import LoadBalancer
 class NftConfig:
     """The proxy `nft` balances TCP and UDP inside the kernel, with nftables rules.
 
-    It serves the load balancers of `type: udp`, and those of `type: tcp` that have `proxy: nft`. It needs Linux 5.12 or
-    later.
+    This proxy serves the load balancers of `type: udp`, and those of `type: tcp` that have `proxy: nft`. The proxy
+    needs Linux 5.12 or later.
     """
 
     flowtable: bool = False
-    """If true, the packets of established connections take the kernel's fast path, a flowtable. They then bypass all
-    further rules, including those of firewalls, and their bytes are not counted. This needs the kernel module
-    `nft_flow_offload`.
+    """If true, the packets of established connections take the kernel's fast path, a flowtable. These packets then
+    bypass all further rules, including those of firewalls, and their bytes are not counted. This key needs the kernel
+    module `nft_flow_offload`.
     """
 
 
@@ -38,8 +38,9 @@ class NftOptions:
     backend, as long as that backend is up. All nodes choose the same backend.
     """
     masquerade: bool = True
-    """If true, the backends see the node's address as the source of each connection (source NAT). If false, they see
-    the client's own address, and must use the node as their router so that their replies pass through it.
+    """If true, the backends see the node's address as the source of each connection (source NAT). If false, the
+    backends see the client's own address, and must use the node as their router so that their replies pass through the
+    node.
     """
     source_ranges: tuple[IPv4Network | IPv6Network, ...] = ()
     """The networks whose clients may connect, such as `[192.168.0.0/24]`. All other clients are refused. By default

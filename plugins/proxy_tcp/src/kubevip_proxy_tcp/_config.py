@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 class TcpConfig:
     """The proxy `tcp` accepts TCP connections, and relays each of them to a backend.
 
-    It serves the load balancers of `type: tcp`, unless they name another `proxy`.
+    This proxy serves the load balancers of `type: tcp`, unless they name another `proxy`.
     """
 
     workers: int | Literal["auto"] = 1
@@ -95,7 +95,7 @@ class TcpOptions(RelayOptions):
     """
     proxy_protocol: Literal["v1", "v2"] | None = None
     """Makes the proxy begin each connection to a backend with a PROXY protocol header of this version. The header tells
-    the backend the client's address. Set it only if the backends expect the header. By default no header is sent.
+    the backend the client's address. Set this key only if the backends expect the header. By default no header is sent.
     """
     tls: WorkerTls | None = None
     """Makes the load balancer terminate TLS, so that the backends get the decrypted data. By default the proxy passes

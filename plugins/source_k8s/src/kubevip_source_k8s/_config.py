@@ -51,7 +51,7 @@ class K8sGroupConfig(ApiOptions):
     secret: str = field(default="kube-system/kubevip-services", converter=moved_with_pod, validator=_check_secret)
     """The Secret, as `NAMESPACE/NAME`, that stores the list of voting raft members, and the private key with which the
     nodes authenticate each other. The first node to start fills the Secret. If the Secret does not exist, that node
-    creates it, provided that it has permission.
+    creates the Secret, provided that the node has permission.
     """
     file: OutputFile = field(default=Path("/var/lib/kubevip/group.json"), validator=_check_path)
     """The absolute path of the file that the agent writes. Give the election `raft` the same path as `groupFile`. The
@@ -146,7 +146,8 @@ class Share:
     """
 
     addresses: tuple[IPAddress, ...] = ()
-    """The addresses that Services may share. They need not be in a pool, or in the source's own `addresses`."""
+    """The addresses that Services may share. These addresses need not be in a pool, or in the source's own `addresses`.
+    """
     group: str | None = None
     """The name of a group in this configuration. Services may also share all virtual IPs of that group."""
     reserved_ports: tuple[Port, ...] = (Port(6443),)
@@ -164,29 +165,35 @@ class K8sSourceConfig(ApiOptions):
     """
 
     mode: Mode = Mode.SERVICES
-    """Which objects the source reads. With `services`, it reads the Services of type LoadBalancer. With `configmap`, it
-    reads the entries of a ConfigMap in one namespace, in the format of kube-vip's first cloud provider.
+    """Which objects the source reads. With `services`, the source reads the Services of type LoadBalancer. With
+    `configmap`, the source reads the entries of a ConfigMap in one namespace, in the format of kube-vip's first cloud
+    provider.
     """
     namespaces: tuple[str, ...] = field(default=(), validator=_check_namespaces)
-    """The namespaces that the source reads. It needs permissions only in these. With `mode: services`, the default is
-    all namespaces. With `mode: configmap`, you can name only one namespace, and the default is the namespace of
-    kubevip's Pod.
+    """The namespaces that the source reads. The source needs permissions only in these namespaces. With
+    `mode: services`, the default is all namespaces. With `mode: configmap`, you can name only one namespace, and the
+    default is the namespace of kubevip's Pod.
     """
     config_map: str = field(default=CONFIG_MAP, validator=_check_config_map)
-    """With `mode: configmap`: the name of the ConfigMap to read. The entries are in its key `plndr-services`."""
+    """The name of the ConfigMap to read. The source finds the entries under `plndr-services` in that ConfigMap. This
+    key applies only with `mode: configmap`.
+    """
     balance: Balance | None = None
     """Who distributes the traffic of a Service over its endpoints. With `kube-proxy`, kubevip only holds the address,
     and the cluster's own rules balance. With `kubevip`, the holder runs a load balancer in front of the ready
     endpoints. The default is `kube-proxy`, but `mode: configmap` always uses `kubevip`.
     """
     proxy: str = ""
-    """With `balance: kubevip`: the proxy that carries the traffic. `nft` balances in the kernel, and `tcp` relays
-    through sockets. By default TCP ports use `tcp`, and UDP ports use `nft`.
+    """The proxy that carries the traffic of the Services. `nft` balances in the kernel, and `tcp` relays through
+    sockets. By default TCP ports use `tcp`, and UDP ports use `nft`. This key applies only with `balance: kubevip`,
+    which `mode: configmap` always uses.
     """
     load_balancer_class: str = KUBE_VIP_CLASS
     """The source serves Services that have this `spec.loadBalancerClass`, and ignores Services of any other class."""
     only_class: bool = False
-    """If true, the source ignores Services that have no `spec.loadBalancerClass`. If false, it serves them too."""
+    """If true, the source ignores Services that have no `spec.loadBalancerClass`. If false, the source serves these
+    Services too.
+    """
     addresses: tuple[IPv4Network | IPv6Network, ...] = ()
     """The networks in which the addresses of Services must lie. The limit applies to an address that a Service asks
     for, and to an address that another load balancer has written into the Service's status. Anybody who can write a
@@ -214,7 +221,7 @@ class K8sSourceConfig(ApiOptions):
     """
     share: Share | None = None
     """Lets Services use the free ports of an address that this source does not manage, such as the virtual IP of the
-    control plane. It needs `mode: services` and `balance: kube-proxy`. By default no such address is shared.
+    control plane. This key needs `mode: services` and `balance: kube-proxy`. By default no such address is shared.
     """
     announce: tuple[str, ...] = ("address", "arp")
     """The names of the announcers that make each address reachable on its holder, in the order in which they run. For
@@ -222,12 +229,12 @@ class K8sSourceConfig(ApiOptions):
     """
     bgp: Mapping[str, object] | None = field(default=None, repr=False)
     """The settings of the announcer `bgp`, with the same keys as `announcers.bgp`. If you write the settings here
-    instead of in `announcers.bgp`, the source adds the labels of its Kubernetes Node to them, and the peers that
-    `peerAnnotations` finds. This key needs `mode: services`, and `bgp` in `announce`.
+    instead of in `announcers.bgp`, the source adds two things to the settings: the labels of its Kubernetes Node, and
+    the peers that `peerAnnotations` finds. This key needs `mode: services`, and `bgp` in `announce`.
     """
     peer_annotations: str | None = None
     """The prefix of the Node annotations that name further BGP peers in kube-vip's format, such as `bgp.example.com`.
-    It needs `bgp`. By default the source reads no peers from annotations.
+    This key needs the source's key `bgp`. By default the source reads no peers from annotations.
     """
     group: str | None = None
     """The name of a group in this configuration to which the source adds its addresses. By default the source makes a
@@ -241,14 +248,14 @@ class K8sSourceConfig(ApiOptions):
     """
     lease: str | None = field(default=None, converter=converters.optional(moved_with_pod), validator=_check_lease)
     """The Lease, as `NAMESPACE/NAME`, with which the source elects the holder if you set neither `election` nor
-    `group`. The default is `kube-system/plndr-svcs-lock`. With `mode: configmap`, it is `plunder-lock` in the namespace
-    of the ConfigMap.
+    `group`. The default is `kube-system/plndr-svcs-lock`. With `mode: configmap`, the default is `plunder-lock` in the
+    namespace of the ConfigMap.
     """
     lease_per_service: bool = False
     """If true, each Service has the Lease that kube-vip would give it: `kubevip-NAME` in the Service's namespace, or
-    the Lease that its annotation `kube-vip.io/leaseName` names. If Services share an address, its holder takes the
-    Leases of all of them. To use this key, set `election` to an election of type `k8s` that has `scope: named`. This
-    key cannot be combined with `formerLease` or `mode: configmap`.
+    the Lease that its annotation `kube-vip.io/leaseName` names. If Services share an address, the holder of that
+    address takes the Leases of all these Services. To use this key, set `election` to an election of type `k8s` that
+    has `scope: named`. This key cannot be combined with `formerLease` or `mode: configmap`.
     """
     follow_local_pods: bool = True
     """If true, the address of a Service with `externalTrafficPolicy: Local` moves to a node that runs one of the
@@ -264,20 +271,22 @@ class K8sSourceConfig(ApiOptions):
         default=None, converter=converters.optional(moved_with_pod), validator=_check_lease
     )
     """Set this key when you migrate from Pods that elect their holder with a Lease to kubevip Pods that use `election`
-    or `group`. It names the Lease of the old Pods, as `NAMESPACE/NAME`. To prevent a split brain, a new Pod holds no
-    address while an old Pod holds that Lease. Once the Lease is free, the new Pods take it and keep it for as long as
-    one of them runs, so that no old Pod can become the holder again. If you set `pools.metallb`, the new Pods wait only
-    for old Pods of kubevip. If kube-vip holds the Lease, they leave the Lease alone and run beside kube-vip.
+    or `group`. This key names the Lease of the old Pods, as `NAMESPACE/NAME`. To prevent a split brain, a new Pod holds
+    no address while an old Pod holds that Lease. Once the Lease is free, the new Pods take it and keep it for as long
+    as one of them runs, so that no old Pod can become the holder again. If you set `pools.metallb`, the new Pods wait
+    only for old Pods of kubevip. If kube-vip holds the Lease, the new Pods leave the Lease alone and run beside
+    kube-vip.
     """
     former_local_leases: bool = False
-    """This key applies to a migration with `formerLease`. Set it to true if the old Pods used a separate Lease for each
-    Service with `externalTrafficPolicy: Local`. The names of those Leases are derived from `formerLease`. The source
-    then needs permissions for all Leases in the namespace of `formerLease`.
+    """This key applies to a migration with `formerLease`. Set this key to true if the old Pods used a separate Lease
+    for each Service with `externalTrafficPolicy: Local`. The names of those Leases are derived from `formerLease`. The
+    source then needs permissions for all Leases in the namespace of `formerLease`.
     """
     drain_when: tuple[NodeState, ...] = ()
     """Makes a node give its addresses to other nodes while its Kubernetes Node is in one of the listed states. A Node
-    is `cordoned` after `kubectl cordon` or `kubectl drain`. It is `excluded` while it has the label
-    `node.kubernetes.io/exclude-from-external-load-balancers`. It cannot be combined with `group` or `mode: configmap`.
+    is `cordoned` after `kubectl cordon` or `kubectl drain`. A Node is `excluded` while it has the label
+    `node.kubernetes.io/exclude-from-external-load-balancers`. This key cannot be combined with `group` or
+    `mode: configmap`.
     """
     last_resort: bool = True
     """Whether a node that `drainWhen` has drained in the state `excluded` still holds an address when no other node can
@@ -287,7 +296,7 @@ class K8sSourceConfig(ApiOptions):
     endpoints: EndpointsFrom = EndpointsFrom.SLICES
     """Where the source finds the endpoints of a Service. `slices` reads EndpointSlices, which need Kubernetes 1.21 or
     later. `endpoints` reads the older Endpoints objects. `auto` reads EndpointSlices, and falls back to Endpoints if
-    the API server refuses them; it needs `mode: services`.
+    the API server refuses to serve EndpointSlices. `auto` needs `mode: services`.
     """
     write_status: bool = True
     """If true, the holder writes the addresses into the status of each Service. kube-proxy serves only the addresses
@@ -297,8 +306,9 @@ class K8sSourceConfig(ApiOptions):
     """If true, the holder writes its node name into each Service's annotation `kube-vip.io/vipHost`, as kube-vip does.
     """
     may_patch: bool = True
-    """Set this to false if kubevip has permission to update the status of Services but not to patch it, as with
-    kube-vip's role. kubevip then reads each Service before it updates the status.
+    """Set this key to false if kubevip's role allows the RBAC verb `update` on the status of Services, but not the verb
+    `patch`. kube-vip's role is an example. With `false`, kubevip reads each Service before updating the Service's
+    status.
     """
     egress: bool = False
     """If true, a Service can use the annotation `kube-vip.io/egress: "true"` to make its address the source address of
@@ -306,18 +316,21 @@ class K8sSourceConfig(ApiOptions):
     needs `mode: services`.
     """
     cluster_networks: tuple[IPv4Network | IPv6Network, ...] = ()
-    """With `egress`: networks inside the cluster, in addition to the `podCIDRs` of the Nodes. Connections to these
-    networks keep their usual source address. If this list is empty and the Nodes have no `podCIDRs`, kubevip assumes
-    10.0.0.0/16.
+    """The networks inside the cluster, in addition to the `podCIDRs` of the Nodes. Connections to these networks keep
+    their usual source address. If this list is empty and the Nodes have no `podCIDRs`, kubevip assumes 10.0.0.0/16.
+    This key applies only with `egress: true`.
     """
     only_service_ports: bool = False
-    """If true, the holder drops traffic to a Service's address unless it is for a port of a Service. A Service can opt
-    out with the annotation `kube-vip.io/ignore-service-security: "true"`. It needs `mode: services`.
+    """If true, the holder drops traffic to a Service's address, except traffic to the ports of that Service. If several
+    Services share the address, the ports of all these Services stay open. A Service can opt out with the annotation
+    `kube-vip.io/ignore-service-security: "true"`, which turns the filter off for the whole address. This key needs
+    `mode: services`.
     """
     reset_unknown: bool = False
     """If true, a new holder resets the TCP connections that clients had open through the previous holder, so that the
     clients reconnect at once. Otherwise kube-proxy may send their packets to a Pod that never answers. The source uses
-    the agent `port-filter` for this. It needs `balance: kube-proxy`. The manifests that kubevip generates turn it on.
+    the agent `port-filter` for this. This key needs `balance: kube-proxy`. The manifests that kubevip generates set
+    this key to true.
     """
     events: bool = True
     """If true, the source reports what happens to a Service or a ConfigMap as Kubernetes Events."""

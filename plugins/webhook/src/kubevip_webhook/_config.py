@@ -33,12 +33,12 @@ def _check_url(_: object, __: object, url: str) -> None:
 class WebhookConfig:
     """The observer `webhook` posts a JSON message to a URL when the state of a group changes on this node.
 
-    Use it to report failovers to a chat such as Slack or Mattermost, or to a service of your own.
+    Use this observer to report failovers to a chat such as Slack or Mattermost, or to a service of your own.
     """
 
     url: Secret = field(validator=_check_url, repr=False)
-    """The URL to post to. It begins with `http://` or `https://`, and cannot contain a user or a password. kubevip's
-    messages show only the host, because the path of a webhook is often a secret.
+    """The URL to post to. The URL begins with `http://` or `https://`, and cannot contain a user or a password.
+    kubevip's messages show only the host, because the path of a webhook is often a secret.
     """
     events: tuple[_EventName, ...] = ("gained", "lost", "unfit", "fit")
     """The events to post. `gained` and `lost` mean that this node has taken or given up a group. `unfit` and `fit` mean
@@ -49,7 +49,7 @@ class WebhookConfig:
     """The names of the groups whose events are posted. The default is all groups."""
     token_file: Path | None = None
     """A file whose first line kubevip sends in the header `Authorization: Bearer ...`. kubevip reads the file again for
-    each request. By default it sends no token.
+    each request. By default kubevip sends no token.
     """
     ca_file: CaFile | None = None
     """A PEM file with the CAs that may sign the certificate of an `https` server. The default is the CAs that this

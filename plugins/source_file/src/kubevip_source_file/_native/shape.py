@@ -73,8 +73,8 @@ class NativeGroup:
     """
     when_unfit: Literal["demote", "withdraw"] = "demote"
     """What happens to a node that fails the group's `healthCheck`. With `demote`, the node gives the group to a fit
-    node, but keeps it if no node is fit. With `withdraw`, the node neither keeps nor takes the group, even if the group
-    is then left without a holder. `withdraw` needs a `healthCheck`.
+    node, but keeps the group if no node is fit. With `withdraw`, the node neither keeps nor takes the group, even if
+    the group is then left without a holder. `withdraw` needs a `healthCheck`.
     """
 
     def __attrs_post_init__(self) -> None:
@@ -126,9 +126,9 @@ class NativeHealthCheck:
     `expectHealthy`.
     """
     expect_healthy: int | None = None
-    """How many nodes pass the check when all is well, 1 or more. Set it to 1 for a check that only the primary of a
-    database passes, so that `kubevip status` does not report the failing check on the replicas as a problem. By default
-    all nodes are expected to pass.
+    """How many nodes pass the check when all is well, 1 or more. Set this key to 1 for a check that only the primary of
+    a database passes, so that `kubevip status` does not report the failing check on the replicas as a problem. By
+    default all nodes are expected to pass.
     """
 
     def __attrs_post_init__(self) -> None:
@@ -159,11 +159,13 @@ class NativeVirtualIP:
     """
 
     name: str = field(validator=object_name)
-    """The name of the virtual IP in `bindTo`, in commands and in the status. It must be unique, and cannot be `all`."""
+    """The name of the virtual IP in `bindTo`, in commands and in the status. The name must be unique, and cannot be
+    `all`.
+    """
     address: IPAddress = field(validator=virtual_address)
-    """The IPv4 or IPv6 address. It must not be the own address of a node in the election's `members`, or a loopback,
-    multicast, reserved or broadcast address. If the interface has no other address in the same subnet, add the prefix
-    length, as in `192.168.0.75/24`. The holder then also gets a route to that subnet.
+    """The IPv4 or IPv6 address. The address must not be the own address of a node in the election's `members`, or a
+    loopback, multicast, reserved or broadcast address. If the interface has no other address in the same subnet, add
+    the prefix length, as in `192.168.0.75/24`. The holder then also gets a route to that subnet.
     """
     interface: str = field(default="auto", validator=interface_name)
     """The network interface that gets the address. `auto` chooses the interface whose subnet contains the address, or
@@ -203,7 +205,7 @@ class NativeBackend:
     """
 
     address: IPAddress | str | None = field(default=None, validator=backend_host)
-    """The IP address or the host name of the backend. It needs `port`."""
+    """The IP address or the host name of the backend. This key needs `port`."""
     url: str | None = None
     """The backend as a URL that begins with `http://` or `https://`, instead of `address`. If the URL has no port,
     kubevip uses `port`, or else 80 or 443. The URL cannot have a user, a password, a query or a fragment. If the URL
@@ -211,13 +213,15 @@ class NativeBackend:
     prefix. The proxy `envoy` refuses a URL with a path.
     """
     members: str | None = None
-    """The name of an election that lists `members`. The address of every member becomes a backend. It needs `port`."""
+    """The name of an election that lists `members`. The address of every member becomes a backend. This key needs
+    `port`.
+    """
     source: str | None = None
     """The name of an entry in `sources` that supplies backends. The source also gives their ports and weights, so this
     key must be the only one in the entry.
     """
     port: Port | None = None
-    """The port of the backend. It is required with `address` and `members`."""
+    """The port of the backend. This key is required in an entry that has `address` or `members`."""
     weight: int = 1
     """The backend's share of new connections relative to the other backends, from 0 to 256. A backend of weight 0 gets
     no new connections.
@@ -226,7 +230,7 @@ class NativeBackend:
     """If true, the backend gets clients only while all backends that are not backups are down."""
     check: bool = True
     """If false, the load balancer's `healthCheck` skips this backend. The status then does not count the backend as
-    down, even when it refuses a client.
+    down, even when the backend refuses a client.
     """
 
     def __attrs_post_init__(self) -> None:
@@ -256,8 +260,8 @@ class NativeLoadBalancer:
     """
 
     name: str = field(validator=free_text)
-    """The name of the load balancer in the status and in the log. It is free text of up to 200 characters, and must be
-    unique.
+    """The name of the load balancer in the status and in the log. The name is free text of up to 200 characters, and
+    must be unique.
     """
     type: str = field(validator=object_name)
     """The protocol to balance, such as `tcp`, `http` or `udp`."""
@@ -265,9 +269,10 @@ class NativeLoadBalancer:
     """The port on which the load balancer listens."""
     bind_to: tuple[str, ...] | str
     """Where the load balancer listens, in one of three forms. With the name of a virtual IP, or a list of such names,
-    it listens on those addresses, and only on the node that holds them. With `all`, it always listens on every address
-    of every node. With an IP address that the nodes have themselves, such as `127.0.0.1`, it always listens on that
-    address; `0.0.0.0` means all IPv4 addresses, and `"::"` all IPv6 addresses.
+    the load balancer listens on those addresses, and only on the node that holds them. With `all`, the load balancer
+    always listens on every address of every node. With an IP address that the nodes have themselves, such as
+    `127.0.0.1`, the load balancer always listens on that address; `0.0.0.0` means all IPv4 addresses, and `"::"` all
+    IPv6 addresses.
     """
     proxy: str | None = None
     """The proxy that carries the traffic, where several support the protocol: for example `nft` for `type: tcp`, or
@@ -275,8 +280,8 @@ class NativeLoadBalancer:
     """
     backends: tuple[NativeBackend, ...] = ()
     """The servers that get the clients. At least one backend is required, with two exceptions. The list may be empty if
-    the `routes` in the proxy's options name their own backends. It may also be empty if the proxy answers all requests
-    itself, with redirects or fixed responses.
+    the `routes` in the proxy's options name their own backends. The list may also be empty if the proxy answers all
+    requests itself, with redirects or fixed responses.
     """
     drain: Duration = field(default=Duration(10.0))
     """How long open connections may continue after you remove their backend or their listener. After an upgrade of
@@ -286,7 +291,7 @@ class NativeLoadBalancer:
     health_check: Mapping[str, object] | None = None
     """How kubevip checks the backends, such as `{type: http, path: /healthz}`. Without a check, the proxies `tcp` and
     `http` skip a backend for 2 seconds after it has failed to accept a connection. The proxies `nft` and `envoy` have a
-    default check instead: every 2 seconds, they test that each TCP backend accepts a connection.
+    default check instead: every 2 seconds, these proxies test that each TCP backend accepts a connection.
     """
 
 
@@ -310,8 +315,8 @@ class NativeFile:
     kube-vip 0.1.
     """
     cluster: str = ""
-    """A name of your choice for the whole installation. It is also the default for `cluster` in each election that
-    lists `members`.
+    """A name of your choice for the whole installation. This name is also the default for `cluster` in each election
+    that lists `members`.
     """
     elections: Sections = _NONE
     """The elections, by name. An election chooses the holder of a group: the node that has the group's virtual IPs."""

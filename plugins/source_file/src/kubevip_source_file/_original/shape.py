@@ -46,13 +46,13 @@ class OriginalBackend:
     port either in the URL or in `port`.
     """
     port: Port | None = None
-    """The port of the backend. It is required unless the backend is given as a URL."""
+    """The port of the backend. This key is required unless the backend is given as a URL."""
     url: str | None = None
     """The backend as a URL, such as `http://192.168.0.81:8080`, instead of `address` and `port`."""
     raw_url: str | None = field(default=None, metadata={"key": "rawURL"})
     """Another name for `url`."""
     parsed_url: object = field(default=None, metadata={"key": "parsedURL"})
-    """kubevip ignores this key. It is accepted because kube-vip printed it in its sample files."""
+    """kubevip ignores this key. The key is accepted because it appears in the sample files that kube-vip printed."""
 
 
 @frozen(kw_only=True)
@@ -68,24 +68,24 @@ class OriginalLoadBalancer:
     """A load balancer listens on a port, and distributes its clients over backends."""
 
     name: str = ""
-    """The name of the load balancer, as free text. It must be unique. The default is `load balancer N`, where N is the
-    position in the list, counted from 1.
+    """The name of the load balancer, as free text. The name must be unique. The default is `load balancer N`, where N
+    is the position in the list, counted from 1.
     """
     type: str
     """The protocol to balance: `tcp`, `http` or `udp`."""
     port: Port
     """The port on which the load balancer listens."""
     bind_to_vip: bool = False
-    """If true, the load balancer listens on the virtual IP, and only on the node that holds it. If false, it always
-    listens on every address of every node.
+    """If true, the load balancer listens on the virtual IP, and only on the node that holds the virtual IP. If false,
+    the load balancer always listens on every address of every node.
     """
     backend_port: int = 0
     """The port of the backends that `addPeersAsBackends` adds. 0 means that no port is given."""
     backends: tuple[Mapping[str, object], ...] = ()
     """The servers that get the clients. At least one is required, unless `addPeersAsBackends` adds the peers."""
     http: Mapping[str, object] | None = None
-    """Options for a load balancer of `type: http`. They are the same as the options of the proxy `http` in the native
-    format. kube-vip does not know this key.
+    """Options for a load balancer of `type: http`. These options are the same as the options of the proxy `http` in the
+    native format. kube-vip does not know this key.
     """
 
 
@@ -98,8 +98,9 @@ class OriginalFile:
     """
 
     vip: IPAddress | None = field(default=None, validator=optional(virtual_address))
-    """The virtual IP, as an IPv4 or IPv6 address. It may have a prefix length, as in `192.168.0.75/24`. In commands and
-    in the status, both the virtual IP and its group are called `vip`. Without this key the file has no virtual IP.
+    """The virtual IP, as an IPv4 or IPv6 address. The address may have a prefix length, as in `192.168.0.75/24`. In
+    commands and in the status, both the virtual IP and its group are called `vip`. Without this key the file has no
+    virtual IP.
     """
     interface: str = field(default="auto", validator=interface_name)
     """The network interface that gets the virtual IP. `auto` chooses the interface whose subnet contains the address,
@@ -117,12 +118,12 @@ class OriginalFile:
     has the address of `localPeer`.
     """
     single_node: bool = False
-    """If true, there is no election, and this machine always holds the virtual IP. It cannot be combined with
+    """If true, there is no election, and this machine always holds the virtual IP. This key cannot be combined with
     `enableLeaderElection`.
     """
     start_as_leader: bool = False
-    """If true, this machine runs for leader before the others when the raft cluster forms. It does not make the machine
-    the leader, and it does not override the state of an existing cluster.
+    """If true, this machine runs for leader before the others when the raft cluster forms. This key does not make the
+    machine the leader, and does not override the state of an existing cluster.
     """
     add_peers_as_backends: bool = False
     """If true, the machines in `localPeer` and `remotePeers` become backends of each load balancer that has a
@@ -136,8 +137,7 @@ class OriginalFile:
     the Lease `kube-system/plunder-lock` instead, so stop that version on all nodes before you start kubevip.
     """
     enable_load_balancer: bool = False
-    """With `enableLeaderElection`, the load balancers run only if this key is true. Otherwise this key has no effect.
-    """
+    """Whether the load balancers run. This key has an effect only with `enableLeaderElection: true`."""
     load_balancers: tuple[Mapping[str, object], ...] = ()
     """The load balancers. Each listens on a port, and distributes its clients over a list of backends."""
     pki: str | None = None
