@@ -52,6 +52,7 @@ def transport_of(body: bytes) -> int:
 def ends_of(body: bytes, *, of_answers: bool = False) -> bytes:
     """Return destination address, source address and both ports, of the original or the reply direction."""
     size = address_size(body)
+    # The source address of the original tuple is at offset 16. The reply tuple follows with the same layout.
     at = 16 + (44 + 2 * size) * of_answers
     ports = at + 20 + 2 * size
     addresses = body[at + 4 + size : at + 4 + 2 * size] + body[at : at + size]

@@ -255,11 +255,11 @@ def _events(received: Iterable[Message]) -> Iterator[AddressEvent | Device]:
 def default_routes(listed: Iterable[Message]) -> Iterator[DefaultRoute]:
     """Decode a list of routes: the default ones of the main table that lead to an interface."""
     for answer in listed:
-        if answer.kind != NEWROUTE or len(answer.body) < 12 or answer.body[1]:  # it has a prefix
+        if answer.kind != NEWROUTE or len(answer.body) < 12 or answer.body[1]:  # a prefix length above 0
             continue
         _, _, _, _, table, _, _, kind, _ = struct.unpack_from("=BBBBBBBBI", answer.body)
         found = attributes_of(answer.body, 12)
-        number = _number(found.get(_RTA_TABLE))  # the header has room for small ones only
+        number = _number(found.get(_RTA_TABLE))  # the header has room only for table numbers below 256
         if kind != _RTN_UNICAST or (table if number is None else number) != _RT_TABLE_MAIN:
             continue
         device = _number(found.get(_RTA_OIF))

@@ -60,6 +60,7 @@ def numbered(encoded: Sequence[bytes], first: int) -> bytes:
     places = list(accumulate(map(len, encoded), initial=0))[:-1]
     data = with_numbers(b"".join(encoded), places, first)
     if places:
+        # The flags are at offset 6 of a message's header.
         (flags,) = _FLAGS.unpack_from(data, places[-1] + 6)
         _FLAGS.pack_into(data, places[-1] + 6, flags | ACK)
     return bytes(data)

@@ -54,11 +54,13 @@ _identities = count(1)  # the kernel needs an ID for each new set in a transacti
 
 
 def _item(kind: int, value: bytes | int) -> bytes:
+    """Encode one item of user data: its type, its length and its value."""
     data = struct.pack("=I", value) if isinstance(value, int) else value
     return bytes((kind, len(data))) + data
 
 
 def _typeof(kind: int, *parts: bytes | int) -> bytes:
+    """Encode an expression of nft(8) as user data: its kind, and its numbered parts."""
     return _item(0, kind) + _item(1, b"".join(_item(place, part) for place, part in enumerate(parts)))
 
 

@@ -42,11 +42,12 @@ def _without_errors(connections: Iterator[list[bytes]]) -> Iterator[list[bytes]]
 
 
 def _list_tracked(addresses: Collection[bytes], *, is_translated: bool) -> Iterator[list[bytes]]:
-    with open(_TRACKED, "rb") as count:  # or the request would load the kernel's modules
+    with open(_TRACKED, "rb") as count:  # check first, because the request would load the conntrack modules
         if not int(count.read()):
             return
     with NetlinkSocket(NETLINK_NETFILTER) as netlink:
         for bodies in netlink.dump(conntrack.request_for_all(is_translated=is_translated)):
+            # The slices are the original destination address, for IPv4 and for IPv6.
             ours = [it for it in bodies if (it[24:28] if it[0] == AF_INET else it[36:52]) in addresses]
             tcp = [it for it in ours if conntrack.transport_of(it) == conntrack.TCP]
             yield [conntrack.ends_of(it) for it in tcp if not conntrack.is_over(it)]

@@ -1,8 +1,12 @@
 """Keeps one nftables table in line with the configuration, for the agents "egress" and "port-filter".
 
 An agent is a background task of the daemon. It writes the whole table at the start and after each change of its
-configuration. Twice a second it renews the table by sending an "order", which is a control packet on `lo` that the
-table's own rules act on. It then checks that no other program has changed the table, and writes it again if one has.
+configuration.
+
+The rules of the `inet` table work only while the set `alive` has its one element, which expires after
+`_rules.ALIVE_SECONDS`. So the table of a killed or hung daemon soon stops affecting traffic. Twice a second the agent
+*renews* that element by sending an "order", which is a control packet on `lo` that the table's own rules act on. The
+agent then checks that no other program has changed the table, and writes the table again if one has.
 """
 
 from __future__ import annotations
@@ -35,7 +39,7 @@ ConfigT = TypeVar("ConfigT")
 
 log = logging.getLogger("kubevip.firewall")
 
-#: How often the table is renewed. One that another program removed or replaced is back after this time.
+#: How often the table is renewed and checked. If another program removes the table, it is back after this time.
 RENEW_SECONDS = 0.5
 
 
@@ -73,8 +77,8 @@ class TableAgent(Generic[ConfigT]):
         self._config = Latest(config)
         self._limiter = CapacityLimiter(1)
         self._sockets: tuple[WriterSocket, OrderSocket] | None = None
-        self._sizes: Sizes = {}
-        self._has_warned = False
+        self._sizes: Sizes = {}  # the number of elements written to each set, to detect changes by other programs
+        self._has_warned = False  # whether the missing kernel module for resets was logged
 
     def reconfigure(self, config: ConfigT) -> bool:
         """Apply a changed configuration."""
@@ -119,6 +123,7 @@ class TableAgent(Generic[ConfigT]):
             return has_table
 
     def _write(self, config: ConfigT) -> bool:
+        """Replace the table in one transaction, or remove it if `config` needs none. Return whether it exists now."""
         changes = self._make(self._table, config)
         if not changes:
             self._remove()
@@ -127,6 +132,7 @@ class TableAgent(Generic[ConfigT]):
             if self._sockets is None:
                 self._sockets = WriterSocket(self._table), OrderSocket(INET)
             netlink, orders = self._sockets
+            # The table's rule acts only on orders that carry this secret, so no other packet can renew the table.
             secret = new_secret()
             orders.use(secret)
             families = sorted({it.family for it in changes})
@@ -146,7 +152,7 @@ class TableAgent(Generic[ConfigT]):
         assert self._sockets is not None
         netlink, orders = self._sockets
         try:
-            orders.order(b"")
+            orders.order(b"")  # the secret is the whole message, so the body is empty
             return netlink.is_intact(lambda: self._sizes)
         except OSError:
             return False

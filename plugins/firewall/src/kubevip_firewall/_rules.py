@@ -69,7 +69,7 @@ _ALIVE = struct.pack("=I", 1)
 
 
 def take_orders(table: str, secret: bytes) -> list[Change]:
-    """Return the chain that renews `alive` at each order."""
+    """Return the changes that add the chain which renews `alive` at each order that carries `secret`."""
     renews = is_order(nft.INET, secret) + nft.constant(1) + sets.change_set(sets.UPDATE, "alive")
     hooked = nft.hook("filter", _NF_INET_LOCAL_OUT, _ORDERS_PRIORITY)
     return nft.add_chain(nft.INET, table, "orders", [renews + nft.verdict(nft.DROP)], hooked)
@@ -187,6 +187,7 @@ def _arp_table(table: str, devices: Mapping[IPv4Address, tuple[str, ...]]) -> li
     for address, names in devices.items():
         by_devices.setdefault(names, []).append(address.packed)
     changes = list["Change"]()
+    # This rule disables the chain in a copy of the table that was saved and loaded again with nft(8).
     rules = [sets.ACCEPT_IN_A_COPY]
     for number, (names, addresses) in enumerate(by_devices.items()):
         changes += _set(table, f"addresses{number}", FAMILIES[4].kind, 4, addresses, family=nft.ARP)

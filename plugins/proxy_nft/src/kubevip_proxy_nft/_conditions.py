@@ -1,4 +1,8 @@
-"""The kernel settings that balancing needs, for `kubevip status` and `kubevip doctor`. Pure."""
+"""Judges the kernel settings that load balancing with NAT needs, for `kubevip status` and `kubevip doctor`. No I/O.
+
+A `Finding` is a fact about this machine. A bad finding also has a consequence and a remedy. A *listener* is one
+balanced port.
+"""
 
 from __future__ import annotations
 

@@ -34,7 +34,7 @@ POLL_SECONDS = 0.2
 #: How often it checks whether a backend that DNS no longer returns still has connections.
 NAMED_SECONDS = 60.0
 
-#: A backend for the next version: its address, its port, and the name that led to it.
+#: A backend, as an upgrade passes it to the next version of kubevip: its address, its port, and its host name.
 Described = tuple[str, int, str | None]
 
 
@@ -65,7 +65,7 @@ class Drainer:
         self._deadlines: dict[End, float] = {}  # when the connections to each draining backend end
         self._spared: set[End] = set()  # backends whose connections are only checked at that time, not ended
         self._may_have_refused = False
-        self._drains_until = -math.inf
+        self._drains_until = -math.inf  # the deadline of `end_all`
         self._has_changed = Event()
 
     def describe(self) -> list[Described]:

@@ -1,4 +1,7 @@
-"""Checks that no local server uses the port of a listener, because the kernel would divert that server's clients."""
+"""Checks that no local server uses the port of a listener, because the kernel would divert that server's clients.
+
+A *listener* is one balanced port, on one virtual IP or on all addresses of this machine.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ _UNUSED = {4: "203.0.113.254", 6: "2001:db8:ffff::ffff"}
 
 
 def refuse_own_server(listener: Listener) -> None:
-    """Refuse a listener of TCP if a server listens on exactly its address. A server on every address is no conflict.
+    """Refuse a TCP listener if a server listens on exactly its address. A server on all addresses is no conflict.
 
     :raises ProxyError: naming the place and the remedy.
     """

@@ -67,7 +67,7 @@ class NftProxy:
         machine: Callable[[], Machine],
         before: Mapping[str, Any],
     ) -> None:
-        self._before = dict(before.get("backends", {}))
+        self._before = dict(before.get("backends", {}))  # by listener key: the backends in use before an upgrade
         self._table = table
         self._closer = closer
         self._pool = pool
@@ -135,7 +135,7 @@ class NftProxy:
             # On an address the kernel needs no socket, so servers of this node keep their ports.
             if listener.address is None and listener.protocol == "udp":
                 reserve_datagrams(listener)
-            elif listener.address is None:  # it does not listen: the kernel refuses clients while there is no backend
+            elif listener.address is None:  # bound but not listening, so clients without a backend are refused
                 stack.callback(close_sockets, await reserve_port(listener))
             async with self._open_listener(listener, report, listens=True) as served:
                 served.relay()

@@ -1,4 +1,4 @@
-"""Which backends new connections get, and why others get none. Pure."""
+"""Chooses the *targets* of a load balancer (the backends that get new connections), and says why others are down."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from kubevip import Backend
 
 
-#: Reads an address that is asked for again and again: of 10,000 backends that is most of the work.
+#: Parses an address, with a cache, because parsing is most of the work for 10,000 backends.
 read_address = lru_cache(maxsize=20_000)(ip_address)
 
 
@@ -29,7 +29,7 @@ def _is_loopback(host: str) -> bool:
 
 
 def without_other_versions(backends: Sequence[Backend], versions: Collection[int]) -> Sequence[Backend]:
-    """Leave out the addresses of a name that are not of `versions` of IP, if it has others that are."""
+    """Leave out a host name's addresses of other IP versions, if the name also has an address of `versions`."""
     usable = {it.host for it in backends if it.host and read_address(it.address).version in versions}
     return [it for it in backends if it.host not in usable or read_address(it.address).version in versions]
 

@@ -1,4 +1,4 @@
-"""The traffic of a listener's backends since it began to listen.
+"""Counts the traffic of each backend of a listener (one balanced port), since the listener began to listen.
 
 The kernel's counters restart when the table is recreated, so this module accumulates them. It does no I/O.
 """
@@ -21,9 +21,9 @@ class TrafficCounter:
 
     def __init__(self) -> None:
         self._counts: Mapping[bytes, Counted] = {}
-        self._read: dict[bytes, tuple[int, int]] = {}
-        self._totals: dict[bytes, tuple[int, int]] = {}
-        self._open: dict[bytes, int] = {}
+        self._read: dict[bytes, tuple[int, int]] = {}  # by backend: connections and bytes at the last reading
+        self._totals: dict[bytes, tuple[int, int]] = {}  # by backend: connections and bytes since the start
+        self._open: dict[bytes, int] = {}  # by backend: the open connections
         self.accepted = 0
         """Connections of all backends, removed backends included."""
         self._forwarded = self._not_forwarded = 0
@@ -55,6 +55,7 @@ class TrafficCounter:
             before = read.get(key, (0, 0))
             total = totals.get(key, (0, 0))
             now = counted.accepted, counted.transferred_bytes
+            # A counter that has gone down was restarted, so its whole value is new.
             more = [new - old if new >= old else new for old, new in zip(before, now, strict=True)]
             self._read[key] = now
             self._totals[key] = (total[0] + more[0], total[1] + more[1])
@@ -66,7 +67,10 @@ class TrafficCounter:
         return True
 
     def _compare(self, forwarded: int, chosen: set[bytes]) -> None:
-        """Update `stuck`. A connection that starts between the two counter reads is counted as forwarded first."""
+        """Update `stuck`, which shows that a firewall or a missing route stops new connections on this machine.
+
+        A connection that starts between the two counter reads is counted as forwarded first.
+        """
         not_forwarded = self.accepted - forwarded
         if forwarded != self._forwarded:
             self.stuck = frozenset()

@@ -4,6 +4,12 @@ The group's task (`group.py`) calls `Campaign.run`. The election plugin then rep
 campaign tells the `AddressMover` to assign or silence the group's addresses. "Guarded work" is any other work that may
 run only while this node leads, such as a plugin's background task.
 
+The *lease* is the election's permission for this node to hold the group until a certain time. It has three forms here:
+
+- The election *releases the lease* when it tells the other nodes that they may take the group over.
+- A `Lease` object has the expiry time. Many groups may share one object, which the election then renews directly.
+- A plugin may copy the expiry time into the kernel, which then silences the addresses even if this process hangs.
+
 A tenure is one uninterrupted period of leadership. All work that depends on a tenure finishes before the election
 releases the lease, whether the tenure ends by cancellation, by expiry, by a lost election or by an error of that work.
 There is one exception: an election that fails raises without releasing, and the core stops the work afterwards.
@@ -89,6 +95,7 @@ class Campaign:
         is_running = True
 
         def report(now: Leadership) -> None:
+            """Take a report from the election. `now` is the current leadership, `Leading` or `Following`."""
             if is_running and (isinstance(now, Following) or accept()):  # a late report starts nothing
                 self._report(now)
 
@@ -134,14 +141,17 @@ class Campaign:
         await self._tenures.while_filled(guarded, test=lambda tenure: tenure.remaining_seconds > 0)
 
     def _report(self, now: Leadership) -> None:
-        """Apply a report of the election: renew the current tenure, or end it and perhaps begin the next tenure."""
+        """Apply a report of the election: renew the current tenure, or end it and perhaps begin the next tenure.
+
+        :param now: the report (not a time), which says whether this node leads now.
+        """
         held = self.tenure.value
         # An expired tenure cannot be renewed, even before its timer fires, because its users have given up by now.
         if isinstance(now, Leading) and held is not None and held.term == now.term and held.remaining_seconds > 0:
             held._set_rank(now.rank, now.is_draining)
-            if now.lease is not held.lease:
+            if now.lease is not held.lease:  # otherwise the election renews the shared `Lease` object itself
                 held._move(now.valid_until)  # renewed, shortened, or (in the past) ended
-                if held.shares_lease:
+                if held.shares_lease:  # the tenure now ends at another time than its shared `Lease`
                     self._set_timer(held)
             return
 
@@ -166,7 +176,7 @@ class Campaign:
         """End the tenure, so that a late renewal starts a new tenure. Guarded work should stop by `valid_until`."""
         held = self.tenure.value
         if held is not None:
-            # Do this first, so that the kernel's lease does not wait until thousands of tasks have been woken.
+            # Do this first, so that the kernel learns the new expiry time before thousands of tasks are woken.
             held._move(min(held.valid_until, valid_until))
             self._put(None)
             self.mover.end(held)

@@ -128,6 +128,7 @@ def _stamps(files: PemFiles) -> list[tuple[int, ...]]:
     within: list[PemFiles] = []
     with suppress(OSError):
         within = list_directory(files[1]) if files[0] == DIRECTORY else []
+    # `files` is a tuple of paths, or a marker (DIRECTORY or PLAIN) and a path.
     return [_stamp(file) for some in (files, *within) for file in some]
 
 

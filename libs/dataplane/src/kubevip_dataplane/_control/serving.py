@@ -81,6 +81,7 @@ class ServedListener:
         self._health = HealthTeller(setup.listener.name, report)
         self._drain_seconds = 0.0 if is_bound else None  # None: the listener's `drain`
         self._reports: dict[int, _Report] = {}  # by the index of the worker
+        # These add up the counters of all workers.
         self._traffic = Sums(add_traffic)
         self._requests = Sums(add_encoded_requests)
         self._route_requests = Sums(add_encoded_requests)
@@ -224,6 +225,7 @@ class ServedListener:
         inherited = self._pool.predecessors.reports(self._listener)
         self._health.name = self._listener.name
         self._health.needs_backends = bool(setup.options.get("needsBackends", True))
+        # `tell` reports to the core. `shortfall` is the share of the routes whose backends have all failed.
         health = self._health.tell(
             backends,
             down,

@@ -120,6 +120,7 @@ class StandbyListener:
         """On standby, report why this node could not serve well, such as crashing workers or an invalid file."""
         failure = self._pool.failure
         outage = self._setup.find_outage()
+        # `shortfall` is the share of the routes whose backends have all failed their checks.
         health = ListenerHealth(
             problem=failure or outage,
             warning=self._setup.find_warning(),

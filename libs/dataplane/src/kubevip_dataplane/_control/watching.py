@@ -4,6 +4,18 @@ A backend with a health check is healthy, unhealthy or unchecked. Only healthy b
 process runs the probes, but the control process keeps the states, so that they survive an edit, a failover, a worker
 crash and an upgrade. A *key* is the text that identifies a backend. The `wire` methods encode backends as JSON for the
 workers.
+
+`BackendWatch` has its backends in four forms. Each form is derived from those above it:
+
+1. Configuration: `_configured` has the backends as they are written, perhaps by host name.
+2. Addresses: `_resolved` has one backend for each address. `_by_key` indexes these backends, `_used` has the keys of
+   those with a weight, and `_checked` has the keys of those that the health check probes.
+3. Results, only for keys in `_checked`: `_answered` has those with a result of the current check, and `_unhealthy` has
+   those whose last result was a failure. After the check has changed, a key can be in `_unhealthy` alone.
+4. Messages: `_encoded` caches the backends for the listener, and `_sent` has those that the checking worker was given.
+
+The pool of workers treats a watch like a listener. It calls `opening` for the message that starts the checks in a
+worker, and `describe` for the state that the next version of kubevip inherits in an upgrade.
 """
 
 from __future__ import annotations
@@ -179,6 +191,7 @@ class BackendWatch:
 
     def opening(self, index: int) -> tuple[Message] | None:
         """Return the message that starts the checks in worker 0."""
+        # The pool asks once for each worker. A listener would add its socket to the tuple; a check has none.
         if index or self._running is None:
             return None
         self._sent = self._wire_checked({})
@@ -201,6 +214,8 @@ class BackendWatch:
         """
         found = {key: self._unhealthy.get(key, "") for key in self._answered}
         closed: Message = {"id": self.name, "address": None, "port": None, "drain": 0.0, "sockets": [], "workers": [0]}
+        # "question" identifies what the check tests, and "found" has its results. The next version reuses the results
+        # only for a check with the same fingerprint. Both names are fixed, because other releases read them.
         return closed | {"question": self._fingerprint, "found": found}
 
     def names(self) -> Iterator[str]:

@@ -107,6 +107,7 @@ def _derive(args: argparse.Namespace, client: Client) -> int:
 
 def _show(args: argparse.Namespace, client: Client) -> int:
     directory = Path(args.directory)
+    # DIR is either the directory of one member, or has a subdirectory for each member.
     is_of_one = any((directory / file).exists() for file in FILES)
     directories = [directory] if is_of_one else sorted(path.parent for path in directory.glob(f"*/{CERTIFICATE_FILE}"))
     if not directories:
@@ -134,6 +135,7 @@ def _lines(keys: Keys) -> Iterator[str]:
 
 
 def _open(args: argparse.Namespace) -> KeyStore:
+    """Return the key store at `--out`. The import is late, because the library `cryptography` is optional."""
     try:
         from kubevip_election_raft._tls.key_store import KeyStore
     except ImportError as error:

@@ -1,6 +1,8 @@
-"""The verbs of `kubevip raft` that show or change the members.
+"""The subcommands of `kubevip raft` that show or change the members of the raft cluster.
 
-`list`, `add`, `remove`, `replace` and `locate` ask any running member. `recover` works on the state of a stopped one.
+`list`, `add`, `remove`, `replace` and `locate` send a request to the running daemon. `recover` rewrites the state file
+of a stopped member after the quorum was lost. It begins a new *epoch*, which is the life of a cluster between two such
+recoveries.
 """
 
 from __future__ import annotations
@@ -73,9 +75,9 @@ def _change(args: argparse.Namespace, client: Client) -> int:
 
 
 def _recover(args: argparse.Namespace, client: Client) -> int:
-    """Begin the next epoch with the state of this machine.
+    """Begin the next epoch from the state file of this machine, with only the members in `--keep`.
 
-    :raises ElectionError: when the daemon runs, the state cannot be used, or it was not confirmed.
+    :raises ElectionError: when the daemon runs, the state cannot be used, or the user did not confirm.
     """
     try:
         client.request("status")

@@ -15,6 +15,10 @@ its name becomes a non-voter, and `quorum` chooses the voters.
 A member is identified by its name and its *disk id*, a random number in its state file. A reinstalled machine has a new
 disk id. In both kinds of cluster, the leader gives it the old member's place if `lost_disks` has proof of the
 reinstallation.
+
+The leader learns about the other members from two kinds of message. An *introduction* opens each connection, and has
+the sender's own record, with its address. A member's *offers* list the groups that it could hold, and say whether it is
+stopping. The `Roster` keeps both. Its `records` are the voters.
 """
 
 from __future__ import annotations
@@ -57,13 +61,14 @@ class MemberChanges:
         self._delays = delays
         self._resign = resign
         self._recorded: tuple[object, ...] = ()  # the input of the last `record_disks`, to skip unchanged input
-        self._review_at = -math.inf
-        self._disk_review_at = -math.inf
+        self._review_at = -math.inf  # when `organize` next considers a change of the voters
+        self._disk_review_at = -math.inf  # when `replace_lost_disk` next looks for a reinstalled machine
         self._admitted_count = -1  # the count of introductions at the last search for applicants
 
     def propose_first_entry(self, now: float) -> None:
         """Begin the term with an entry that updates the members' records, or an empty entry if they are current."""
         records = self._voters_as_heard(now)
+        # `log.members()[0]` is the index of the newest log entry that lists the voters, or 0 if there is none.
         is_first = self._leader.log.members()[0] == 0 and any(it.disk_id for it in records)  # new members need the list
         is_new = is_first or records != self._roster.records
         self._placing.propose(SetMembers(members=records) if is_new else NoOp(), now)
@@ -89,6 +94,7 @@ class MemberChanges:
         if is_removal and name in roster.non_voters:
             return self._remove_non_voter(name, now)
         if is_removal == (name not in roster.members):
+            # `is_so` tells the caller that nothing had to change, which is a success if an earlier answer was lost.
             return evolve(refuse(f"{name} is {'no' if is_removal else 'a'} member already"), is_so=True)
         if is_removal and len(roster.members) == 1:
             return refuse(f"{name} is the last member")
@@ -105,11 +111,13 @@ class MemberChanges:
         leader = self._leader
         longest_promise = max(self._voter.longest_seconds, leader.find_longest_promise(now))
         due = leader.members_since + longest_promise
+        # The second test says that the newest log entry that lists the voters is committed.
         if now >= due and leader.log.members()[0] <= leader.log.commit:
             return 0.0
         return min(max(due - now, leader.timing.ask_seconds), longest_promise)
 
     def _remove_voter(self, name: str, now: float, *, stays: bool) -> MembersResponse:
+        """Take the next step to remove a voter: this leader resigns, the voter's groups move, or the list changes."""
         if name == self._roster.process.name:
             self._resign("gives its vote to another member" if stays else "is removed", now)
             return refuse("another member has to lead first", self._leader.timing.promise_seconds)
@@ -122,12 +130,13 @@ class MemberChanges:
         return self._set_voters(name, SetMembers(members=members, guests=guests), now)
 
     def _add_voter(self, member: MemberRecord, now: float) -> MembersResponse:
+        """Add a new voter, or promote a non-voter once its log has caught up."""
         name = member.name
         leader = self._leader
         roster = self._roster
         non_voter = roster.non_voters.get(name)
         # The quorum may need the new voter at once, and without a current log it might never learn that it votes
-        # (4.2.1).
+        # (Raft thesis 4.2.1).
         if non_voter is not None and not (leader.has_just_answered(name, now) and leader.followers[name].has_caught_up):
             leader.ask_again(name)
             why = "has to catch up first" if leader.has_just_answered(name, now) else "does not answer"
@@ -187,14 +196,20 @@ class MemberChanges:
     # Disks and addresses
 
     def record_disks(self, now: float) -> None:
-        """Record a member's disk id when the member is first heard from, and its address when it has moved."""
+        """Write the disk ids and addresses that members have reported into the log, where the log differs.
+
+        A disk id is recorded when the member is first heard from, and an address when the member has moved. The method
+        returns early if none of its inputs has changed since the last complete run.
+        """
         roster = self._roster
         peers = self._roster.peers
         log = self._leader.log
         since = now - self._leader.timing.promise_seconds
         long_since = now - NON_VOTER_SILENCE_SECONDS
+        # For each other member: its process if it was heard recently, or else None.
         heard = [peers[name].process if peers[name].heard_at >= since else None for name in roster.other_voters]
         heard += [peers[name].process if peers[name].heard_at >= long_since else None for name in roster.non_voters]
+        # A new address counts only after it has been stable for a while. `have_stayed` turns true at that time.
         facts = (roster.records, roster.introductions.count, roster.introductions.have_stayed(now), heard)
         if facts == self._recorded:  # nothing has changed
             return
@@ -202,7 +217,7 @@ class MemberChanges:
         if changed:
             self._placing.propose(SetGuests(guests=changed), now)
         if self._leader.members_since == math.inf or log.members()[0] > log.commit:
-            return  # one change at a time
+            return  # one change at a time: this leader does not know yet that the newest voters are committed
         self._recorded = facts
         records = self._voters_as_heard(now)
         if records != roster.records:
@@ -241,6 +256,7 @@ class MemberChanges:
             if process is not None and record.disk_id == 0:
                 record = evolve(record, disk_id=process.disk_id)
             is_there = peer is None or now - peer.heard_at <= self._leader.timing.promise_seconds
+            # `located` copies what the member says about itself, such as its address, into the record.
             records.append(roster.introductions.located(record, process, now) if is_there else record)
         return tuple(records)
 
@@ -261,7 +277,7 @@ class MemberChanges:
     def organize(self, now: float) -> None:
         """Admit machines that ask to join, and make the next change of the voters. This may end the leadership."""
         roster = self._roster
-        if not roster.max_voters:
+        if not roster.max_voters:  # the configuration lists the members
             return
         if roster.introductions.count != self._admitted_count:
             self._admitted_count = roster.introductions.count
@@ -280,6 +296,7 @@ class MemberChanges:
     def passes_vote(self, name: str, now: float) -> bool:
         """Return whether the voter `name` is stopping, and must first transfer its vote to preserve the quorum."""
         roster = self._roster
+        # A member announces in its offers that it is stopping (`is_leaving`).
         offers = roster.offers if name == roster.process.name else roster.peers[name].offers
         if not roster.max_voters or offers is None or not offers.is_leaving:
             return False

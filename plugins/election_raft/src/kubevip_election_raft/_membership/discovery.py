@@ -1,4 +1,9 @@
-"""Determines where a machine looks for its cluster: from the configuration, or from the group file of an agent."""
+"""Determines where a machine looks for its raft cluster, if its configuration lists no members.
+
+The addresses come from the key `join`, or from the *group file*. In Kubernetes, the agent (background task) `k8s-group`
+writes that file from the API server's data. The file also names the *epoch*, which changes each time the cluster is
+recovered from a lost quorum.
+"""
 
 from __future__ import annotations
 
@@ -41,12 +46,12 @@ class Discovery:
     """In a Kubernetes cluster, the file that all this was read from."""
 
     def endpoints(self, port: int) -> list[Endpoint]:
-        """Return where members are asked that listen on `port`."""
+        """Return the endpoints at which to ask for members, which listen on `port`."""
         return [Endpoint(address=address, port=port) for address in self.at]
 
 
 async def await_discovery(config: RaftConfig, host: Host) -> Discovery | None:
-    """Return how to find the cluster; a file that is not there yet is awaited for some time.
+    """Return how to find the cluster. Wait up to FILE_SECONDS for a group file that does not exist yet.
 
     :raises AwaitedFileError: when the file does not come.
     :raises ElectionError: as `discovery_of`.

@@ -1,6 +1,8 @@
-"""Facts that need no agreement, which members send each other in their pings.
+"""Facts that need no agreement, which raft members send each other in their pings (keep-alive messages).
 
-These are the groups that a member could not take over, and the backends that an operator has drained.
+These are the groups of virtual IPs that a member is *unfit* for, so that it could not take them over, and the backends
+that an operator has drained. From the first, a holder learns which of its groups have no *spare*: another member that
+could take over right now. A member's *offers* have its fitness for each group, where 0 means unfit.
 """
 
 from __future__ import annotations
@@ -49,8 +51,8 @@ class Gossip:
     def find_groups_without_spare(self, silent: Collection[str]) -> list[str] | None:
         """Return the groups held here that no other member is known to be able to take over.
 
-        Returns None where nobody is meant to take over, and where only another non-voter could: non-voters do not speak
-        with one another.
+        Returns None if no other member may hold a group. Also returns None if the answer depends on another non-voter,
+        because non-voters have no connections to each other.
 
         :param silent: the members that do not answer.
         """
@@ -66,6 +68,7 @@ class Gossip:
         ]
         able = [unfit for unfit in reported if ALL_GROUPS not in unfit]
         held = node.state.holdings.keys()
+        # A group has no spare if every member that can take over anything is unfit for that group.
         without_spare = sorted(held & frozenset[str].intersection(*able) if able else held)
         knows_all = all(name in node.roster.peers for name in others)
         return without_spare if knows_all or not without_spare else None

@@ -75,7 +75,7 @@ class KeyRotation:
     """A member that has a new certificate, but uses the `previous` one until all members have new certificates."""
 
     def __init__(self, config: RaftConfig, name: str, new: OwnKeys, directory: Path) -> None:
-        """Read both sets of keys; each trusts the other's CA, too. May block.
+        """Load the new and the previous certificates, and let both trust both CAs. May block.
 
         :raises KeysError: when one of them cannot be used.
         """
@@ -122,7 +122,7 @@ class KeyRotation:
         raise AnotherKeyError("the other members have the new key, too: this member restarts with it")
 
     async def decide(self, survey: Survey) -> bool:
-        """Record whether the state is carried over, if the survey settles that. Return whether it does."""
+        """Return whether the survey ends the rotation. If so, record on disk whether the raft state is kept."""
         if survey.is_replaced:
             await to_thread.run_sync(shutil.rmtree, self._directory)
         elif survey.has_moved or not survey.lacking:
@@ -161,14 +161,14 @@ def _resume(
         rotation = KeyRotation(config, host.node_name, keys, directory)
         storage = Storage(host.state_dir / "raft", cluster=rotation.previous.cluster, member=host.node_name)
         saved = storage.load(read_only=True)
-    except (KeysError, StorageError):  # they are of another name, or the state is of another cluster
+    except (KeysError, StorageError):  # certificates for another name, or state of another cluster
         return None, ()
     state = saved.snapshot.state.after(saved.entries)
     return rotation, (*state.members, *state.guests)
 
 
 def _finish(host: Host, keys: OwnKeys, previous: Path) -> None:
-    """Give the state the name of the new keys if that was decided, and delete the previous keys. May block."""
+    """Move the state to the new key's cluster if CARRY_OVER says so, and delete the previous keys. May block."""
     directory = host.state_dir / "raft"
     if (previous / CARRY_OVER).exists() and (cluster := owner_of(directory)[0]) != keys.cluster:
         storage = Storage(directory, cluster=keys.cluster, member=host.node_name)

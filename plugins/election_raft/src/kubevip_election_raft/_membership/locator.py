@@ -1,4 +1,4 @@
-"""Finds members whose addresses have changed, in a self-organizing cluster.
+"""Finds raft members whose addresses have changed, in a cluster whose configuration lists no members.
 
 The leader writes a member's new address into the log, but without a quorum there is no leader. So a member also tries
 the address that a peer has reported itself, and the addresses that other members know for it.
@@ -27,7 +27,10 @@ SEARCH_SECONDS = 3.0
 
 
 class Locator:
-    """Gives the transport further addresses at which to try peers. `virtual_ip` is no address of any one member."""
+    """Gives the transport further addresses at which to try peers.
+
+    :param virtual_ip: never recorded as a peer's address, because it moves from member to member.
+    """
 
     def __init__(
         self, node: Node, transport: Transport, identity: Identity, keyring: Keyring, virtual_ip: IPAddress | None
@@ -62,6 +65,7 @@ class Locator:
                 await self._ask([endpoint for endpoint in endpoints if endpoint != self._identity.own])
 
     async def _ask(self, endpoints: Sequence[Endpoint]) -> str | NoCluster:
+        """Ask at `endpoints` for a member, and record the addresses in its answer. Return the member's name."""
         found = await look_up_all(endpoints, self._identity, self._keyring)
         if isinstance(found, NoCluster):
             return found

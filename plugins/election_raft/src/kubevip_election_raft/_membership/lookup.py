@@ -1,4 +1,8 @@
-"""Asks at an address, usually the virtual IP, which cluster is there. For a machine that knows no member yet."""
+"""Asks at one address, usually the virtual IP, which raft cluster is there. For a machine that knows no member yet.
+
+The machine sends a `Hello` that names no receiver. A member answers with a `Welcome`, whose *introduction* lists the
+members. The *epoch* in the answer changes each time the cluster is recovered from a lost quorum.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,7 @@ from kubevip_election_raft._wire.greeting import ANYBODY
 from kubevip_election_raft._wire.identity import Identity
 from kubevip_election_raft._wire.tcp.sockets import Endpoint, connect, new_connection
 
-#: How long the holder may take to answer. One that is not there does not answer at all.
+#: How long to wait for an answer. If no machine has the address, no answer comes at all.
 ANSWER_SECONDS = 0.5
 
 
@@ -42,7 +46,7 @@ class NoCluster:
 async def look_up(at: Endpoint, identity: Identity, keyring: Keyring) -> FoundCluster | NoCluster:
     """Return the cluster whose member answers at `at`; takes ANSWER_SECONDS at most.
 
-    :param identity: of this machine, which has to prove its name, as the member that answers does.
+    :param identity: this machine's identity. Both sides prove their names with their certificates.
     """
     why = "no answer"
     with move_on_after(ANSWER_SECONDS):

@@ -8,9 +8,10 @@ from kubevip import IPAddress, Machine
 def own_address(machine: Machine, near: IPAddress, before: str = "") -> IPAddress | None:
     """Return the machine's own address on the network of the virtual IP `near`; None while it has none.
 
-    :param before: the one that it had before, which stays as long as it is there.
+    :param before: the address that was chosen before. It is preferred for as long as the machine has it.
     """
     interface = machine.interface(machine.device_for(near))
+    # A /32 or /128 is skipped, because virtual IPs are assigned in that form.
     found = [
         each
         for each in (interface.addresses if interface is not None else ())

@@ -1,4 +1,8 @@
-"""Finds a member's certificates: in a directory that an operator has filled, or derived from a shared key."""
+"""Finds a member's certificates: in a directory that an operator has filled, or derived from a shared key.
+
+A *shared key* is a private key that all machines of the cluster have, such as that of the Kubernetes CA (the setting
+`caKey`). Each machine derives the same CA from it, and issues its own certificate.
+"""
 
 from __future__ import annotations
 
@@ -52,7 +56,7 @@ class OwnKeys:
     cluster: str
     shared: SharedKey | None = None
     directory: Path | None = None
-    """Their directory, in a cluster that finds its members itself."""
+    """The directory of the certificates. Set only if the configuration lists no members."""
 
 
 @frozen(kw_only=True)
@@ -81,7 +85,7 @@ class SharedKey:
             try:
                 now = await to_thread.run_sync(SharedKey.read, self.path, limiter=limiter)
             except OSError:
-                continue  # it is being replaced, or this machine leaves its cluster
+                continue  # the file is being replaced, or this machine is leaving its cluster
             if now != self:
                 raise AnotherKeyError(f"{self.path} has another key now: this member joins the cluster of that key")
 
@@ -170,7 +174,7 @@ def _read_origin(directory: Path) -> Mapping[str, object]:
 
 
 def cluster_of(config: RaftConfig, directory: Path) -> str:
-    """Return the name of the cluster, with that of the authority if a shared key made the keys in `directory`."""
+    """Return the cluster's name, followed by the CA's name if the certificates in `directory` are derived."""
     made_by = _read_origin(directory)
     return f"{config.cluster} {made_by['authority']}" if "authority" in made_by else config.cluster
 

@@ -18,7 +18,8 @@ RETRY_SECONDS = 0.2
 async def watch_quorum(driver: Driver, rejoin: Rejoin, changed: Callable[[], None], clock: Callable[[], float]) -> None:
     """Test until cancelled.
 
-    :param changed: called when this member has become a spare for the others, or is none any more.
+    :param changed: called when a quorum starts or stops answering, which decides whether this member could take
+        over from another member.
     """
     node = driver.node
     was_ready = False

@@ -11,6 +11,9 @@ have lost their disks (see `lost_disks`). A self-organizing cluster has two more
 In Kubernetes the API server's record of the epoch usually prevents both cases. They can still occur there while the
 record names no voters, and when an earlier release runs or has run on the first node. Both clusters are then in the
 same epoch, so only these checks can end the obsolete one.
+
+An *epoch* is the life of a cluster between two recoveries from a lost quorum. A *disk id* is a random number in a
+member's state file; the log has 0 while it is unknown. An *introduction* is a peer's list of the members that it knows.
 """
 
 from __future__ import annotations
@@ -47,6 +50,7 @@ def is_obsolete(own: Process, introduction: Introduction) -> bool:
     """Return whether `introduction` describes a cluster whose quorum needs a disk that `own` has lost."""
     if not any(record.name == own.name and record.disk_id not in (0, own.disk_id) for record in introduction.members):
         return False
+    # The second test says that the other voters are no majority without `own`.
     return introduction.has_state and len(introduction.members) - 1 <= len(introduction.members) // 2
 
 

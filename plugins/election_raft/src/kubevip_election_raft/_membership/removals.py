@@ -1,4 +1,4 @@
-"""Removes absent non-voters from a self-organizing cluster. Runs on the leader.
+"""Removes absent non-voting members from a cluster whose configuration lists no members. Runs on the leader.
 
 Every voter keeps trying to connect to an absent non-voter. So the leader removes it after an hour, or within seconds if
 Kubernetes has deleted its Node. The machine can join again later.
@@ -38,7 +38,8 @@ class Absences:
     def find_overdue_non_voters(self, heard_at: Mapping[str, float], now: float) -> list[str]:
         """Return the non-voters that have been away for too long.
 
-        :param heard_at: when each non-voter was heard last; minus infinity for never, which says nothing of how long.
+        :param heard_at: when each non-voter was last heard; minus infinity for never. That value gives no duration,
+            so every absence is counted from the first call that notices it.
         """
         away = [name for name, at in heard_at.items() if now - at > SILENCE_SECONDS]
         self._since = {name: self._since.get(name, now) for name in away}
@@ -46,9 +47,9 @@ class Absences:
 
 
 def find_deleted(node: Node, now: float) -> list[str]:
-    """Return the non-voters of a leader that are deleted and silent.
+    """Return the non-voters whose Kubernetes Node is deleted, and that no longer answer the leader `node`.
 
-    One that still runs would only ask to come back.
+    A non-voter that still runs is kept, because it would only ask to join again.
     """
     since = now - NON_VOTER_SILENCE_SECONDS
     deleted = node.roster.cluster.deleted

@@ -45,8 +45,8 @@ logger = logging.getLogger("kubevip.raft")
 #: The size of the number that a member draws when its state file is made; large enough that no two are alike.
 DISK_ID_BITS = 48
 
-#: By state directory, how often this process has opened a member. Each opening gets its own incarnation, because peers
-#: would otherwise compare its rounds and versions with the higher ones of the previous opening.
+#: By state directory, how often this process has opened (started) a member. Each opening gets its own incarnation,
+#: because peers would otherwise compare its sequence numbers with the higher numbers of the previous opening.
 _openings: Counter[Path] = Counter()
 
 
@@ -61,9 +61,9 @@ class StartState:
 
 
 def own_member(config: RaftConfig, name: str) -> MemberRecord | None:
-    """Return this machine as the configuration lists it; None where it lists nobody.
+    """Return this machine's record from the configuration; None if the configuration lists no members.
 
-    :raises RefusedError: when it lists others only.
+    :raises RefusedError: when the configuration lists members, but not this machine.
     """
     if not config.members:
         return None
@@ -87,20 +87,23 @@ async def begin(
 ) -> StartState:
     """Read the state of this machine, which has locked its `storage`, and find its cluster.
 
-    :param before: the process of the previous version of kubevip, to continue as the same one.
-
+    :param before: after an upgrade without downtime, this member's identity in the previous version of kubevip. The
+        member keeps that incarnation, so its peers see no restart.
     :raises NoAddressError: when it has no address for others yet.
     :raises NoClusterError: when its cluster is to be found, and nobody answers yet.
     :raises ElectionError: when its state cannot be used.
     """
     group_file = discovery.group_file if discovery is not None else None
-    if keys.cluster != config.cluster:  # else an operator named it, and decides about the state
+    # The names differ if the certificates are derived from a shared key, because the cluster's name then includes the
+    # derived CA. A state file of another cluster or node name is then moved to `state.old`. If the names are equal, an
+    # operator has chosen the name, and also decides what happens to such a file.
+    if keys.cluster != config.cluster:
         await to_thread.run_sync(storage.set_aside_of_others)
     saved = await to_thread.run_sync(storage.open)
     if group_file is not None:
         saved = await to_thread.run_sync(_set_aside_if_outdated, storage, saved, group_file)
     disk_id = saved.hard_state.disk_id or rng.getrandbits(DISK_ID_BITS) or 1
-    if not saved.hard_state.disk_id:  # on the disk before any peer learns it
+    if not saved.hard_state.disk_id:  # save a new disk id before any peer learns it
         saved = await _save(storage, saved, evolve(saved.hard_state, disk_id=disk_id))
     own = own_member(config, host.node_name) if discovery is None else _find_own_record(config, host, discovery, saved)
     assert own is not None  # `open_instance` has checked that
@@ -133,9 +136,9 @@ async def begin(
 
 
 def _find_own_record(config: RaftConfig, host: Host, discovery: Discovery, saved: Saved) -> MemberRecord:
-    """Return this machine, which no configuration lists.
+    """Return the member record of this machine, in a cluster whose configuration lists no members.
 
-    :raises NoAddressError: when it has no address on the network of the virtual IP yet.
+    :raises NoAddressError: when the machine has no address on the network of the virtual IP yet.
     """
     before = next((record.address for record in members_of(saved) if record.name == host.node_name), "")
     address = discovery.address or own_address(host.machine(), discovery.at[0], before)
@@ -173,7 +176,14 @@ async def _save(storage: Storage, saved: Saved, hard_state: HardState) -> Saved:
 
 
 def _next_incarnation(host: Host, before: Process | None) -> int:
-    """Return the number that distinguishes this run from every other that this process, or one before, opened."""
+    """Return the incarnation of the member that is being opened, and count the opening.
+
+    The result is `host.incarnation * OPENINGS_PER_PROCESS`, plus the number of earlier openings in this process. So it
+    grows with each new process, and with each opening inside one process.
+
+    An upgrade keeps the process and `host.incarnation`, but the new version starts with an empty `_openings`. The count
+    is then taken from the remainder of `before.incarnation`, so the member gets the same incarnation again.
+    """
     opened = _openings[host.state_dir] if before is None else before.incarnation % OPENINGS_PER_PROCESS
     _openings[host.state_dir] = opened + 1
     return host.incarnation * OPENINGS_PER_PROCESS + opened

@@ -1,4 +1,8 @@
-"""Describes a member on this machine, for `kubevip check` and `kubevip plan`."""
+"""Describes a member on this machine, for `kubevip check` and `kubevip plan`.
+
+An `Outlook` has the facts about this machine. The resulting `Description` has lines of text, configuration problems,
+and *openings*: the ports that a firewall must let through. A *witness* is a member that votes, but holds no address.
+"""
 
 from __future__ import annotations
 
@@ -13,12 +17,12 @@ from kubevip_election_raft._membership.own_keys import explain_missing_certifica
 from kubevip_election_raft._tls.keys import HiddenKeysError, KeysError, load_keys
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
 
-#: A graceful hand-over, as the lab measures it at most.
+#: The longest outage of a graceful stop that the lab measures.
 STOP_MS = 15
 
 
 def describe(config: RaftConfig, outlook: Outlook) -> Description:
-    """Report how the member votes, listens and how long clients wait; each problem names its place in the section."""
+    """Report the member's quorum, its port and the expected outages. Each problem names its configuration key."""
     if config.join is not None:
         return _describe_search(config, config.join, outlook)
     if config.group_file is not None:
@@ -86,6 +90,7 @@ def _describe_search(config: RaftConfig, join: IPAddress, outlook: Outlook) -> D
 
 
 def _outages(config: RaftConfig) -> str:
+    """Return the line that says how long clients wait after a graceful stop, and after the loss of a node."""
     timing = config.time_spans
     soonest = timing.promise_seconds - timing.jitter_seconds / 2
     latest = timing.promise_seconds + timing.rank_seconds + timing.jitter_seconds + 0.010
@@ -130,6 +135,7 @@ def _difference(config: RaftConfig, own: MemberConfig, outlook: Outlook) -> str:
 
 
 def _round(seconds: float) -> int:
+    """Convert seconds to milliseconds, rounded to a multiple of ten."""
     return round(seconds * 100) * 10
 
 

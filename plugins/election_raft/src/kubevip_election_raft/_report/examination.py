@@ -1,4 +1,8 @@
-"""Examines a member's prerequisites for `kubevip doctor`: its disk, its timers, its port, and the other members."""
+"""Examines a member's prerequisites for `kubevip doctor`: its disk, its timers, its port, and the other members.
+
+An `Outlook` has the facts about this machine, and the daemon's status if a daemon runs. A `Finding` is one line of the
+doctor's report; a bad finding also has a consequence and a remedy.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +30,7 @@ from kubevip_election_raft._machine.calibration import (
 from kubevip_election_raft._report.missing_members import count_heard
 from kubevip_election_raft._wire.tcp.sockets import Endpoint, connect, listening, new_connection
 
-#: So often a block is written and synced; the slowest counts.
+#: The disk test writes and syncs this many blocks, and reports the slowest sync.
 SYNCS = 10
 BLOCK_BYTES = 4096
 
@@ -41,7 +45,7 @@ async def examine(config: RaftConfig, outlook: Outlook) -> Sequence[Finding]:
     if priority:
         is_real_time = _has_real_time(priority, outlook)
         timing = timing if is_real_time else timing_without_real_time(config)
-        if is_real_time or outlook.status is not None or os.geteuid() == 0:  # a unit may grant a user more than a shell
+        if is_real_time or outlook.status is not None or os.geteuid() == 0:  # systemd may allow what this shell may not
             findings.append(_scheduling(config, is_real_time=is_real_time))
     late = await best_of(measure_late_seconds, lambda seconds: seconds <= timing.slack_seconds / 2)
     findings = [await _disk(timing, outlook), _timers(timing, late), *findings]
@@ -104,7 +108,7 @@ async def _disk(timing: Timing, outlook: Outlook) -> Finding:
 
 
 def _sync_seconds(directory: Path) -> float:
-    """Return how long it takes at most to save a block there; leaves nothing behind."""
+    """Return the longest time that writing and syncing a block in `directory` took. Leaves no file behind."""
     slowest = 0.0
     with tempfile.TemporaryFile(dir=directory) as file:
         for number in range(SYNCS):

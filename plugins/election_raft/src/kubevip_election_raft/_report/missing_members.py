@@ -9,7 +9,7 @@ from anyio import sleep
 
 logger = logging.getLogger("kubevip.raft")
 
-#: A member that was silent for this long is missing: a restart takes less.
+#: A member counts as missing after this much silence, which is longer than a restart takes.
 MISSING_SECONDS = 3.0
 
 

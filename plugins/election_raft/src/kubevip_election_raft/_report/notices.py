@@ -53,6 +53,7 @@ class Notices:
         self._member_count = len(node.records)
         if now < self._quiet_until:
             return
+        # The inputs of the notices. While they stay the same, the texts are not built again.
         sources = (
             node.roster.introductions.count,
             id(node.records),
@@ -66,12 +67,12 @@ class Notices:
             return
         self._last_sources = sources
         lines = [*describe_lease_failures(node)]
-        if not self._finds_itself:  # else a node waits only for a moment, and there is no list to compare with
+        if not self._finds_itself:  # otherwise the leader admits new nodes, and no list is configured
             lines += [describe_wait(node, own), describe_configuration(node), *describe_others(node, now)]
             if node.lost_disks.cost_quorum:  # absent members are logged elsewhere, and may just be starting
                 lines.append(describe_lost_quorum(node, now))
         notices = frozenset(filter(None, lines))
-        # Once, although its figures change. Overload is expected during a stop.
+        # Log an overload only once, although its figures change. During a stop it is expected, and not logged.
         if node.overload.is_active and not (self._is_overloaded or node.roster.offers.is_leaving):
             self._is_overloaded = True
             logger.warning("%s", describe_overload(node))

@@ -1,4 +1,9 @@
-"""Tells the operator what to do about lost disks, a lost quorum, and a member that gets no lease."""
+"""Tells the operator what to do about lost disks, a lost quorum, and a member that gets no lease.
+
+A member has *lost its disk* if it comes back under its old name with a new state file, as after a reinstallation. Such
+a machine no longer counts as that voter. `lost_disks.cost_quorum` says that too few voters are left for a quorum. A
+*notice* is a message for `kubevip status` and the log.
+"""
 
 from __future__ import annotations
 

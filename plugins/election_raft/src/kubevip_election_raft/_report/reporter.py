@@ -1,4 +1,8 @@
-"""Answers the election's questions about the cluster: its status, why no holder is known, and what would help."""
+"""Answers the election's questions about the cluster: its status, why no holder is known, and what would help.
+
+The *holder* is the member that answers for a group of virtual IPs. A *promise* is a short lease from a voter to the
+holder; after the loss of a holder, the failover waits until its promises have expired.
+"""
 
 from __future__ import annotations
 
@@ -83,7 +87,8 @@ class ClusterReporter:
     def _list_notes(self, find_unfenced_seconds: Callable[[], float]) -> list[str]:
         """Say if a failover from this node is slower than usual, because the node is slow to withdraw its addresses.
 
-        This is no warning: the core reports if the kernel cannot enforce leases, and a command `after` is no fault.
+        This is a note and not a warning. The core already warns if the kernel cannot enforce leases, and a configured
+        command `after` is not a fault.
         """
         asked = self._node.leases.holder.promise_seconds
         usual = self._node.leases.holding_timing.promise_seconds

@@ -35,7 +35,7 @@ def describe_members(
 ) -> dict[str, object]:
     """Return leader, term, quorum ("2/3": voters that answer, of all) and a row for each member.
 
-    `epoch` is how often the cluster was recovered.
+    `epoch` is how often the cluster was recovered from a lost quorum.
 
     :param digest: the digest of this member's configuration.
     """
@@ -131,7 +131,7 @@ def _describe_move(node: Node, own: Endpoint) -> str:
 def _describe_non_voter(
     node: Node, transport: Transport, name: str, endpoints: Mapping[str, Endpoint], now: float
 ) -> dict[str, object]:
-    """Return the row of a member that does not vote; non-voters do not speak with one another."""
+    """Return the row of a non-voter. Non-voters have no connections to each other, so the row may lack timings."""
     row: dict[str, object] = {"name": name, "address": str(endpoints[name]), "is_witness": False, "state": "guest"}
     if name not in transport.links:
         return row | {"heard_ms": None, "rtt_ms": None, "version": __version__ if name == node.process.name else ""}

@@ -64,7 +64,7 @@ class PlainChannel:
         """
         if data and not self._has_heard:
             self._has_heard = True
-            if data[0] in (_TLS_HANDSHAKE, _TLS_ALERT):  # a frame begins with 0: its length is below 2^24
+            if data[0] in (_TLS_HANDSHAKE, _TLS_ALERT):  # a plain message starts with 0, the top byte of its length
                 raise ChannelError("it has keys, and this member was told to do without")
         return data
 
@@ -75,7 +75,7 @@ class TlsChannel:
     def __init__(self, context: ssl.SSLContext, *, is_server: bool) -> None:
         """Begin a handshake.
 
-        :param context: of that side, from `Keys`: it wants a certificate of the other one.
+        :param context: the server or client context from `Keys`. It requires a certificate from the other side.
         """
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
@@ -133,10 +133,10 @@ class TlsChannel:
         self._incoming.write(data)
         opened = b""
         try:
-            while self._incoming.pending or self._tls.pending():  # or else it would raise, at each heartbeat
+            while self._incoming.pending or self._tls.pending():  # avoids an exception at each heartbeat
                 more = self._tls.read(_RECORD_BYTES)
                 if not more:
-                    raise ChannelError("it ended the connection")  # an end reads as no bytes, forever
+                    raise ChannelError("it ended the connection")  # after the end, every read is empty
                 opened += more
         except ssl.SSLWantReadError:
             pass
@@ -183,7 +183,7 @@ _OTHER_PROTOCOLS = (
 )
 
 
-#: OpenSSL's name for each problem, and its meaning here. ALERT: the other side says so of this one.
+#: OpenSSL's name for each problem, and its meaning here. An ALERT is the other side's complaint about this side.
 _PROBLEMS = {
     "SSLV3_ALERT_UNSUPPORTED_CERTIFICATE": "this member's certificate is not one for both sides of a connection",
     "SSLV3_ALERT_CERTIFICATE_EXPIRED": "this member's certificate has expired",

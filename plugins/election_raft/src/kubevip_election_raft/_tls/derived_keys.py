@@ -27,7 +27,7 @@ from kubevip_election_raft._tls.keys import CA_FILE, CERTIFICATE_FILE, FILES, KE
 #: An input of the derivation. Never change it or `_secret_of`: members that differ in either do not trust each other.
 PURPOSE = b"kubevip raft authority 1"
 
-#: The order of the group of P-256 (SEC 2, 2.4.2): private keys are 1 to this, less one.
+#: The order of the group of P-256 (SEC 2, 2.4.2): a private key is a number from 1 to P256_ORDER - 1.
 P256_ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
 
 #: 64 bits more than the order has, so that no private key is likelier than another (FIPS 186-5 A.2.1).
@@ -50,7 +50,7 @@ def derive_authority(shared: bytes) -> tuple[str, Issued]:
 def write_keys(shared: Path, name: str, directory: Path) -> None:
     """Write the certificate files of the member `name` into `directory`, and then a record of the shared key.
 
-    Keys that another shared key made there are kept as the previous ones: the group may still speak with those.
+    Certificates from another shared key are copied to PREVIOUS first, because the cluster may still be using them.
 
     :raises KeysError: as `derive_authority`.
     :raises OSError: when a file cannot be read or written.
@@ -68,7 +68,7 @@ def write_keys(shared: Path, name: str, directory: Path) -> None:
 
 
 def _keep_previous(directory: Path, authority_name: str) -> None:
-    """Copy the keys of another authority into PREVIOUS, unless that has older ones, which are still in use."""
+    """Copy the certificates of another CA into PREVIOUS, unless it has older certificates that are still in use."""
     try:
         is_other = json.loads((directory / MADE_BY).read_text())["authority"] != authority_name
         files = {file: (directory / file).read_bytes() for file in (*FILES, MADE_BY)}

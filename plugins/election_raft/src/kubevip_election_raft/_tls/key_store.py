@@ -114,6 +114,7 @@ class KeyStore:
     # The CA, and the one after it
 
     def _current(self) -> Issued:
+        """Return the current CA. First finish the last step of a replacement, if that step was interrupted."""
         if not (self.ca_directory / CA_KEY_FILE).exists():
             raise KeysError(
                 f"{self.ca_directory / CA_KEY_FILE}: there is none; `init` makes keys, or name their folder: --out"
@@ -124,6 +125,7 @@ class KeyStore:
         return self._read_ca(CA_FILE, CA_KEY_FILE)
 
     def _next(self) -> Issued | None:
+        """Return the new CA during a replacement, and None at other times."""
         if (self.ca_directory / _NEXT_CERTIFICATE).exists() and (self.ca_directory / _NEXT_KEY).exists():
             return self._read_ca(_NEXT_CERTIFICATE, _NEXT_KEY)
         return None
@@ -142,6 +144,7 @@ class KeyStore:
         )
 
     def _trusted(self) -> bytes:
+        """Return the content of a member's `ca.crt`: the current CA, and the new CA during a replacement."""
         following = self._next()
         return self._current().certificate + (b"" if following is None else following.certificate)
 

@@ -25,6 +25,7 @@ class Keyring:
         """
         self._name = name
         self._keys = keys
+        # Signatures of the files: of those that were last loaded, and of those that the last `refresh` saw.
         self._in_use = self._seen = () if keys is None else stat_signature(keys.directory)
         self.problem = ""
 

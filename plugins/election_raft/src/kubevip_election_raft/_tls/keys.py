@@ -37,7 +37,7 @@ MADE_BY = "made-by.json"
 #: During a change of the shared key, a subdirectory with the certificates of the old key.
 PREVIOUS = "previous"
 
-#: Hundreds of certificates.
+#: The size limit of each file, which leaves room for hundreds of certificates.
 LARGEST_FILE_BYTES = 256 * 1024
 
 _CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
@@ -169,10 +169,10 @@ def _validate_file(path: Path) -> None:
 def _context(directory: Path, *, is_server: bool) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False  # names are those of nodes, and are compared where it is known who is meant
+    context.check_hostname = False  # the callers compare the names in the certificate with the expected node name
     context.verify_mode = ssl.CERT_REQUIRED
     if is_server:
-        context.num_tickets = 0  # connections last; there is nothing to resume
+        context.num_tickets = 0  # connections are long-lived, so sessions are never resumed
     try:
         context.load_verify_locations(cadata=(directory / CA_FILE).read_text("ascii"))
     except (ssl.SSLError, ValueError):  # ValueError: not ASCII, or empty
@@ -194,7 +194,7 @@ def _refuse_to_ask() -> NoReturn:
 
 
 def _introduce(directory: Path, server: ssl.SSLContext, client: ssl.SSLContext) -> TlsChannel:
-    """Run a handshake between a member's own two sides; return the client's, which has seen its certificate."""
+    """Test the files with a handshake between both contexts. Return the client side, which has seen the certificate."""
     serving = TlsChannel(server, is_server=True)
     asking = TlsChannel(client, is_server=False)
     try:
@@ -219,6 +219,6 @@ _OWN_PROBLEMS: dict[type[ChannelError], str] = {
 
 
 def _moment(text: str) -> datetime | None:
-    """Return a point in time that a certificate names; None for the one that means never (RFC 5280 4.1.2.5)."""
-    moment = _EPOCH + timedelta(seconds=ssl.cert_time_to_seconds(text))  # beyond the clock of a 32-bit machine
+    """Parse the expiry date of a certificate. Return None for the year 9999, which means never (RFC 5280 4.1.2.5)."""
+    moment = _EPOCH + timedelta(seconds=ssl.cert_time_to_seconds(text))  # may not fit into a 32-bit time_t
     return None if moment.year == datetime.max.year else moment

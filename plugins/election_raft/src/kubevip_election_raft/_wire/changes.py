@@ -27,7 +27,7 @@ FEW_ITEMS = 8
 
 
 def changes_between(before: Any, after: Any) -> str:  # Any: two messages of one kind
-    """Return the changes from one message to the next, its round left out, as JSON."""
+    """Return the changes from one message to the next, as JSON. The sequence number `round` is sent separately."""
     changed: dict[str, str] = {}
     for name, write in writers(type(after)):  # type: ignore[arg-type]
         old = getattr(before, name)

@@ -42,7 +42,7 @@ VERSIONS = (1, 3)
 #: The largest frame from a member. It has room for the placements of the maximum number of groups, with long names.
 LARGEST_FRAME_BYTES = 2 * 1024 * 1024
 
-_LONGEST_ROUND = 18  # digits of 2^53, with the bracket that ends the frame, and some to be refused by name
+_LONGEST_ROUND = 18  # the digits of 2^53 and the closing brace, plus room for a number that a validator refuses
 
 #: The largest frame before the sender's greeting is checked; many times the size of a greeting.
 LARGEST_GREETING_BYTES = 16 * 1024
@@ -56,8 +56,9 @@ class FrameError(ValueError):
 class Hello:
     """First frame of a connection, from the member that opened it: names the receiver, and describes the sender.
 
-    `software` is its version, for people; an `introduction` is how the sender introduces itself. `newest` is the newest
-    version of the protocol that it speaks. With `has_notes` the connection carries notes and no messages; see `notes`.
+    `software` is the sender's release, for display. `introduction` lists the members that the sender knows. `newest` is
+    its newest protocol version. With `has_notes` the connection carries no raft messages, but notes: data that members
+    copy to each other outside the raft log (see `notes`).
     """
 
     to: str

@@ -21,7 +21,7 @@ class Connection:
         self.socket = socket
         self._channel = channel
         self._unsent = b""  # already encrypted, so it must be sent completely
-        self._may_hold = True  # data may have come right behind the handshake
+        self._may_hold = True  # the channel may hold data that arrived together with the handshake
 
     @property
     def peer_names(self) -> tuple[str, ...] | None:
@@ -46,7 +46,7 @@ class Connection:
                 await wait_readable(self.socket)
                 data = self.socket.recv(_CHUNK_BYTES)
                 if not data:
-                    raise ChannelError("refused")  # hung up without a word
+                    raise ChannelError("refused")  # the other side closed the connection without an alert
         except ChannelError:
             with suppress(OSError):
                 self.socket.send(self._channel.outgoing())
@@ -125,7 +125,7 @@ class Connection:
         return self._channel.open(data) or None
 
     def hang_up(self) -> None:
-        """End the connection; its reader then meets its end. Harmless when the peer has reset it already (ENOTCONN)."""
+        """Shut the connection down, so that its reader sees the end. Harmless if the peer has reset it (ENOTCONN)."""
         with suppress(OSError):
             self.socket.shutdown(socket.SHUT_RDWR)
 

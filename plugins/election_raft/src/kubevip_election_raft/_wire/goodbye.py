@@ -3,6 +3,9 @@
 The keeper runs this only after it has taken the addresses down, so a peer need not wait for its promises to expire. The
 goodbye contains a secret that the peers verify (see `death_notices`). It uses no TLS handshake, which would take longer
 than the rest of the failover. This module imports only the standard library, because the keeper may have nothing else.
+
+The *keeper* is kubevip's small parent process, which cleans up after a crash. A *promise* is a voter's short lease to
+the member that holds an address. The member registers `FUNCTION` and the payload from `make` with its keeper.
 """
 
 from __future__ import annotations
@@ -18,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
 FUNCTION = "kubevip_election_raft._wire.goodbye:say"
-ORDER = 110  # after the cleanups, which are below 100
+ORDER = 110  # the keeper runs this after the actions that clean up, whose numbers are below 100
 
 #: A goodbye consists of this and the secret.
 MAGIC = b"\xffbye"
@@ -42,7 +45,7 @@ def make(own: str, secret: bytes, peers: Sequence[tuple[str, str, int]]) -> byte
 def say(payload: bytes) -> Iterator[None]:
     """Send the goodbye to every peer; return when each has answered, or the time is over.
 
-    Connects before it yields, and sends after that.
+    The connections are opened before the `yield`, so that they are ready when the addresses are down.
 
     :raises OSError: when no peer has confirmed it; the message has the reasons.
     """

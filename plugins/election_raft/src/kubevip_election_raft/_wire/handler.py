@@ -1,4 +1,12 @@
-"""The interface through which the transport calls the member that it serves."""
+"""The interface through which the transport (the TCP connections between raft members) calls its own member.
+
+Each connection starts with a *greeting*: one side sends `Hello`, and the other answers `Welcome`. Both messages carry
+an *introduction*, which says whether the sender has saved raft state, and which members the sender knows. After the
+greeting, the connection carries raft messages and keep-alive pings.
+
+The *epoch* is a number that changes each time the cluster is recovered from a lost quorum. A *disk id* is a random
+number in a member's state file. A reinstalled machine has the same name as before, but a new disk id.
+"""
 
 from __future__ import annotations
 
@@ -21,11 +29,14 @@ class TransportHandler(Protocol):
         ...
 
     def on_introduction(self, sender: Process, introduction: Introduction, source: str) -> None:
-        """Handle an introduction. `source` is the sender's address, or "" if the sender is a peer or authenticated."""
+        """Handle the introduction in a greeting from `sender`, which may be a machine that asks to join.
+
+        :param source: the sender's address, or "" if the sender is a known peer or has a certificate.
+        """
         ...
 
     def on_later_epoch(self, peer: str, epoch: int) -> None:
-        """Handle the news that `peer` is in a later epoch than this member."""
+        """Handle the news that `peer` is in a later epoch, so the cluster was recovered without this member."""
         ...
 
     def on_ping(self, peer: str, ping: Ping) -> None:
@@ -45,5 +56,5 @@ class TransportHandler(Protocol):
         ...
 
     def has_other_disk(self, sender: Process) -> bool:
-        """Return whether `sender` has the name of a voter, but not the disk of that voter."""
+        """Return whether `sender` has the name of a voter, but another disk id than the log records for that voter."""
         ...

@@ -1,4 +1,8 @@
-"""The identity of a member, as its frames name it."""
+"""The identity of a raft member, which it writes into the frames (encoded messages) that it sends.
+
+The *epoch* changes each time the cluster is recovered from a lost quorum. An *envelope* encodes frames in one version
+of the protocol.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +30,7 @@ class Identity:
     def encode(self, message: Payload, version: int | None = None, before: Payload | None = None) -> bytes:
         """Return the bytes of a frame of this member.
 
-        :param version: None: the oldest, in which strangers are greeted.
+        :param version: None means the oldest version, which is used for the first exchange on a connection.
         :param before: the last message of its kind that was written into the same connection.
         """
         envelope = self._envelopes[version or self.versions[0]]

@@ -33,6 +33,7 @@ class Link:
     - `software` and `config`: the peer's release and the digest of its configuration.
     - `version`: the protocol version in which `encode` writes (see `Identity.encode`).
     - `is_refused`: the peer has refused this member.
+    - `takes_notes`: the peer accepts the separate connection of `notes.py`.
     - `lateness`: the number of consecutive attempts that timed out.
     """
 
@@ -50,12 +51,12 @@ class Link:
     lateness: int = 0
     scope: CancelScope = field(factory=CancelScope)
     encode: Callable[[Payload, int, Payload | None], bytes]
-    _has_spoken: bool = False
+    _has_spoken: bool = False  # whether a message was written since the last `send_ping`
     _unsent: dict[type, Payload] = field(factory=dict[type, Payload])
     _written: dict[type, Payload] = field(factory=dict[type, Payload])  # into this connection, the last of each kind
     _problems: dict[Endpoint, str] = field(factory=dict[Endpoint, str])
-    _wake: Event = field(factory=Event)
-    _woken: Event = field(factory=Event)
+    _wake: Event = field(factory=Event)  # wakes `keep_flushing`
+    _woken: Event = field(factory=Event)  # ends `rest`
 
     @property
     def addresses(self) -> frozenset[str]:
@@ -120,7 +121,7 @@ class Link:
             await self._wake.wait()
             self._wake = Event()
             while not self.flush():
-                assert self.connection is not None  # or nothing waited
+                assert self.connection is not None  # without a connection, `flush` returns True
                 await wait_writable(self.connection.socket)
 
     async def rest(self, seconds: float) -> None:

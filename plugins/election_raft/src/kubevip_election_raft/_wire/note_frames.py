@@ -1,7 +1,10 @@
-"""The frames of a connection for notes: each adds records to a topic, or removes some. Pure.
+"""Encodes and decodes the frames that copy notes from one member to another. Does no I/O.
 
-A frame is two bytes of length, one byte that says whether it adds, and then short strings, each behind a byte of
-length: the topic, and its records. A frame without any strings only shows that the sender lives.
+*Notes* are sets of short records, by topic, that members share outside the raft log, such as lists of open connections.
+Each frame adds records to a topic, or removes records from it.
+
+A frame has a two-byte length, one byte that says whether it adds, and then short strings: the topic, and its records.
+Each string starts with a one-byte length. A frame without any strings is a keep-alive.
 """
 
 from __future__ import annotations
@@ -19,7 +22,7 @@ SIGN_OF_LIFE = b"\0\1\0"
 
 
 def encode_changes(topic: str, records: Iterable[bytes], *, is_added: bool) -> Iterator[bytes]:
-    """Yield the frames that add or remove `records`, but for those that are too long."""
+    """Yield the frames that add or remove `records`. Records that are too long are skipped."""
     left = (it for it in records if len(it) <= Notes.LONGEST_RECORD)
     while some := [*islice(left, RECORDS_PER_FRAME)]:
         body = b"".join([b"%c%b" % (len(it), it) for it in (topic.encode(), *some)])
@@ -27,7 +30,7 @@ def encode_changes(topic: str, records: Iterable[bytes], *, is_added: bool) -> I
 
 
 class NoteDecoder:
-    """Follows the records of one sender. After a FrameError it is of no use any more."""
+    """Keeps a copy of one sender's records in `topics`. It cannot be used again after a FrameError."""
 
     def __init__(self) -> None:
         self.topics: dict[str, set[bytes]] = {}

@@ -1,5 +1,7 @@
 """Replicates this member's notes (`kubevip.Notes`) to the members that could take over, and stores their notes.
 
+Notes are sets of short records, by topic, that help after a failover, such as lists of open connections.
+
 Notes use a separate connection to each member, with the same certificates. So heartbeats never queue behind notes, and
 a slow member delays only its own copy. A member without notes opens no such connection. Notes never enter the log.
 
@@ -55,6 +57,7 @@ class NoteCarrier:
         self._members: Latest[Mapping[str, Endpoint]] = Latest({})
         self._receiving: dict[str, CancelScope] = {}
         self._connections: set[Connection] = set()
+        # A cache for `_encode`: the notes before and after the last change, and their differences.
         self._changes: tuple[object, object, list[tuple[str, frozenset[bytes], bool]]] = None, None, []
 
     def set_members(self, members: Mapping[str, Endpoint]) -> None:
@@ -138,7 +141,7 @@ class NoteCarrier:
         frames = await read_first_frames(connection, Decoder(LARGEST_GREETING_BYTES))
         if not frames or not isinstance(welcome := frames[0].message, Welcome):
             raise FrameError("no welcome")
-        if welcome.takes_notes and welcome.refusal:  # it may not know yet that this one is a member
+        if welcome.takes_notes and welcome.refusal:  # the peer may not know yet that this node is a member
             raise FrameError(welcome.refusal)
         return welcome.takes_notes
 

@@ -168,7 +168,7 @@ class Transport:
         for name, link in tuple(self.links.items()):
             endpoint = peers.get(name)
             if endpoint is not None and endpoint in (link.endpoint, link.tried):
-                link.endpoint = endpoint  # where it was found already, if that is new
+                link.endpoint = endpoint  # the link already uses this address, so it stays open
             else:
                 del self.links[name]
                 link.scope.cancel()
@@ -256,7 +256,7 @@ class Transport:
         logger.info("connected to peer=%s at=%s", link.name, link.tried)
         link.connection = connection
         link.problem = ""
-        self.send(link.name, self._handler.make_ping())  # first: a voter has to know when its promise is over
+        self.send(link.name, self._handler.make_ping())  # first, because it lets the peer verify a goodbye
         try:
             async with create_task_group() as tg:
                 tg.start_soon(link.keep_flushing)

@@ -1,4 +1,9 @@
-"""Tells `kubevip check` and `kubevip plan` what DSR needs."""
+"""Tells `kubevip check` and `kubevip plan` what load balancers with direct server return (DSR) need.
+
+With DSR, backends reply to clients directly, so each backend needs the virtual IP itself. An `Outlook` has this
+machine's interfaces, load balancers and virtual IPs. Its `asker` says who is calling: the "daemon", a command on this
+"node", or a command "elsewhere". The *openings* of a `Description` are the ports that a firewall must let in.
+"""
 
 from __future__ import annotations
 
@@ -54,7 +59,7 @@ def _validate(balancer: LoadBalancer, outlook: Outlook) -> Iterator[Problem]:
         if backend.port != balancer.port:
             message = f"direct return keeps the port: let the backend listen on {balancer.port}, or leave `direct` out"
             yield places.problem(message, "backends", index)
-        with suppress(ValueError):  # a name
+        with suppress(ValueError):  # the backend is a host name, which is not checked here
             address = ip_address(backend.address)
             is_near = any(machine.has_subnet_for(address, it.name) for it in machine.interfaces)
             if outlook.asker != "elsewhere" and not is_near and not machine.device_of(address):

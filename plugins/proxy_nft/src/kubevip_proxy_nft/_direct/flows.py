@@ -88,8 +88,8 @@ class Flows:
         self.owners: dict[bytes, FlowOwner] = {}
         """The listeners (balanced ports), by their keys."""
         self._wake = Event()
-        self._requested = 0
-        self._done = Latest(0)
+        self._requested = 0  # counts the calls of `request_round`
+        self._done = Latest(0)  # the value of `_requested` when the last finished round began
 
     def request_round(self) -> None:
         """Begin the next round now."""
@@ -115,7 +115,7 @@ class Flows:
             requested = self._requested
             policies = {key: it.get_flow_policy() async for key, it in in_turns(tuple(self.owners.items()))}
             for table in self._tables.values():
-                await table.settle()  # or a tickled client would meet its old backend again
+                await table.settle()  # otherwise a tickled client would get its old backend again
             # A table that was repaired since the last round is empty, so this node's flows must be added again.
             repaired = sum(table.repairs.value for table in self._tables.values())
             lost = last.own if repaired != repairs else frozenset[bytes]()

@@ -49,7 +49,7 @@ FALL = 3
 #: Each probe of a round has a source port of its own, from this one on: below those that Linux gives to clients.
 _FIRST_PORT = 2000
 
-#: The destination of a probe, its port, and the backend that it is sent to.
+#: The destination address of a probe, its port, and the address of the backend that it is sent to.
 Probe = tuple[bytes, int, bytes]
 
 

@@ -1,4 +1,12 @@
-"""The table for DSR in one version of IP. It is in the kernel from its first listener on."""
+"""Maintains the nftables table for direct server return (DSR) in one IP version. The first listener creates it.
+
+A *listener* is one balanced port, and its *targets* are the backends that get new connections. A hash of the client
+selects a *bucket*, which names a target. Listeners with the same targets share one *pool* of buckets. A *flow* is the
+kernel's record of which backend has a connection. A *probe* tests whether a backend is set up for DSR.
+
+The base class writes the entries that `put` queues. Besides the listeners' entries, this table has one entry for each
+pool (key `p...`), and one for the ICMP errors of each address (key `e...`).
+"""
 
 from __future__ import annotations
 
@@ -46,7 +54,7 @@ class DirectTable(KeptTable):
     def use_pool(self, owner: object, targets: tuple[Target, ...]) -> bytes:
         """Queue the buckets of `targets`, unless another listener has the same targets. Return the id of their pool.
 
-        The number follows from the targets, so that the next version finds the same pool.
+        The id is a hash of the targets, so that the next version of kubevip finds the same pool after an upgrade.
         """
         pool = blake2b(repr(targets).encode(), digest_size=4).digest()
         while pool in self._pools and self._pools[pool][0] != targets:
@@ -60,7 +68,7 @@ class DirectTable(KeptTable):
         return pool
 
     def leave_pool(self, owner: object) -> None:
-        """Undo `use_pool`; a pool goes with its last listener."""
+        """Undo `use_pool`. A pool is removed together with its last listener."""
         if (pool := self._pool_of.pop(owner, None)) is not None:
             self._pools[pool][1].remove(owner)
             if not self._pools[pool][1]:
@@ -103,7 +111,7 @@ class DirectTable(KeptTable):
                 sender.send(packet(ends, socket.IPPROTO_UDP, datagram), _LOOPBACK[self.version])
 
     def read_counts(self) -> Iterator[tuple[bytes, int]]:
-        """Yield the key of a listener with the number of a backend, and how many flows they have begun."""
+        """Yield the key of a listener with the number of a backend, and the count of their new connections."""
         return ((key, packets) for it in self._read("connections") for key, packets, _ in to.counts_of(it))
 
     def read_answers(self, name: str) -> set[bytes]:

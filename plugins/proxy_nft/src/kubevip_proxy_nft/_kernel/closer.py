@@ -1,4 +1,8 @@
-"""Lists and ends the kernel's NAT connections in a thread, so that the event loop is not blocked."""
+"""Lists and ends the kernel's NAT connections in a thread, so that the event loop is not blocked.
+
+A *listener* is one balanced port, which a `Balanced` describes. A connection is *translated* if destination NAT gave it
+a backend. A *tickle* is a TCP segment that makes an idle peer notice that its connection has ended.
+"""
 
 from __future__ import annotations
 

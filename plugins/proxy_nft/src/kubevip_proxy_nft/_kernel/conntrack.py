@@ -1,4 +1,8 @@
-"""The connections that the kernel translates: lists and ends them. Blocks only while the kernel works."""
+"""Lists and deletes entries of the kernel's connection tracking. Blocks only while the kernel works.
+
+A *listener* is one balanced port, which a `Balanced` describes; its *key* is its transport, address and port as bytes.
+A connection is *translated* if destination NAT gave it a backend.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Reads the kernel's counters: connections and bytes of each backend of each listener, and open connections."""
+"""Reads the kernel's counters: connections and bytes of each backend of each listener, and open connections.
+
+A *listener* is one balanced port. The totals come from the counters of the set elements in the proxy's NAT table, whose
+keys are the listener's key followed by the backend's key. The open connections come from connection tracking.
+"""
 
 from __future__ import annotations
 
@@ -50,7 +54,7 @@ def read_counts(table: str, listeners: Collection[bytes]) -> tuple[Counts, float
             for elements in netlink.elements(INET, table, f"connections{scope}"):
                 for key, packets, _ in to.counts_of(elements):
                     found[key[:size]][key[size:]].accepted = packets
-            for elements in netlink.elements(INET, table, f"forwarded{scope}"):  # after `connections`, so never behind
+            for elements in netlink.elements(INET, table, f"forwarded{scope}"):  # read second, so it never lags
                 for key, packets, _ in to.counts_of(elements):
                     found[key][FORWARDED].accepted += packets
             for elements in netlink.elements(INET, table, f"bytes{scope}"):

@@ -1,4 +1,8 @@
-"""Watches the kernel's settings that balancing depends on, once for all listeners."""
+"""Watches the kernel's settings that balancing depends on, once for all listeners.
+
+These are IP forwarding, strict reverse path filtering (`rp_filter`), and the room in the conntrack table. A *listener*
+is one balanced port, which a `Balanced` describes. A `Finding` is a fact with its consequence and its remedy.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +32,7 @@ POLL_SECONDS = 5.0
 #: The interfaces may have thousands of addresses, so they are read only once in this many polls.
 POLLS_PER_INTERFACE_READ = 12
 
-_DISCARD = 9
+_DISCARD = 9  # any port would do, because connecting a UDP socket sends no packet
 _TRACKED = "net.netfilter.nf_conntrack_count"
 _MAX_TRACKED = "net.netfilter.nf_conntrack_max"
 
@@ -51,7 +55,7 @@ class Settings:
         self._changed = changed
         self._conditions = read_conditions()
         self._machine = machine()
-        self._strict: dict[str, Finding | None] = {}
+        self._strict: dict[str, Finding | None] = {}  # by interface: the cached result of `strict_filter`
         self._is_nearly_full = False
 
     def problem(self, balanced: Balanced) -> str:

@@ -1,4 +1,8 @@
-"""Sends tickle ACKs, so that both peers of a connection notice quickly that this node has ended it."""
+"""Sends tickle ACKs, so that both peers of a connection notice quickly that this node has ended it.
+
+A *tickle* is a TCP segment with wrong sequence numbers. The peer answers it, and gets a reset in return from the
+machine that has the address (see `kubevip_netfilter.segments`).
+"""
 
 from __future__ import annotations
 
@@ -19,9 +23,10 @@ if TYPE_CHECKING:
 
 @asynccontextmanager
 async def open_tickles() -> AsyncGenerator[SendTickles]:
-    """Yield a function that tickles connections, and repeats that later. Leaving waits for each first repeat.
+    """Yield a function that tickles connections now, and again after each pause in REPEAT_SECONDS.
 
-    The first tickle may come before the next holder has the address, and then the client's answer is lost.
+    The first tickle may come before the next node has the virtual IP, and then the client's answer is lost. So the end
+    of the block waits until each tickle has been repeated once.
     """
     limiter = CapacityLimiter(1)
 

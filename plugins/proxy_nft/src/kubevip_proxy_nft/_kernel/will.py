@@ -1,4 +1,8 @@
-"""The proxy's cleanup action: the keeper removes the tables of a process that died. Standard library only."""
+"""The cleanup action that removes the proxy's nftables tables after a crash. Standard library only.
+
+The daemon registers `FUNCTION` with the *keeper*, its small parent process, which runs the cleanup actions in `ORDER`
+if the daemon dies. The keeper notifies the other nodes as soon as each action has reached its `yield`.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +11,7 @@ from kubevip_netfilter.nftables_socket import NftablesSocket
 
 FUNCTION = "kubevip_proxy_nft._kernel.will:withdraw"
 ORDER = 90  # after the addresses have been withdrawn
-#: The proxy has a table of the same name in each.
+#: The proxy has a table of the same name in each of these families.
 FAMILIES = {INET: "inet", IP: "ip", IP6: "ip6"}
 
 TYPE_CHECKING = False  # the module typing is not worth its memory here

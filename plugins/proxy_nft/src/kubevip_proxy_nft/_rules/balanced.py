@@ -1,4 +1,4 @@
-"""A listener as the kernel balances it: its port, and its backends."""
+"""The values from which the nftables rules of a listener (one balanced port) are built: its port and its backends."""
 
 from __future__ import annotations
 

@@ -9,6 +9,18 @@ version, the scope (`at` one address or `any`), the transport, the algorithm, th
 clients are allowed. Listeners that agree in all of these share a chain. A round robin listener needs its own counter,
 so it has its own chain, with its key appended to the name.
 
+The helpers of `to` and `nft` stand for these operations of nft(8):
+
+    goes_by(MAP)                   vmap @MAP: go to the chain that the map has for the loaded key
+    look_up(MAP) + lead_to         dnat to the address and port that the map has for the loaded key
+    draw, digest                   numgen, jhash
+    load_original, load_answering  ct original ..., ct reply ...
+    is_translated, is_for_others   ct status dnat, fib daddr type != local
+
+An administrator may save the ruleset with `nft list ruleset`, and load the file later, even without kubevip. Such a
+*copy* of this table must not affect traffic. `ACCEPT_IN_A_COPY` accepts the packet in a copy, which skips the rules
+after it, and does nothing in the table that kubevip wrote (see `kubevip_netfilter.nftables_writer`).
+
 nft(8) has to list and load every rule. So no rule looks up the result of a map, a rule that reads the ports of a
 connection names its transport first, and the ranges of `sources` have a set for each transport.
 """
@@ -33,12 +45,16 @@ if TYPE_CHECKING:
 
 #: A fixed hash seed, so that all nodes choose the same backend for a client address.
 SEED = 0x6B766970
-#: The chain of listeners that wait for a first check.
+#: The chain that drops the packets of listeners that wait for a first health check, so that clients retransmit.
 WAITING = "waiting"
 
 
 def selection_chain_name(version: int, scope: str, draws: str, buckets: int, *, has_sources: bool, key: bytes) -> str:
-    """Return the name of the chain for a listener, whose key is `key`."""
+    """Return the name of the selection chain of a listener.
+
+    :param draws: the algorithm: "random", "turns" (round robin) or "source" (a hash of the client's address).
+    :param key: the listener's transport, address and port, as the sets encode them.
+    """
     name = f"draw{version}_{scope}_{TRANSPORT_NAMES[key[0]]}_{draws}_{buckets}_{'some' if has_sources else 'all'}"
     return f"{name}_{key.hex()}" if draws == "turns" else name
 
@@ -99,16 +115,18 @@ def rules_for_orders() -> Iterator[bytes]:
 
 
 def rules_of_sources() -> Iterator[bytes]:
-    """Yield the rules that count new connections as they leave, and make this machine their source if need be."""
+    """Yield the rules that count new connections as they leave, and masquerade them if their listener needs that."""
     yield to.is_translated(is_so=False) + nft.verdict(nft.ACCEPT)
     yield ACCEPT_IN_A_COPY
     for (version, family), transport in product(FAMILIES.items(), TRANSPORTS):
         start = _is_protocol(version, transport)
         for scope in ("at", "any"):
             key, word = _load_original_key(version, scope)
+            # This rule needs no verdict, because the lookup itself increments the counter of the set's element.
             yield start + key + to.is_in(f"forwarded{version}_{scope}")
             ends = to.load_payload(word, nft.NETWORK, family.source, family.size)
             ends += to.load_payload(word + family.words, nft.NETWORK, family.destination, family.size)
+            # A hairpin is a backend that connects to itself. It would drop a packet that comes from its own address.
             yield start + key + ends + to.is_in(f"hairpins{version}_{scope}") + to.masquerade()
             if scope == "any":
                 key += _load_backend(version, word)
@@ -143,7 +161,7 @@ def _is_protocol(version: int, transport: str) -> bytes:
 
 
 def _load_backend(version: int, word: int) -> bytes:
-    """Load the address and the port of a connection's backend, from `word` on."""
+    """Load the address and port of a connection's backend, from `word` on. The backend is the source of replies."""
     address = to.load_answering(word, to.CT_SOURCE[version])
     return address + to.load_answering(word + FAMILIES[version].words, to.CT_SOURCE_PORT)
 
@@ -165,6 +183,7 @@ def _load_key(version: int, scope: str) -> tuple[bytes, int]:
 
 
 def _load_address_and_port(version: int, scope: str, word: int) -> tuple[bytes, int]:
+    """Load the destination address (only in the scope `at`) and port; return the expressions and the next word."""
     family = FAMILIES[version]
     loads = b""
     if scope == "at":

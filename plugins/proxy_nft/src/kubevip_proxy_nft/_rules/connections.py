@@ -1,6 +1,14 @@
 """Connections that the kernel tracks, as messages of ctnetlink (include/uapi/linux/netfilter/nfnetlink_conntrack.h).
 
-The kernel picks out the connections of one listener itself (CTA_FILTER, Linux 5.8), so others cost nothing here.
+A *listener* is one balanced port. The kernel picks out the connections of one listener itself (CTA_FILTER, Linux 5.8),
+so other connections cost nothing here.
+
+The `body` of a listed connection has the tuple of the original direction, and then that of the reply direction, whose
+source is the backend. With addresses of `size` bytes, the fields are at these offsets:
+
+    16             client's address        36 + 2 * size   client's port
+    20 + size      listener's address      44 + 2 * size   listener's port
+    28 + 2 * size  transport               48 + 2 * size   the reply tuple (`answer`), with the same layout
 """
 
 from __future__ import annotations
@@ -114,7 +122,7 @@ def listener_among(key: bytes, listeners: Collection[bytes]) -> bytes | None:
 
 
 def read(body: bytes) -> Connection:
-    """Return a connection, of which `read_keys` is known."""
+    """Decode a listed connection. Call it only if `read_keys` has accepted the layout of `body`."""
     size = address_size(body)
     answer = 48 + 2 * size
     transport = transport_of(body)

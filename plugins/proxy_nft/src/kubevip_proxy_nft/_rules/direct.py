@@ -35,6 +35,9 @@ forwarded twice.
 nft(8) has to list and load every rule. It cannot use the result of a map in a key, so the number of the backend goes
 through the packet's mark, which is cleared before the packet leaves. Version 1.0.6 aborts at a rule that writes to a
 map with keys as long as those of IPv6. So flows are sets, and the rules try the backend of the hash first, then each.
+
+`ACCEPT_IN_A_COPY` skips the rules after it in a copy of this table that was saved and loaded again with nft(8).
+`goes_by` is nft's `vmap`, `mark_by` sets the packet's mark from a map, and `digest` is `jhash`.
 """
 
 from __future__ import annotations
@@ -193,6 +196,8 @@ def order(flow: bytes, secret: bytes, *, is_added: bool) -> tuple[bytes, bytes]:
 
 def split_flow(flow: bytes) -> tuple[bytes, bytes, bytes, bytes]:
     """Return address and port of a flow's listener, and those of its client."""
+    # A flow is the transport (one byte), the listener's address and port, the client's address and port, and the
+    # backend's number (four bytes). Each port is padded to four bytes.
     middle = len(flow) // 2 - 1
     return flow[1 : middle - 4], flow[middle - 4 : middle - 2], flow[middle:-8], flow[-8:-6]
 

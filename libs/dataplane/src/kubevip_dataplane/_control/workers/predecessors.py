@@ -101,7 +101,7 @@ class Predecessors:
             for opened in sockets:
                 opened.setblocking(False)
             listener = _Listener(it["id"], it["drain"], sockets, {*it["workers"]} & self._workers.keys())
-            listener.draining = listener.open_in.intersection(it.get("relieved", ()))  # the key for `draining`
+            listener.draining = listener.open_in.intersection(it.get("relieved", ()))  # handover key of `draining`
             listener.drained_at = current_time() + listener.drain_seconds if listener.draining else 0.0
             if not listener.open_in:
                 listener.closed.set()

@@ -1,4 +1,8 @@
-"""Limits unauthenticated connections: how many may be open at once, and how many are accepted per second."""
+"""Limits unauthenticated connections: how many may be open at once, and how many are accepted per second.
+
+The raft transport calls `admit` for each accepted connection, and `leave` once the other side has sent its *greeting*,
+the first message, which says who it is. Until then the other side is a *stranger*.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +37,7 @@ class Admission:
         self._addresses = set(addresses)
         self._clock = clock
         self._inside: Counter[str] = Counter()  # by address; "" for all that no member has
-        self._left = float(MAX_STRANGER_BURST)
+        self._left = float(MAX_STRANGER_BURST)  # the tokens in the rate limiter's bucket
         self._filled_at = clock()
         self._logged_at: dict[tuple[str, str], float] = {}  # by address and reason
         self.refused_count = 0

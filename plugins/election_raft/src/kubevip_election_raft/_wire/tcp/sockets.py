@@ -44,7 +44,7 @@ def _new_socket(address: IPAddress) -> socket.socket:
 def tune(connection: socket.socket) -> None:
     """Set the socket options of a connection between members.
 
-    They ask for no delay, and an early end when the other side is gone.
+    The options turn off Nagle's algorithm, and make the kernel close the connection soon if the other side is gone.
     """
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(USER_TIMEOUT_SECONDS * 1000))
@@ -60,7 +60,7 @@ _IPV6_FREEBIND = 78
 def listening(own: Endpoint, backlog: int, *, is_virtual: bool = False) -> Generator[socket.socket]:
     """Listen at the member's own address.
 
-    :param is_virtual: it is a virtual IP instead, which this machine has only while it holds it.
+    :param is_virtual: `own` is a virtual IP, so the socket must bind even while another machine has the address.
     :raises NoAddressError: when the address is not on this machine.
     :raises ElectionError: when the port is taken.
     """
