@@ -140,7 +140,7 @@ def distributions_with(pattern):
 
 
 def test_every_user_of_the_checks_is_listed():
-    assert distributions_with(r"import bgp_values|bgp_values import") == set(PLACES)
+    assert distributions_with(r"import bgp_options|bgp_options import") == set(PLACES)
 
 
 def test_only_the_library_checks_an_as_number():

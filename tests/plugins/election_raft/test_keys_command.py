@@ -103,7 +103,7 @@ def test_init_makes_nothing_when_a_name_is_invalid(tmp_path: Path, members: str)
 def test_folder_without_a_ca_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     for arguments in (("add", "n4"), ("renew", "--ca")):
         assert run(*arguments, "--out", str(tmp_path)) == 1
-        assert "_ca/ca.key: there is none; `init` makes keys, or name their folder: --out" in capsys.readouterr().err
+        assert "_ca/ca.key: there is none; `init` makes keys, or name their directory: --out" in capsys.readouterr().err
 
 
 def test_making_keys_without_the_library_names_what_is_missing(

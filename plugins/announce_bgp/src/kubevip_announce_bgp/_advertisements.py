@@ -9,7 +9,7 @@ from kubevip import Cause
 from kubevip.errors import AnnounceError
 from kubevip_announce_bgp._config import BgpOptions
 from kubevip_announce_bgp._protocol.table import Route
-from kubevip_netfilter.bgp_values import read_communities
+from kubevip_netfilter.bgp_options import read_communities
 
 if TYPE_CHECKING:
     from kubevip import VirtualIP

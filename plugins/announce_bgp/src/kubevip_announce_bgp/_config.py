@@ -17,11 +17,11 @@ from typing import Any, Literal
 from attrs import field, frozen
 
 from kubevip import Duration, IPAddress, NodeName, Port, Secret
-from kubevip_netfilter import bgp_values
-from kubevip_netfilter.bgp_values import MAX_UINT32
+from kubevip_netfilter import bgp_options
+from kubevip_netfilter.bgp_options import MAX_UINT32
 
 _MAX_PEERS = 64
-_BFD_INTERVAL_SECONDS = tuple(it / 1000 for it in bgp_values.BFD_INTERVAL_MS)
+_BFD_INTERVAL_SECONDS = tuple(it / 1000 for it in bgp_options.BFD_INTERVAL_MS)
 
 
 class Family(enum.Enum):
@@ -47,21 +47,21 @@ class RouteType(enum.Enum):
 
 
 def _check_communities(_: object, __: object, communities: tuple[str, ...]) -> None:
-    bgp_values.read_communities(communities)
+    bgp_options.read_communities(communities)
 
 
 def _check_asn(_: object, __: object, asn: Any) -> None:  # Any: the fields take other types, too
     if isinstance(asn, int):
-        bgp_values.read_asn(asn)
+        bgp_options.read_asn(asn)
 
 
 def _check_router_id(_: object, __: object, address: IPv4Address | None) -> None:
     if address is not None:
-        bgp_values.read_router_id(address)
+        bgp_options.read_router_id(address)
 
 
 def _check_password(_: object, __: object, password: str) -> None:
-    bgp_values.check_password(password)
+    bgp_options.check_password(password)
 
 
 def _check_range(key: str, value: float | None, limits: tuple[float, ...], unit: str = "") -> None:
@@ -99,8 +99,8 @@ class BfdConfig:
     def __attrs_post_init__(self) -> None:
         _check_range("interval", self.interval, _BFD_INTERVAL_SECONDS, " s")
         _check_range("receiveInterval", self.receive_interval, _BFD_INTERVAL_SECONDS, " s")
-        _check_range("multiplier", self.multiplier, bgp_values.BFD_MULTIPLIER)
-        _check_range("minimumTtl", self.minimum_ttl, bgp_values.BFD_MINIMUM_TTL)
+        _check_range("multiplier", self.multiplier, bgp_options.BFD_MULTIPLIER)
+        _check_range("minimumTtl", self.minimum_ttl, bgp_options.BFD_MINIMUM_TTL)
 
 
 @frozen(kw_only=True)
@@ -192,7 +192,7 @@ class PeerConfig:
             raise ValueError(f'interface: expected the name of a network device, got "{self.interface[:40]}"')
         for address in (self.address, self.source, *self.next_hops):
             if address is not None:
-                bgp_values.check_address(address)
+                bgp_options.check_address(address)
         if self.is_link_local and not self.interface:
             raise ValueError(f"address: {self.address} is link-local, so also set interface")
         if self.is_link_local and (self.passive or self.multihop):
@@ -203,8 +203,8 @@ class PeerConfig:
             raise ValueError("nextHops: list one address for each family at most")
         if self.password and self.password_file is not None:
             raise ValueError("set password or passwordFile, not both")
-        _check_range("multihop", self.multihop, bgp_values.MULTIHOP)
-        _check_range("holdTime", self.hold_time, bgp_values.HOLD_SECONDS, " s")
+        _check_range("multihop", self.multihop, bgp_options.MULTIHOP)
+        _check_range("holdTime", self.hold_time, bgp_options.HOLD_SECONDS, " s")
         _check_range("gracefulRestart", self.graceful_restart, (1, 4095), " s")
 
     @property

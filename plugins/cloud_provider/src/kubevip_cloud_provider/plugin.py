@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from kubevip import AgentItem, Command, Description, Desired, Group, Instance, Kind, Provider, Section, hookimpl
 from kubevip_cloud_provider._config import CloudProviderConfig
-from kubevip_k8s.agent_source import PLACES, make_agent_source, read_environment
+from kubevip_k8s.agent_options import PLACES, make_agent_source, read_environment
 
 if TYPE_CHECKING:
     import argparse

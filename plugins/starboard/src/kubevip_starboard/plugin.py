@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kubevip import AgentItem, Description, Desired, Instance, Kind, Provider, Section, hookimpl
-from kubevip_k8s.agent_source import PLACES, make_agent_source, read_environment
+from kubevip_k8s.agent_options import PLACES, make_agent_source, read_environment
 from kubevip_starboard._config import BackendKind, StarboardConfig
 
 if TYPE_CHECKING:

@@ -153,8 +153,9 @@ def _check_imports(name: str) -> None:
     require(result.returncode == 0, "a plugin's entry module can be imported by itself", result.stderr.strip()[-500:])
     own = name.partition(".")[0]
     modules = {*result.stdout.split()}
-    # Configuration classes that plugins share are in a module `options` of a library.
-    light = {name for it in modules if it.endswith(".options") for name in (it, it.rpartition(".")[0])}
+    # Configuration code that plugins share is in a library's module whose name ends with "options".
+    shared = [module for module in modules if "." in module and module.endswith("options")]
+    light = {name for module in shared for name in (module, module.rpartition(".")[0])}
     loaded = {module.partition(".")[0] for module in modules - light} - {own, "kubevip"}
     foreign = sorted(loaded - sys.stdlib_module_names)
     require(not foreign, _LIGHT, f"importing {name} loads {', '.join(foreign)}; import them inside open_x")

@@ -44,7 +44,7 @@ from kubevip_k8s.pools._services import (
     leased_address,
 )
 from kubevip_k8s.pools._spec import LastValid
-from kubevip_netfilter.bgp_values import read_peer_address
+from kubevip_netfilter.bgp_options import read_peer_address
 
 __all__ = [
     "ALLOCATED",

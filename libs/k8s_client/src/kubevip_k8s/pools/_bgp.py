@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from kubevip_k8s.pools._named import read_interface
 from kubevip_k8s.pools._pools import Peer, Route
-from kubevip_netfilter import bgp_values
+from kubevip_netfilter import bgp_options
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -33,11 +33,11 @@ def read_bfd_profile(spec: Spec) -> Mapping[str, object]:
     :raises InvalidField: when a field is invalid.
     """
     return {
-        "interval": f"{spec.number('transmitInterval', *bgp_values.BFD_INTERVAL_MS, default=300)}ms",
-        "receiveInterval": f"{spec.number('receiveInterval', *bgp_values.BFD_INTERVAL_MS, default=300)}ms",
-        "multiplier": spec.number("detectMultiplier", *bgp_values.BFD_MULTIPLIER, default=3),
+        "interval": f"{spec.number('transmitInterval', *bgp_options.BFD_INTERVAL_MS, default=300)}ms",
+        "receiveInterval": f"{spec.number('receiveInterval', *bgp_options.BFD_INTERVAL_MS, default=300)}ms",
+        "multiplier": spec.number("detectMultiplier", *bgp_options.BFD_MULTIPLIER, default=3),
         "passive": spec.flag("passiveMode"),
-        "minimumTtl": spec.number("minimumTtl", *bgp_values.BFD_MINIMUM_TTL, default=1),
+        "minimumTtl": spec.number("minimumTtl", *bgp_options.BFD_MINIMUM_TTL, default=1),
     }
 
 
@@ -60,7 +60,7 @@ def read_peer(name: str, spec: Spec, profiles: Mapping[str, object], secrets: Ma
 
     router_id = spec.text("routerID")
     if router_id:
-        section["routerId"] = str(spec.convert("routerID", router_id, bgp_values.read_router_id))
+        section["routerId"] = str(spec.convert("routerID", router_id, bgp_options.read_router_id))
 
     password = _read_password(spec, secrets)
     if password:
@@ -90,7 +90,7 @@ def _read_connection(spec: Spec) -> dict[str, object]:
 
     version = 6  # an unnumbered session runs between link-local IPv6 addresses
     if not spec.text("interface"):
-        address = spec.convert("peerAddress", spec.text("peerAddress"), bgp_values.read_peer_address)
+        address = spec.convert("peerAddress", spec.text("peerAddress"), bgp_options.read_peer_address)
         keys["address"] = str(address)
         version = address.version
         if spec.flag("ebgpMultiHop"):
@@ -98,15 +98,15 @@ def _read_connection(spec: Spec) -> dict[str, object]:
 
     source = spec.text("sourceAddress")
     if source:
-        if spec.convert("sourceAddress", source, bgp_values.read_peer_address).version != version:
+        if spec.convert("sourceAddress", source, bgp_options.read_peer_address).version != version:
             raise spec.refuse("sourceAddress", f"expected an IPv{version} address, as the peer has")
         keys["source"] = source
     return keys
 
 
 def _read_asn(spec: Spec, name: str, *, default: int = 0) -> int:
-    number = spec.number(name, 1, bgp_values.MAX_UINT32, default=default)
-    return spec.convert(name, number, bgp_values.read_asn)
+    number = spec.number(name, 1, bgp_options.MAX_UINT32, default=default)
+    return spec.convert(name, number, bgp_options.read_asn)
 
 
 def _read_dynamic_asn(spec: Spec) -> str:
@@ -120,7 +120,7 @@ def _read_hold_seconds(spec: Spec) -> int:
     """Return the BGP hold time: `holdTime`, else three times `keepaliveTime`, else MetalLB's default."""
     hold, keepalive = (spec.convert(it, spec.text(it), _read_seconds) for it in ("holdTime", "keepaliveTime"))
     seconds = round(hold or 3 * keepalive or _HOLD_SECONDS)
-    minimum, maximum = bgp_values.HOLD_SECONDS
+    minimum, maximum = bgp_options.HOLD_SECONDS
     if not minimum <= seconds <= maximum:
         raise spec.refuse("holdTime", f"expected {minimum}s to {maximum}s, got {seconds}s")
     if keepalive and round(3 * keepalive) != seconds:
@@ -149,7 +149,7 @@ def _read_password(spec: Spec, secrets: Mapping[str, str]) -> str:
         except (KeyError, ValueError):
             message = f'found no Secret "{secret[:80]}" of the type kubernetes.io/basic-auth with the key password'
             raise spec.refuse(name, message) from None
-    spec.convert(name, password, bgp_values.check_password)
+    spec.convert(name, password, bgp_options.check_password)
     return password
 
 
@@ -161,8 +161,8 @@ def read_route(spec: Spec, aliases: Mapping[str, str]) -> Route:
     """
     communities = [aliases.get(it, it) for it in spec.texts("communities")]
     return Route(
-        communities=spec.convert("communities", communities, bgp_values.read_communities),
-        local_preference=spec.number("localPref", 0, bgp_values.MAX_UINT32),
+        communities=spec.convert("communities", communities, bgp_options.read_communities),
+        local_preference=spec.number("localPref", 0, bgp_options.MAX_UINT32),
         lengths=(
             spec.number("aggregationLength", 1, 32, default=32),
             spec.number("aggregationLengthV6", 1, 128, default=128),

@@ -33,7 +33,7 @@ from kubevip_announce_bgp._control.announcer import RouteAnnouncer
 from kubevip_announce_bgp._control.peers import find_neighbour, make_session, read_password, try_to_listen
 from kubevip_announce_bgp._control.process import WorkerProcess
 from kubevip_announce_bgp._protocol.session import family_of, read_session, write_session
-from kubevip_netfilter.bgp_values import read_communities
+from kubevip_netfilter.bgp_options import read_communities
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence

@@ -19,7 +19,7 @@ from anyio import move_on_after, sleep, wait_readable
 from kubevip.errors import AnnounceError
 from kubevip_announce_bgp._protocol.bfd import BfdSettings
 from kubevip_announce_bgp._protocol.session import Session
-from kubevip_netfilter.bgp_values import MAX_PASSWORD_BYTES
+from kubevip_netfilter.bgp_options import MAX_PASSWORD_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Callable

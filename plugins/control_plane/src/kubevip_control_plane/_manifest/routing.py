@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from attrs import frozen
 
-from kubevip_netfilter import bgp_values
+from kubevip_netfilter import bgp_options
 
 if TYPE_CHECKING:
     import argparse
@@ -31,7 +31,7 @@ _FLAGS: dict[str, dict[str, object]] = {
     "dual": {"families": ["ipv4", "ipv6"]},
     "passive": {"passive": True},
 }
-_RANGES = {"multihop": bgp_values.MULTIHOP, "port": (1, 65535), "hold": bgp_values.HOLD_SECONDS}
+_RANGES = {"multihop": bgp_options.MULTIHOP, "port": (1, 65535), "hold": bgp_options.HOLD_SECONDS}
 
 
 @frozen(kw_only=True)
@@ -115,9 +115,9 @@ def read_routing(args: argparse.Namespace) -> Routing | None:
     if twice:
         raise ValueError(f"--bgp-peer: {twice[0]} is given twice; leave one out")
 
-    asn = _read("--bgp-as", bgp_values.read_asn, given["bgp_as"])
+    asn = _read("--bgp-as", bgp_options.read_asn, given["bgp_as"])
     communities = tuple(given.get("bgp_community", ()))
-    _read("--bgp-community", bgp_values.read_communities, communities)  # the manifest keeps the user's spelling
+    _read("--bgp-community", bgp_options.read_communities, communities)  # the manifest keeps the user's spelling
     return Routing(
         asn=asn,
         peers=peers,
@@ -139,7 +139,7 @@ def _read_peer(text: str) -> dict[str, Any]:
         peer["address"] = _read_address(router)
     else:
         raise ValueError(f"--bgp-peer: {_EXPECTED}, got {text!r}")
-    peer["asn"] = asn if asn in ("internal", "external") else _read("--bgp-peer", bgp_values.read_asn, asn)
+    peer["asn"] = asn if asn in ("internal", "external") else _read("--bgp-peer", bgp_options.read_asn, asn)
 
     for option in options:
         match option.split("=", 2):
@@ -167,7 +167,7 @@ def _read_peer(text: str) -> dict[str, Any]:
 
 
 def _read_address(text: str) -> str:
-    return str(_read("--bgp-peer", bgp_values.read_peer_address, text))
+    return str(_read("--bgp-peer", bgp_options.read_peer_address, text))
 
 
 def _read(option: str, read: Callable[[GivenT], ReadT], value: GivenT) -> ReadT:

@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from kubevip import Instance, Kind, Section
-from kubevip_netfilter.bgp_values import check_password, read_asn, read_peer_address
+from kubevip_netfilter.bgp_options import check_password, read_asn, read_peer_address
 from kubevip_source_k8s._config import NodeState
 from kubevip_source_k8s._objects.advertising import BGP
 from kubevip_source_k8s._objects.quorum.ban import EXCLUDED, NOT_EXCLUDED
