@@ -91,6 +91,9 @@ class World(Cluster):
         )
         if not self.has_certificates or not is_listed or self.rng.random() < 0.5:
             return
+        names = {it.name for it in voters}
+        if any({record.name for record in it.node.roster.introductions.listed} != names for it in voters):
+            return  # a voter was added by command, and the configuration does not list it
         lost = self.rng.sample(voters, len(voters) // 2 + 1)
         for machine in lost:
             self.crash(machine)
