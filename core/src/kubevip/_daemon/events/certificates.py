@@ -26,7 +26,7 @@ logger = logging.getLogger("kubevip.certificate")
 POLL_SECONDS = 3.0
 
 #: With thousands of items the pause is longer, so that the work takes at most this share of the time.
-MAX_SHARE = 0.01
+MAX_SHARE = 0.002
 MAX_PAUSE_SECONDS = 300.0
 
 
