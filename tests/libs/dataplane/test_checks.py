@@ -11,11 +11,10 @@ from typing import Any
 import pytest
 
 from kubevip import BackendCheck, CheckStep
-from kubevip_dataplane._backends.target import Phase
 from kubevip_dataplane._worker.checks import PROBES_PER_SECOND, Checker, RateLimiter
 from kubevip_dataplane._worker.probe import ExpectedResponse
 from kubevip_dataplane.options import wire_check
-from kubevip_dataplane.worker import Loop, ProbeSettings
+from kubevip_dataplane.worker import Loop, ProbeSettings, Target
 
 from .bench import Server, SilentServer, is_readable
 
@@ -32,7 +31,7 @@ class CheckBench:
         self.checker = Checker(self.loop, RateLimiter(self.loop), asked, self.tell)
         targets = [server.target() for server in servers]
         for target in targets:
-            target.phase = Phase.UNCHECKED
+            target.is_unchecked = True
         self.checker.set_targets(targets)
 
     def tell(self) -> None:
@@ -294,3 +293,10 @@ def test_dialogue_waits_for_each_answer(make_bench, last, reason):
     taken.shutdown(socket.SHUT_WR)
     bench.until(lambda: bench.told and is_readable(taken))
     assert (bench.checker.take_results(), taken.recv(9)) == ({server.target().key: reason}, b"" if reason else b"QUIT")
+
+
+@pytest.mark.parametrize("name", ["family", "is_drained", "is_unchecked"])
+def test_plugin_can_set_the_released_attributes_of_a_target(name):
+    target = Target("a", "192.0.2.1", 80)
+    setattr(target, name, 1)
+    assert getattr(target, name) == 1

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from kubevip_dataplane._backends.choice import Rendezvous, RoundRobin
 from kubevip_dataplane._backends.slow_start import SlowStart
-from kubevip_dataplane._backends.target import Phase, Target
+from kubevip_dataplane._backends.target import Target
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
@@ -134,21 +134,20 @@ class Backends:
                 self._inactive.append(old)
 
         self.keys = frozenset(keys)
-        self._unchecked = [target for target in targets if target.phase is Phase.UNCHECKED]
+        self._unchecked = [target for target in targets if target.is_unchecked]
         self._has_started = self._has_started or bool(targets and not self._unchecked)
         self._set_active(active)
         self.changes += 1
 
     def _add_inactive(self, target: Target, old: Target | None) -> None:
         """Record a backend of weight 0. `old` is the object that already has its counters, if there is one."""
-        is_drained = target.phase is Phase.DRAINED
         if old is not None:
             _deactivate(old)
             old.illness = target.illness
             old.aliases = target.aliases or old.aliases
-        if old is not None or is_drained:
+        if old is not None or target.is_drained:
             self._inactive.append(old or target)
-        if is_drained and not target.illness:
+        if target.is_drained and not target.illness:
             self._drained.append(old or target)
 
     def _update_active(self, old: Target, new: Target) -> None:

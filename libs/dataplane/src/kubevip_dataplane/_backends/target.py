@@ -8,22 +8,10 @@ passive health: this worker's last connection to the backend failed.
 from __future__ import annotations
 
 import socket
-from enum import Enum, auto
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
-
-
-class Phase(Enum):
-    """Whether a backend is entering service, is in service, or is leaving service."""
-
-    UNCHECKED = auto()
-    """Its first health check or DNS lookup is under way."""
-    READY = auto()
-    """Its weight and its health decide whether it gets clients."""
-    DRAINED = auto()
-    """It has weight 0, but still serves the clients that are bound to it by a sticky session."""
 
 
 class Target:
@@ -36,15 +24,17 @@ class Target:
         "closes_when_down",
         "connections",
         "down_until",
+        "family",
         "illness",
         "is_asked",
         "is_backup",
+        "is_drained",
         "is_encrypted",
         "is_silent",
+        "is_unchecked",
         "key",
         "name",
         "path",
-        "phase",
         "reason",
         "transferred_bytes",
         "unanswered",
@@ -74,7 +64,11 @@ class Target:
         no clients."""
         self.closes_when_down = False
         """Whether its connections are reset when it fails its health check."""
-        self.phase = Phase.READY
+        self.is_drained = False
+        """Whether the backend has weight 0, but still serves the clients that are bound to it by a sticky session."""
+        self.is_unchecked = False
+        """Whether its first health check or DNS lookup is under way."""
+        self.family = socket.AF_INET6 if ":" in host else socket.AF_INET
         self.weight = weight
         self.reason = ""
         """Why the last connection to the backend failed (passive health); empty if the backend is up."""
@@ -86,11 +80,6 @@ class Target:
         """Whether the failed connection timed out, instead of being refused."""
         self.is_asked = False
         """Whether a trial connection is testing if the backend has recovered."""
-
-    @property
-    def family(self) -> socket.AddressFamily:
-        """The address family of a socket that connects to this backend."""
-        return socket.AF_INET6 if ":" in self.address[0] else socket.AF_INET
 
     @classmethod
     def parse(cls, wire: Mapping[str, Any]) -> Target:  # Any: JSON
@@ -108,10 +97,8 @@ class Target:
         target.path = str(wire.get("path", "")).encode()
         target.aliases = wire.get("aliases", ())
         target.closes_when_down = bool(wire.get("closesWhenDown"))
-        if wire.get("isUnchecked"):
-            target.phase = Phase.UNCHECKED
-        elif wire.get("isDrained"):
-            target.phase = Phase.DRAINED
+        target.is_unchecked = bool(wire.get("isUnchecked"))
+        target.is_drained = bool(wire.get("isDrained"))
         return target
 
     def is_among(self, names: frozenset[str]) -> bool:

@@ -13,7 +13,6 @@ from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING
 
-from kubevip_dataplane._backends.target import Phase
 from kubevip_dataplane._worker.probe import Probe, ProbeSettings
 
 if TYPE_CHECKING:
@@ -219,7 +218,7 @@ class _CheckedBackend:
         self._changed = changed
         self.target = target
         self.verdict = Verdict(
-            rise=settings.rise, fall=settings.fall, reason=target.illness, is_known=target.phase is not Phase.UNCHECKED
+            rise=settings.rise, fall=settings.fall, reason=target.illness, is_known=not target.is_unchecked
         )
         self.offset_seconds = 0.0
         """How much earlier the second check runs, so that the checks of different backends are spread out."""
