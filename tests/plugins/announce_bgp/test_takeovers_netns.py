@@ -82,6 +82,17 @@ class Site:
                             pass
         return served
 
+    def connect_while(self, condition):
+        """Connect to the shared address again and again while one node leaves. No connection may be refused."""
+        resets = 0
+        while condition():
+            try:
+                self.connect(SHARED, 10)
+            except ConnectionResetError:
+                resets += 1
+        # When its next hops change, the router may send the end of one handshake to another node than the beginning.
+        assert resets <= 1
+
 
 @pytest.fixture(scope="module", params=[Bird, Frr], ids=["bird", "frr"])
 def site(request, tmp_path_factory):
@@ -123,8 +134,7 @@ def test_drained_node_withdraws_before_its_address_goes(site):
     node = site.nodes["n2"]
     site.wait_for(lambda: site.routed_to(SHARED) == set(ADDRESSES))
     node.request("drain")
-    while SHARED in node.addresses():
-        site.connect(SHARED, 10)  # none is refused
+    site.connect_while(lambda: SHARED in node.addresses())
     assert site.router.paths(f"{SHARED}/32").keys() == {ADDRESSES["n1"], ADDRESSES["n3"]}
     assert "nobody holds vip shared" not in str(node.status()["problem_details"])
     node.request("drain", undo=True)
@@ -148,8 +158,7 @@ def test_stopped_node_withdraws_before_its_address_goes(site):
     node = site.nodes["n3"]
     site.wait_for(lambda: site.routed_to(SHARED) == set(ADDRESSES))
     send([node.daemon.pid], signal.SIGTERM)
-    while node.daemon.pid is not None:
-        site.connect(SHARED, 10)
+    site.connect_while(lambda: node.daemon.pid is not None)
     assert not {SINGLE, SHARED} & node.addresses()
     assert site.routed_to(SHARED) == {"n1", "n2"}
     assert site.holder() != "n3"
