@@ -176,6 +176,8 @@ class BackendWatch:
             return False
         return self._used.issubset(self.failed())
 
+    is_dark = is_all_down  # the name that released plugins may use
+
     def find_warning(self) -> str:
         """Return a problem that affects no backend yet: a deleted name, or an invalid file of the check."""
         return self._pool.files.find_problem(self._files()) or self._pool.names.find_problem(self._configured)

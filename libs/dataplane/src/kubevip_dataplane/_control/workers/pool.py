@@ -257,6 +257,11 @@ class WorkerPool:
         self.on_failure: dict[object, Callable[[], None]] = {}
         """The functions to call when `failure` changes, by their owners."""
 
+    @property
+    def troubles(self) -> ProblemLog:
+        """The name of `problem_log` that released plugins may use."""
+        return self.problem_log
+
     def set_failure(self, index: int, reason: str) -> None:
         """Record why worker `index` keeps ending; "": it works again."""
         self._failures[index] = reason
