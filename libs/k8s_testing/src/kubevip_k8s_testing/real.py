@@ -138,10 +138,15 @@ def run_real_server(
             )
 
 
+def _make_opener(context: ssl.SSLContext | None = None) -> urllib.request.OpenerDirector:
+    """Return an HTTP client that ignores `http_proxy`, because the servers run on this machine."""
+    return urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context))
+
+
 def _ask_etcd(url: str, body: object) -> Any:
     """Ask etcd's JSON gateway."""
     request = urllib.request.Request(url, data=json.dumps(body).encode(), method="POST")
-    with urllib.request.urlopen(request, timeout=START_SECONDS) as answer:
+    with _make_opener().open(request, timeout=START_SECONDS) as answer:
         return json.load(answer)
 
 
@@ -178,7 +183,7 @@ def _await_ready(url: str, process: subprocess.Popen[bytes], log: Path, context:
 
 def _is_ready(url: str, context: ssl.SSLContext | None) -> bool:
     try:
-        with urllib.request.urlopen(url, timeout=5, context=context) as answer:
+        with _make_opener(context).open(url, timeout=5) as answer:
             return bool(answer.status == 200)
     except OSError:
         return False
