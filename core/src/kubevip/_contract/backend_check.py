@@ -82,9 +82,9 @@ class BackendCheck:
     """
 
     type: Literal["tcp", "tls", "http", "https"]
-    """What a backend has to do to pass. With `tcp` the backend has to accept a connection, and with `tls` the backend
-    has to complete a TLS handshake. With `http` and `https` the backend has to answer a request. `http` also uses TLS
-    if the backend's URL begins with `https://`.
+    """The kind of check. With `tcp` the backend has to accept a connection, and with `tls` the backend has to complete
+    a TLS handshake. With `http` and `https` the backend has to answer a request. `http` also uses TLS if the backend's
+    URL begins with `https://`.
     """
     port: int | None = None
     """The port to check, if it is not the port that serves the clients. A check on another port sends no PROXY protocol

@@ -116,8 +116,9 @@ class ArpConfig:
     at least `1s`, or `0s` to turn the repetition off.
     """
     on_conflict: OnConflict = OnConflict.DEFEND
-    """What the holder does when another machine claims the virtual IP. With `defend`, the holder announces the address
-    again, at most once in 10 seconds. With `ignore`, the holder sends nothing. kubevip logs the conflict in both cases.
+    """Decides what the holder does when another machine claims the virtual IP. With `defend`, the holder announces the
+    address again, at most once in 10 seconds. With `ignore`, the holder sends nothing. kubevip logs the conflict in
+    both cases.
     """
     rate: int = 20_000
     """The maximum number of frames per second that the node sends on one interface when it takes many addresses at

@@ -416,9 +416,10 @@ class AnycastConfig:
     """
 
     when_unfit: WhenUnfit = WhenUnfit.DEMOTE
-    """What happens to the routes of a node that cannot serve clients. With `demote`, the node keeps advertising its
-    routes with the worst preference, so routers use the node only if no healthy node is left. A health check that fails
-    on all nodes then causes no outage. With `withdraw`, the routes are withdrawn, so that another site can take over.
+    """Decides what happens to the routes of a node that cannot serve clients. With `demote`, the node keeps advertising
+    its routes with the worst preference, so routers use the node only if no healthy node is left. A health check that
+    fails on all nodes then causes no outage. With `withdraw`, the routes are withdrawn, so that another site can take
+    over.
     """
     linger: Duration = field(default=Duration(1.0))
     """How long a drained node keeps answering clients while the routers switch to other nodes, from `0s` to `10m`. The

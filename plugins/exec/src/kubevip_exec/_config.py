@@ -133,9 +133,9 @@ class HookConfig:
     a command that runs longer.
     """
     when_late: Literal["kill", "continue"] = "kill"
-    """What happens to a command that is still running after `timeout`. With `kill`, kubevip kills the command and its
-    process group. With `continue`, kubevip lets the command keep running, and starts the next command. When kubevip
-    itself stops, it gives such a command 3 more seconds and then kills it.
+    """Decides what happens to a command that is still running after `timeout`. With `kill`, kubevip kills the command
+    and its process group. With `continue`, kubevip lets the command keep running, and starts the next command. When
+    kubevip itself stops, it gives such a command 3 more seconds and then kills it.
     """
     environment: Mapping[str, Secret] = field(factory=dict[str, str], validator=_check_environment, repr=False)
     """Environment variables for the commands. The commands inherit no variables from kubevip, and get only the

@@ -321,10 +321,10 @@ class K8sSourceConfig(ApiOptions):
     This key applies only with `egress: true`.
     """
     only_service_ports: bool = False
-    """If true, the holder drops traffic to a Service's address, except traffic to the ports of that Service. If several
-    Services share the address, the ports of all these Services stay open. A Service can opt out with the annotation
-    `kube-vip.io/ignore-service-security: "true"`, which turns the filter off for the whole address. This key needs
-    `mode: services`.
+    """If true, the holder drops traffic to a Service's address, except traffic to the ports of that Service and to UDP
+    port 68, where a DHCP server answers a renewal. If several Services share the address, the ports of all these
+    Services stay open. A Service can opt out with the annotation `kube-vip.io/ignore-service-security: "true"`, which
+    turns the filter off for the whole address. This key needs `mode: services`.
     """
     reset_unknown: bool = False
     """If true, a new holder resets the TCP connections that clients had open through the previous holder, so that the

@@ -72,9 +72,9 @@ class NativeGroup:
     `interval`, and the keys of its `type`, such as `port`. By default the group has no check.
     """
     when_unfit: Literal["demote", "withdraw"] = "demote"
-    """What happens to a node that fails the group's `healthCheck`. With `demote`, the node gives the group to a fit
-    node, but keeps the group if no node is fit. With `withdraw`, the node neither keeps nor takes the group, even if
-    the group is then left without a holder. `withdraw` needs a `healthCheck`.
+    """Decides what happens to a node that fails the group's `healthCheck`. With `demote`, the node gives the group to a
+    fit node, but keeps the group if no node is fit. With `withdraw`, the node neither keeps nor takes the group, even
+    if the group is then left without a holder. `withdraw` needs a `healthCheck`.
     """
 
     def __attrs_post_init__(self) -> None:
