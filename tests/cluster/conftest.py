@@ -17,3 +17,8 @@ def nodes(request):
     yield cluster
     if not os.environ.get("KEEP_CLUSTER"):
         cluster.tool("down")
+
+
+def pytest_itemcollected(item):
+    """Every test in this directory starts programs."""
+    item.add_marker("process")

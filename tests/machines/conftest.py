@@ -80,3 +80,8 @@ def pytest_exception_interact(node, report):
     fixtures = getattr(node, "funcargs", {})
     if (made := fixtures.get("machines") or fixtures.get("fleet")) is not None and report.when == "call":
         report.sections.append(("journal of n1", made.sh("n1", "journalctl --no-pager -u kubevip -n 60")))
+
+
+def pytest_itemcollected(item):
+    """Every test in this directory starts programs."""
+    item.add_marker("process")
