@@ -313,6 +313,25 @@ def test_server_gets_the_check_that_haproxy_runs(lines, options, check) -> None:
     assert (found and {key: found.get(key) for key in check}, lost) == (check, [])
 
 
+CHECK = "option httpchk GET /z\nhttp-check expect status 200"
+
+
+@pytest.mark.parametrize(
+    ("text", "left_out"),
+    [
+        (LISTEN % (CHECK, "check") + "server s2 192.0.2.82:80", []),
+        (LISTEN % (CHECK, "") + "server s2 192.0.2.82:80 check", []),
+        (f"defaults\n{CHECK}\n" + LISTEN % ("", "check") + "listen blog\nbind :81\nserver s2 192.0.2.82:80", []),
+        (LISTEN % (CHECK, ""), CHECK.splitlines()),
+    ],
+    ids=["last server unchecked", "first server unchecked", "shared defaults", "no server checked"],
+)
+def test_check_is_left_out_only_if_no_server_uses_it(text, left_out) -> None:
+    remarks = [it for it in convert([File(name="h", text=text)]).remarks if it.kind is RemarkKind.LEFT_OUT]
+    assert [it.text for it in remarks] == left_out
+    assert all("servers that have `check`" in it.reason for it in remarks)
+
+
 def test_server_without_a_check_stays_beside_checked_ones() -> None:
     config, lost = run(LISTEN % ("", "") + "server s2 192.0.2.82:80 check")
     (balancer,) = config["loadBalancers"]

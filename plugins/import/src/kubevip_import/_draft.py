@@ -35,7 +35,7 @@ _MAX_SHOWN_LENGTH = 160
 class RemarkKind(enum.Enum):
     """What happened to a line that was not converted exactly. The value is the heading in the output."""
 
-    LOST = "LOST: these lines decide who holds, who may enter, where traffic goes or what a script is told."
+    LOST = "LOST: the import could not fully convert these lines. Clients, backends or scripts may be affected."
     CHANGED = "CHANGED: these lines are kept in another form."
     LEFT_OUT = "LEFT OUT: these lines are about logs, mail, statistics or tuning, or have no effect."
 

@@ -118,7 +118,7 @@ observers:
     whenLate: continue
 #
 # CHANGED: these lines are kept in another form.
-# - kubevip resolves `%61` and `..` first, so that neither passes a rule
+# - kubevip decodes escapes such as `%61` and resolves `..` in a path before it tests this condition
 #     haproxy.cfg:20: acl api path_beg /api
 # - `privileged` gives it root's rights, as keepalived does; remove that key if it needs none
 #     keepalived.conf:19: notify_master "/usr/local/bin/routes up"

@@ -11,14 +11,13 @@ from typing import TYPE_CHECKING
 
 from kubevip_import._draft import RemarkKind, without_empty, write_check_timing, write_wait
 from kubevip_import._haproxy.dialogues import read_dialogue, read_request
+from kubevip_import._haproxy.directives import CHECK_OPTIONS
 from kubevip_import._haproxy.syntax import read_options, read_seconds, read_timeout
 from kubevip_import._statement import Statement
 
 if TYPE_CHECKING:
     from kubevip_import._draft import Draft, Section
 
-_KINDS = ("httpchk", "tcp-check", "ssl-hello-chk", "smtpchk", "mysql-check", "pgsql-check", "redis-check")
-_CHECKS = tuple(f"option {kind}" for kind in _KINDS)
 _CONNECT_OPTIONS = {"default": 0, "ssl": 0, "linger": 0, "port": 1, "comment": 1}
 
 
@@ -28,14 +27,12 @@ def read_check(settings: Statement, server: Statement, draft: Draft) -> Section 
     For example, `option httpchk GET /health` and `server web1 10.0.0.5:80 check` give a check of type `http`. A check
     without the key `port` connects to the server's own port.
     """
-    option = settings.last(*_CHECKS)
     switch = server.last("check", "no-check")
-    steps = settings.take("http-check", "tcp-check")
     if switch is None or switch.begins("no-check"):
-        for unused in (*([option] if option else []), *steps):
-            draft.remark(RemarkKind.LEFT_OUT, unused, "HAProxy checks only servers that have `check`")
         return None
 
+    option = settings.last(*CHECK_OPTIONS)
+    steps = settings.take("http-check", "tcp-check")
     kind = option.word(1) if option else ""
     if option and any(_is_own(it, settings) for it in (option, *steps)):
         option, steps = _drop_inherited_steps(settings, option, steps, draft)
@@ -73,7 +70,7 @@ def _drop_inherited_steps(
 def _drop_other_kinds(settings: Statement, kind: str, steps: list[Statement], draft: Draft) -> list[Statement]:
     """Return the steps that belong to `kind`. For example, HAProxy ignores `tcp-check` lines with `option httpchk`."""
     step_keyword = {"httpchk": "http-check", "tcp-check": "tcp-check"}.get(kind)
-    overridden_options = settings.take(*_CHECKS)[:-1]
+    overridden_options = settings.take(*CHECK_OPTIONS)[:-1]
     for line in (*overridden_options, *steps):
         if line.word(0) != step_keyword:
             draft.remark(RemarkKind.LEFT_OUT, line, "HAProxy runs only the last kind of check that a backend names")

@@ -283,9 +283,8 @@ class Conditions:
         """Raise `UnsupportedError` for paths that kubevip would never see, because it normalizes a path first."""
         if not is_exact or any(re.search(r"[%?]|//|/\.\.?/", it) for it in values):
             raise UnsupportedError("kubevip tests the path without its query, and after `%61` and `..` are resolved")
-        self._draft.remark(
-            RemarkKind.CHANGED, line, "kubevip resolves `%61` and `..` first, so that neither passes a rule"
-        )
+        reason = "kubevip decodes escapes such as `%61` and resolves `..` in a path before it tests this condition"
+        self._draft.remark(RemarkKind.CHANGED, line, reason)
 
 
 def _check_patterns(patterns: Sequence[str], *, needs_lower_case: bool) -> None:

@@ -54,15 +54,23 @@ HARMLESS = {
     ),
 }
 
+#: The options that choose the kind of a health check.
+CHECK_OPTIONS = _split(
+    "option httpchk, option tcp-check, option ssl-hello-chk, option smtpchk, option mysql-check, option pgsql-check, "
+    "option redis-check"
+)
+_CHECK_STEPS = tuple(it for it in KEPT if it.split()[0] in ("http-check", "tcp-check"))
+
 #: Directives that have an effect only together with others. If no reader looked one up, it had no effect.
 _DEPENDENT = (
     *_split("mode, maxconn, retries, acl, errorfile, tcp-request inspect-delay, default-server, balance, http-reuse"),
-    *(it for it in KEPT if it.split()[0] in ("timeout", "option", "no", "http-check", "tcp-check", "stats")),
+    *(it for it in KEPT if it.split()[0] in ("timeout", "option", "no", "stats")),
 )
 
 #: The first words of the lines that are left out if no reader asked for them, by the reason.
 LEFT_OUT = {
     **HARMLESS,
+    "no converted server uses this line, which applies only to servers that have `check`": CHECK_OPTIONS + _CHECK_STEPS,
     "it has no effect here": _DEPENDENT,
     "no line that is kept uses this section": _split("mailers, peers, cache, ring, http-errors, userlist"),
 }
