@@ -236,10 +236,11 @@ class WorkerTls(FrontTls):
     """
 
     certificates: tuple[Certificate, ...] = ()
-    """The server certificates. A client gets the certificate that contains the server name that it asks for (SNI). If
-    none contains that name, the client gets the first certificate. One server name may have both an RSA and an ECDSA
-    certificate. `kubevip check` warns about a certificate that no client can get, for example because earlier
-    certificates have all its names.
+    """The server certificates. A client gets the certificate that contains the server name that it asks for (SNI). One
+    server name may have both an RSA and an ECDSA certificate. The algorithms that the client offers then decide between
+    the two, whatever their order in this list. A client that asks for no name, or for an unknown name, is served as if
+    it had asked for the first name in the first certificate. `kubevip check` warns about a certificate that no client
+    can get, for example because earlier certificates have all its names.
     """
     certificate_folder: ServerCertificateFile | None = field(
         default=None, metadata={"key": "certificateDirectory", "old_key": "certificateFolder"}
