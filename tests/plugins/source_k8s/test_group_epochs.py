@@ -100,6 +100,20 @@ async def test_voter_starts_an_epoch_only_on_evidence(cluster, tmp_path):
         assert (node.file["epoch"] // EPOCH_STEP, node.file["first"], node.file["suspended"]) == (1, True, False)
 
 
+async def test_short_leader_election_is_not_a_lost_quorum(cluster, tmp_path):
+    """While there is a leader, the agent's rounds are far apart. That time must not count as time without a leader."""
+    node = Node(cluster, tmp_path, "n1")
+    async with running(node):
+        election = await record_voters(node)
+        await taint(cluster, "n2")
+        await sleep(10)
+        election.report(has_leader=False)
+        await sleep(1.5)
+        assert (record(cluster).leaderless, node.file["suspended"]) == (set(), False)
+        assert not any(it.reason for it in node.reports)
+        election.close()
+
+
 async def test_stopped_voter_needs_the_api_to_start_again(cluster, tmp_path):
     node = Node(cluster, tmp_path, "n1")
     async with running(node):

@@ -106,6 +106,7 @@ class EpochRules:
         self._node = node
         self._epoch = 0
         self._started_at = now
+        self._had_leader = False  # in the previous decision
         self._leaderless_since = now
         self._suspended_since = now  # since when this node's election has been kept closed
 
@@ -117,9 +118,11 @@ class EpochRules:
         :param member: read after the election was told whether it `is_suspended`.
         :param chance: a random number from 0 to 1.
         """
-        if member.has_leader or record.epoch != self._epoch:
-            self._epoch = record.epoch
+        # Decisions are rare while there is a leader, so the time without one begins at the first decision without one.
+        if member.has_leader or self._had_leader or record.epoch != self._epoch:
             self._leaderless_since = now
+        self._had_leader = member.has_leader
+        self._epoch = record.epoch
         if not is_suspended:
             self._suspended_since = now
         is_quorum_impossible = self._blocks_quorum(record, record.stopped, nodes)
