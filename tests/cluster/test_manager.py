@@ -8,6 +8,7 @@ import yaml
 from tests.cluster.cluster import CLIENT, TOOL, VIP, eventually
 from tests.cluster.test_recipes import MANIFESTS, remove_static_pod
 
+IMAGE = "--image kubevip.invalid/kubevip"
 SHOP_ADDRESS = "192.168.0.80"
 TELL_SOURCE = """
 import socket
@@ -35,7 +36,7 @@ def test_static_pod_holds_the_address_and_balances(cluster):
     # A kubelet that has just restarted may kill the Pod, which then leaves its fence.
     eventually(lambda: cluster.sh("n1", "kubevip cleanup --instance kube-api"), "the end of its process")
     flags = f"--address {VIP} --controlplane --arp --leaderElection --enableLoadBalancer --enableNodeLabeling"
-    cluster.sh("n1", f"kubevip manifest pod {flags} >/root/kube-vip.yaml; mv /root/kube-vip.yaml {MANIFESTS}")
+    cluster.sh("n1", f"kubevip manifest pod {flags} {IMAGE} >/root/kube-vip.yaml; mv /root/kube-vip.yaml {MANIFESTS}")
     assert cluster.holder(VIP) == "n1"
     eventually(lambda: cluster.get("node n1")["metadata"]["labels"].get("kube-vip.io/has-ip") == VIP, "the label")
     eventually(lambda: f"{VIP}:6443" in kube_vip(cluster, "status"), "the balancer")
@@ -48,7 +49,7 @@ def test_daemonset_serves_a_service_with_egress(cluster):
     """It runs beside the static Pod, under kube-vip's role, with a read-only root."""
     cluster.kubectl("apply -f -", input=kube_vip(cluster, "manifest rbac"))
     flags = "--inCluster --taint --services --arp --servicesElection --onlyAllowTrafficServicePorts"
-    daemonset = yaml.safe_load(kube_vip(cluster, f"manifest daemonset {flags}"))
+    daemonset = yaml.safe_load(kube_vip(cluster, f"manifest daemonset {flags} {IMAGE}"))
     daemonset["spec"]["template"]["spec"]["containers"][0]["securityContext"]["readOnlyRootFilesystem"] = True
     cluster.kubectl("apply -f -", input=yaml.dump(daemonset))
     cluster.sh("n1", "kubectl taint node n1 node-role.kubernetes.io/control-plane- || true")
