@@ -52,7 +52,7 @@ RELEASED := 7d9572ae
 test-cluster: setup ## As root: the documentation's commands in such clusters; TESTS=upstream or neighbours for those
 	@tools/cluster/cluster prepare $(RELEASED)
 	@$(PYTEST) --timeout 5400 --verbose --capture no $(ARGS) \
-		$(patsubst %,tests/cluster/test_%.py,$(or $(TESTS),guides upgrade recipes routing anycast manager removal))
+		$(patsubst %,tests/cluster/test_%.py,$(or $(TESTS),guides upgrade shrinking recipes routing anycast manager removal))
 
 chart: setup     ## Write the Helm chart and the plain manifests into dist/
 	@$(BIN)/python tools/manifests.py dist
