@@ -559,9 +559,12 @@ async def test_first_subgroup_stands_for_the_group_in_clearing(cluster: FakeClus
             assert len(ingress(cluster)) == expected
 
 
-async def test_source_has_unknown_connections_reset(cluster: FakeCluster) -> None:
+@pytest.mark.parametrize("is_in_daemon_set", [False, True])
+async def test_source_has_unknown_connections_reset(cluster, monkeypatch, is_in_daemon_set):
     cluster.put(SERVICES, service())
-    async with following(cluster, reset_unknown=True) as node:
+    if is_in_daemon_set:
+        monkeypatch.setenv("KUBEVIP_MANIFEST_NAMESPACE", "kube-system")
+    async with following(cluster, reset_unknown=None if is_in_daemon_set else True) as node:
         cluster.put(SERVICES, service("www", ip="192.168.0.81"))
         await node.until_addresses("192.168.0.80", "192.168.0.81")
         (agent,) = (it for it in node.now.instances if it.name == "port-filter")

@@ -8,6 +8,7 @@ for them. The docstrings of the configuration classes and their fields appear in
 from __future__ import annotations
 
 import enum
+import os
 import re
 from collections.abc import Mapping
 from ipaddress import IPv4Network, IPv6Network
@@ -326,11 +327,11 @@ class K8sSourceConfig(ApiOptions):
     Services stay open. A Service can opt out with the annotation `kube-vip.io/ignore-service-security: "true"`, which
     turns the filter off for the whole address. This key needs `mode: services`.
     """
-    reset_unknown: bool = False
+    reset_unknown: bool | None = None
     """If true, a new holder resets the TCP connections that clients had open through the previous holder, so that the
     clients reconnect at once. Otherwise kube-proxy may send their packets to a Pod that never answers. The source uses
-    the agent `port-filter` for this. This key needs `balance: kube-proxy`. The manifests that kubevip generates set
-    this key to true.
+    the agent `port-filter` for this. This key needs `balance: kube-proxy`. By default it is true in the Pods of
+    kubevip's DaemonSet or Deployment, and false elsewhere.
     """
     events: bool = True
     """If true, the source reports what happens to a Service or a ConfigMap as Kubernetes Events."""
@@ -388,11 +389,27 @@ class K8sSourceConfig(ApiOptions):
         return self.mode is Mode.CONFIG_MAP or self.balance is Balance.KUBEVIP
 
     @property
+    def resets_unknown(self) -> bool:
+        """Whether the holder resets unknown TCP connections.
+
+        A DaemonSet's ConfigMap does not set the key, because `kubectl rollout undo` starts the previous release with
+        that ConfigMap, and a release refuses keys that it does not know.
+        """
+        if self.reset_unknown is not None:
+            return self.reset_unknown
+        return is_in_daemon_set() and not self.balances
+
+    @property
     def own_lease(self) -> str:
         """NAMESPACE/NAME of the source's own Lease."""
         if self.lease is not None:
             return self.lease
         return SERVICES_LEASE if self.mode is Mode.SERVICES else f"{self.namespace}/{NAMESPACE_LEASE}"
+
+
+def is_in_daemon_set() -> bool:
+    """Return whether this process runs in a Pod of the manifest. A kubelet needs the API server to start such a Pod."""
+    return "KUBEVIP_MANIFEST_NAMESPACE" in os.environ
 
 
 def own_namespace(path: Path = NAMESPACE_FILE) -> str | None:

@@ -7,7 +7,6 @@ that the configuration would have had under `sources.k8s`, with the variable tha
 from __future__ import annotations
 
 import logging
-import os
 from typing import TYPE_CHECKING
 
 from kubevip import Place, Places, Problem, Section
@@ -82,8 +81,3 @@ def from_environment(environment: Mapping[str, str]) -> Section | None:
 
 def _problem(name: str, message: str) -> Problem:
     return Problem(place=Place(file="environment", path=(name,)), message=message)
-
-
-def is_in_daemon_set() -> bool:
-    """Return whether this process runs in a Pod of the manifest. A kubelet needs the API server to start such a Pod."""
-    return "KUBEVIP_MANIFEST_NAMESPACE" in os.environ

@@ -14,8 +14,8 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
 from kubevip import Provider, hookimpl
-from kubevip_source_k8s._config import K8sGroupConfig, K8sSourceConfig, Mode
-from kubevip_source_k8s._environment import from_environment, is_in_daemon_set
+from kubevip_source_k8s._config import K8sGroupConfig, K8sSourceConfig, Mode, is_in_daemon_set
+from kubevip_source_k8s._environment import from_environment
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Iterable, Sequence

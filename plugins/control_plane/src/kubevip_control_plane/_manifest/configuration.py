@@ -157,7 +157,7 @@ def _services(options: ManifestOptions) -> Json:
         # nft needs no socket, so a Service's port cannot conflict with a port of the node. It can also preserve the
         # client's address.
         source |= {"balance": "kubevip", "proxy": "nft"}
-    else:
+    elif options.is_static:  # in other Pods it is the default
         source["resetUnknown"] = True
     if options.only_service_ports or options.metallb is not None:  # MetalLB assigns no address to an interface
         source["onlyServicePorts"] = True

@@ -119,7 +119,7 @@ class FirewallAgents:
             )
 
         section: dict[str, object] = {}
-        if self._config.reset_unknown:
+        if self._config.resets_unknown:
             if self._resets is None or self._resets[0] is not assigned:
                 self._resets = assigned, sorted({str(it) for addresses in assigned.values() for it in addresses})
             section["resetUnknown"] = self._resets[1]
