@@ -1,6 +1,10 @@
 """Lets keepalived judge the import: a pair of keepalived and a pair of kubevip meet the same faults.
 
 After each step both pairs have to have the same holders and routes, and their scripts have to have been told the same.
+
+A process is an exception. Both machines see it end or start, and chance decides whose check runs first. The other
+machine may then hold the address for a moment, under keepalived as under kubevip. After such a step only the last state
+that each `notify` script was told counts.
 """
 
 from __future__ import annotations
@@ -42,6 +46,7 @@ class Judge:
         self._folder, self._stack, self._network = folder, stack, network
         self._pair, self.differences, self._failed = Pair(network, folder, stack), {}, {}
         self._sites = {"k": Site(0, (80, 81), folder), "v": Site(1, (90, 91), folder)}
+        self._last_states = {}  # by program and seed: the state that each `notify` script was last told
         self._settings, self._is_starting = write_settings(seeds[0]), True
         self.seeds = [it for it in seeds if self._is_whole(it)]
         for name, text in (("check", CHECK), ("notify", NOTIFY)):
@@ -118,8 +123,9 @@ class Judge:
         """Note the seeds whose pairs differ for good, and forget the calls of this step."""
         time.sleep(SETTLE_SECONDS)  # noqa: TID251 -- keepalived says nothing when it has decided to do nothing
         end = time.monotonic() + PATIENCE_SECONDS
+        racing = {seed for seed, (kind, *_) in (done or {}).items() if kind == "process"}
         while True:
-            theirs, ours = (self._observe(letter) for letter in PROGRAMS)
+            theirs, ours = (self._observe(letter, racing) for letter in PROGRAMS)
             differing = [it for it in self.seeds if str(it) not in self.differences and theirs[it] != ours[it]]
             if not differing or time.monotonic() > end:
                 break
@@ -138,8 +144,11 @@ class Judge:
         calls = file.read_text().splitlines()
         return [calls[0].rpartition(" ")[0], *calls[1:]] if calls and self._is_starting else calls
 
-    def _observe(self, letter):
-        """Return, by seed, the machines that have each address, their routes, and the calls of each script."""
+    def _observe(self, letter, racing):
+        """Return, by seed, the machines that have each address, their routes, and the calls of each script.
+
+        For the seeds in `racing`, the last states take the place of the calls.
+        """
         machines, tables = [], []
         for machine in (0, 1):
             with self._network.hosts[f"{letter}{machine}"].entered():
@@ -156,7 +165,12 @@ class Judge:
             files = sorted(
                 it for end in ("-", "[ab]-") for it in (self._folder / "calls").glob(f"{letter}?-s{seed}{end}*")
             )
-            seen[seed] = holders, routes, {it.name[1:]: self._read_calls(it) for it in files}
+            calls = {it.name[1:]: self._read_calls(it) for it in files}
+            states = self._last_states.setdefault((letter, seed), {})
+            states |= {
+                name: lines[-1].split()[2] for name, lines in calls.items() if lines and name.endswith("-notify")
+            }
+            seen[seed] = holders, routes, states if seed in racing else calls
         return seen
 
 
