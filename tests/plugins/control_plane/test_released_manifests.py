@@ -2,6 +2,7 @@
 
 `released/` has them by the day in December 2026, and by their options: `--services`, alone and with `--election raft`,
 with `--local-policy --pool default=192.168.0.200/29`, and with `--vip 192.168.0.75 --members n1=192.168.0.70`.
+`last-pool.yaml` is from the last release, with `--services --pool default=192.168.0.200/29`.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ import pytest
 import yaml
 
 from kubevip import Kind
+from kubevip._cli.main import main
 from kubevip._config.resolve import resolve
 from kubevip._plugins.registry import PluginRegistry
 from kubevip_source_file._reading import read_configuration
@@ -26,7 +28,7 @@ def read(name: str) -> dict[tuple[str, str], Any]:
     return {(it["kind"], it["metadata"]["name"]): it for it in objects}
 
 
-@pytest.mark.parametrize("name", sorted(path.stem for path in RELEASED.iterdir()))
+@pytest.mark.parametrize("name", sorted(path.stem for path in RELEASED.glob("[0-9]*")))
 def test_released_daemonset_elects_as_it_did(name: str) -> None:
     (text,) = (it["data"]["config.yaml"] for it in read(name).values() if "config.yaml" in it.get("data", ()))
     desired, warnings = read_configuration(text.encode(), "config.yaml", {})
@@ -37,3 +39,22 @@ def test_released_daemonset_elects_as_it_did(name: str) -> None:
     assert source.config.election == ("raft" if by_raft else None)
     assert source.config.own_lease == SERVICES
     assert source.config.former_lease is None
+
+
+def configuration_keys(objects):
+    """Return the path of each key in the configuration that these objects carry."""
+
+    def paths(value):
+        items = value.items() if isinstance(value, dict) else ()
+        return {(key, *rest) for key, inner in items for rest in {(), *paths(inner)}}
+
+    (text,) = (it["data"]["config.yaml"] for it in objects if "config.yaml" in it.get("data", ()))
+    return paths(yaml.safe_load(text))
+
+
+def test_last_release_knows_every_key_of_the_config_map(capsys):
+    """`kubectl rollout undo` starts the last release with today's ConfigMap, and a release refuses unknown keys."""
+    assert main(["manifest", "daemonset", "--services", "--pool", "default=192.168.0.200/29"]) == 0
+    today = configuration_keys(yaml.safe_load_all(capsys.readouterr().out))
+    assert ("sources", "k8s", "mode") in today
+    assert today - configuration_keys(read("last-pool").values()) == set()
