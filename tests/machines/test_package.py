@@ -104,7 +104,7 @@ def test_removal_leaves_no_address_and_no_table(fleet):
     for node in NODES:
         assert "tls.key" in fleet.sh(node, "ls /etc/kubevip/pki")
         fleet.sh(node, "apt-get purge -y kubevip")
-        assert fleet.sh(node, "find /etc /usr/lib /var/lib -maxdepth 4 -name '*kubevip*'") == ""
+        assert fleet.sh(node, "find /etc /usr/lib /var/lib /var/log -maxdepth 4 -name '*kubevip*'") == ""
 
 
 def test_package_replaces_the_released_one_under_a_client(fleet, released_package, package):
