@@ -78,7 +78,10 @@ def _scheduling(config: RaftConfig, *, is_real_time: bool) -> Finding:
     return Finding(
         fact="real-time scheduling is refused",
         consequence=describe_refusal(config),
-        remedy=f"set LimitRTPRIO={priority_for(config)} in the unit; in a Pod, which cannot get it, accept this",
+        remedy=(
+            f"set LimitRTPRIO={priority_for(config)} in the unit; "
+            "in a Pod or another container, which cannot get it, accept this"
+        ),
     )
 
 
