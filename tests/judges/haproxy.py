@@ -158,7 +158,8 @@ def are_alike(judged: dict, own: dict, knock: Knock) -> bool:
             own.pop(name, None)
             judged.pop(name, None)
     if "x-real-ip" in judged:  # HAProxy writes a client of IPv4 in this way on a socket of IPv6
-        judged["x-real-ip"] = judged["x-real-ip"].removeprefix("::ffff:")
+        addresses = judged["x-real-ip"].replace("::ffff:", "").split(", ")
+        judged["x-real-ip"] = ", ".join(dict.fromkeys(addresses))  # and twice, if a rule and `forwardfor` both name it
     theirs, ours = (it.pop("x-forwarded-for", "").replace("::ffff:", "") for it in (judged, own))
     is_named = ours == theirs or ours.endswith(knock.source)
     return judged == own and is_named

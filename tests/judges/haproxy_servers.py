@@ -93,7 +93,7 @@ def start(authority: Authority, failing: set[str]) -> dict[str, list[tuple[float
 def _converse(sock, first, good, bad, *, is_well) -> bytes:
     """Return all that the client has sent."""
     received = b""
-    if first.startswith(b"220") and select.select([sock], [], [], 0.05)[0]:
+    if first.startswith(b"220") and select.select([sock], [], [], 0.05)[0] and sock.recv(1, socket.MSG_PEEK):
         return b"before the greeting"
     if first and not is_well:
         return received
