@@ -351,6 +351,11 @@ def test_server_without_a_check_stays_beside_checked_ones() -> None:
         ("option http-server-close\nno option http-server-close", {"reuseConnections": None}),
         ("timeout http-keep-alive 2s", {"keepAliveTimeout": "2s"}),
         ("option forwardfor header X-Real-IP", {"requestHeaders": {"clientAddress": ["X-Real-IP"]}}),
+        ("option forwardfor header X-Real-IP\noption forwardfor", {"requestHeaders": None}),
+        (
+            "option forwardfor header X-Old\noption forwardfor header X-New",
+            {"requestHeaders": {"clientAddress": ["X-New"]}},
+        ),
         ("http-request set-header X-Real-IP %[src]", {"trustedProxies": None}),
     ],
 )

@@ -104,8 +104,10 @@ class Rules:
         proxies = list(dict.fromkeys((self._frontend, backend)))
         for line in dict.fromkeys(line for it in proxies for line in self._header_rules.get(it, ())):
             requests.apply(line, split_rule(line)[0], self._draft)
-        for line in (line for it in proxies for line in it.settings.take("option forwardfor")):
-            requests.apply_forwardfor(line, self._draft)
+        # HAProxy adds one such header. The last line names it, and the backend's lines count as the later ones.
+        forwardfor = [line for it in proxies for line in it.settings.take("option forwardfor")]
+        if forwardfor:
+            requests.apply_forwardfor(forwardfor[-1], self._draft)
         for line, proxy in {line: it for it in reversed(proxies) for line in it.settings.take("http-response")}.items():
             with self._report_unsupported(line):
                 if _is_applied(self._conditions_of(proxy).read(line)):
