@@ -28,7 +28,7 @@ groups:
       - "1"
       - /sys/class/net/eth2/carrier
       interval: 1s
-      timeout: 1s
+      timeout: 10s
       rise: 1
       fall: 1
     whenUnfit: withdraw

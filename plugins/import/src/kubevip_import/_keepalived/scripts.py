@@ -27,6 +27,9 @@ _IS_RUNNING = re.compile(
 )
 _OUTPUT_REDIRECTION = re.compile(r"(?: ?[12&]?> ?(?:/dev/null|&1))+$")
 _UNPRIVILEGED_USERS = ("keepalived_script", "nobody")  # they own nothing that a script could need
+#: keepalived learns of a lost link from the kernel, so a busy machine never looks like one. The command that checks a
+#: link therefore gets enough time to start on a busy machine.
+_LINK_TIMEOUT_SECONDS = 10
 _STATES = {
     "notify_master": "onMaster",
     "notify_backup": "onBackup",
@@ -218,7 +221,7 @@ class Scripts:
 def check_link(interface: str) -> Section:
     """Return the check that an interface has a carrier."""
     command = ["grep", "-qx", "1", f"/sys/class/net/{interface}/carrier"]
-    return {"type": "exec", "command": command, **write_check_timing(1, None, rise=1, fall=1)}
+    return {"type": "exec", "command": command, **write_check_timing(1, _LINK_TIMEOUT_SECONDS, rise=1, fall=1)}
 
 
 def _check_process(name: str, timing: Section) -> Section:
