@@ -243,6 +243,19 @@ def test_startup_delay_and_virtual_routes_are_kept() -> None:
     assert "/sys/class/net/eth1/carrier" in config["groups"]["web"]["healthCheck"][0]["command"]
 
 
+@pytest.mark.parametrize(
+    "text",
+    [
+        INSTANCE % "track_interface {\neth1\n}",
+        "vrrp_track_process site {\nprocess nginx\n}\n" + INSTANCE % "track_process {\nsite\n}",
+    ],
+)
+def test_busy_machine_does_not_fail_what_keepalived_tracks_through_the_kernel(text) -> None:
+    config, lost = run(text)
+    (check,) = config["groups"]["web"]["healthCheck"]
+    assert (check["interval"], check["timeout"], lost) == ("1s", "10s", [])
+
+
 def test_check_of_a_real_server_asks_as_keepalived_does() -> None:
     servers = "real_server 192.0.2.81 80 {\nHTTP_GET {\nurl {\npath /z\n}\n}\n}\nreal_server 192.0.2.82 80 {\n}"
     config, lost = run(INSTANCE % "" + f"virtual_server 192.0.2.75 80 {{\n{servers}\n}}")

@@ -27,9 +27,9 @@ _IS_RUNNING = re.compile(
 )
 _OUTPUT_REDIRECTION = re.compile(r"(?: ?[12&]?> ?(?:/dev/null|&1))+$")
 _UNPRIVILEGED_USERS = ("keepalived_script", "nobody")  # they own nothing that a script could need
-#: keepalived learns of a lost link from the kernel, so a busy machine never looks like one. The command that checks a
-#: link therefore gets enough time to start on a busy machine.
-_LINK_TIMEOUT_SECONDS = 10
+#: The kernel tells keepalived of a lost link or an ended process, so a busy machine never looks like either. The checks
+#: that replace these notifications therefore get enough time to finish on a busy machine.
+_TRACKING_TIMEOUT_SECONDS = 10
 _STATES = {
     "notify_master": "onMaster",
     "notify_backup": "onBackup",
@@ -180,7 +180,7 @@ class Scripts:
         name = process.word(1).rpartition("/")[2]
         if self._is_replaced(process, name):
             return {}
-        return _check_process(name, write_check_timing(1, None, rise=1, fall=1))
+        return _check_process(name, write_check_timing(1, _TRACKING_TIMEOUT_SECONDS, rise=1, fall=1))
 
     def _is_replaced(self, origin: Statement, process: str) -> bool:
         """Return whether `process` is an HAProxy that this import replaces, so that it needs no check."""
@@ -221,7 +221,7 @@ class Scripts:
 def check_link(interface: str) -> Section:
     """Return the check that an interface has a carrier."""
     command = ["grep", "-qx", "1", f"/sys/class/net/{interface}/carrier"]
-    return {"type": "exec", "command": command, **write_check_timing(1, _LINK_TIMEOUT_SECONDS, rise=1, fall=1)}
+    return {"type": "exec", "command": command, **write_check_timing(1, _TRACKING_TIMEOUT_SECONDS, rise=1, fall=1)}
 
 
 def _check_process(name: str, timing: Section) -> Section:
