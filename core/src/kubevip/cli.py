@@ -1,7 +1,8 @@
 """The public API for plugins that add a subcommand to `kubevip`. This module only re-exports names.
 
-`survey` reads and validates a configuration as the daemon would, `whole_parser` describes the command line, and
-`needs_quotes` helps to print YAML.
+- `survey` reads and validates a configuration as the daemon would.
+- `whole_parser` returns the parser of kubevip's command line.
+- `needs_quotes` tells you whether a string needs quotes in the YAML that your command prints.
 """
 
 from kubevip._cli.main import add_configuration_arguments, whole_parser

@@ -1,7 +1,9 @@
-"""The client of a running daemon's control socket (a Unix socket in its state directory; one line of JSON each way).
+"""The client for the control socket of a running daemon.
 
-Commands use `Client`. Other programs use `follow` or `holding` to learn when this node holds a group of virtual IPs,
-for example to run a job on only one node.
+The control socket is a Unix socket in the daemon's state directory. Each request and each answer is one line of JSON.
+
+Subcommands of `kubevip` use `Client`. Other programs use `follow` or `holding` to learn when this node holds a group of
+virtual IPs, for example to run a job on only one node.
 """
 
 from __future__ import annotations
@@ -33,27 +35,28 @@ if TYPE_CHECKING:
     from kubevip.status import GroupRow
 
 SOCKET_NAME = "control.sock"  #: The socket's name in the state directory.
-OFFLINE_COMMANDS_NAME = "offline-commands.jsonl"  #: The file of `Client.record_offline_command`.
-REQUEST_LIMIT = 1 << 16  # bytes of one request
-ANSWER_LIMIT = 1 << 24  # bytes of one answer; the status of ten thousand addresses takes some three million
-TIMEOUT_SECONDS = 75.0  # longer than a daemon may need for a request
+#: The name of the file in the state directory to which `Client.record_offline_command` appends.
+OFFLINE_COMMANDS_NAME = "offline-commands.jsonl"
+REQUEST_LIMIT = 1 << 16  #: The maximum size of one request, in bytes.
+ANSWER_LIMIT = 1 << 24  #: The maximum size of one answer, in bytes. The status of 10,000 addresses is about 3 MB.
+TIMEOUT_SECONDS = 75.0  #: The default timeout of `Client`. It is longer than a daemon may need for any request.
 _MIN_SILENCE_SECONDS = 0.1  # the shortest silence after which a daemon counts as hung
 _WARN_AFTER_SECONDS = 10.0  # then `follow` warns that the group is missing, because its name may be misspelt
 _PATH_LIMIT = 107  # bytes that sockaddr_un has for a path, its end not counted (unix(7))
 
 
 class HungUpError(ControlError):
-    """The daemon ended the connection before it had answered: it stopped, died, or became another version."""
+    """The daemon closed the connection before it answered, because the daemon stopped, crashed or was upgraded."""
 
 
 class Client:
     """A blocking client for the daemon of one state directory. Each request uses its own connection."""
 
     def __init__(self, place: Path | str, *, timeout_seconds: float = TIMEOUT_SECONDS) -> None:
-        """Remember the socket's path; only a request opens it.
+        """Create a client. The client does not connect to the daemon until you call `request`.
 
-        :param place: the state directory, or the socket in it.
-        :param timeout_seconds: how long each step of a request may take.
+        :param place: the daemon's state directory, or the path of the control socket in that directory.
+        :param timeout_seconds: how long each step of a request (connecting, sending, each read) may take.
         """
         path = Path(place)
         self.path = path if path.name == SOCKET_NAME else path / SOCKET_NAME
@@ -65,12 +68,14 @@ class Client:
         args: Mapping[str, object] | None = None,
         target: tuple[str, str] | None = None,
     ) -> object:
-        """Ask the daemon to carry out `verb`; return its answer, JSON-compatible values.
+        """Send the request named `verb` to the daemon, and return the daemon's answer as JSON-compatible values.
 
-        :param target: kind and name of the service that is to answer, ("election", "raft"); None: the daemon itself.
+        :param target: the kind and the name of the service that should answer, such as ("election", "raft"). With None,
+            the daemon itself answers.
         :raises NoDaemonError: when no daemon answers in time.
         :raises NotPermittedError: when this user may not connect to the daemon.
-        :raises ControlError: when the daemon refuses, with its own message, or when its answer is malformed.
+        :raises ControlError: when the daemon refuses the request, or when its answer is malformed. After a refusal, the
+            error has the daemon's own message.
         """
         message: dict[str, object] = {"verb": verb, "args": dict(args or {}), "user": _find_user()}
         if target is not None:
@@ -101,7 +106,10 @@ class Client:
         return _result(answer)
 
     def record_offline_command(self, command: str) -> None:
-        """Note that this user has changed the state of a stopped daemon by `command`; the next daemon logs that."""
+        """Record that this user has run `command`, which changed the daemon's state while the daemon was stopped.
+
+        The daemon logs the record when it starts the next time.
+        """
         user = _find_user()
         record = {"time": time.time(), "user": user, "message": f"{user} ran `{command}`"}  # noqa: TID251 -- only shown
         path = self.path.with_name(OFFLINE_COMMANDS_NAME)
@@ -119,15 +127,20 @@ class Client:
 
 
 def follow(place: Path | str, group: str | None = None) -> Generator[Mapping[str, GroupRow]]:
-    """Yield the daemon's groups by name, or only `group`: after each change, and at least once a second. Blocks.
+    """Yield the state of the daemon's groups of virtual IPs after each change, and at least once a second.
 
-    `is_leading` becomes true when this node leads the group and an address of the group is up, or the group has no
-    address. It then stays true until this node stops leading, even if the addresses go down meanwhile. No group is
-    yielded while the daemon is down, or has not answered within its lease.
+    Each yielded value maps the names of the groups to their `GroupRow`. The generator blocks the calling thread while
+    it waits. If the daemon is down, or does not answer before this node's lease expires, the generator yields an empty
+    mapping.
 
-    :param place: the state directory.
+    In a yielded row, `is_leading` becomes true when this node leads the group and at least one of the group's addresses
+    is up. For a group without addresses, it is enough that this node leads. `is_leading` then stays true until this
+    node stops leading, even if the addresses go down meanwhile.
+
+    :param place: the daemon's state directory.
+    :param group: the name of the only group to follow. With None, the generator follows all groups.
     :raises NotPermittedError: when this user may not connect to the daemon.
-    :raises ControlError: when the daemon is too old for this.
+    :raises ControlError: when the daemon's version is too old to support this function.
     """
     held = dict[str, int]()  # the term of each group that this node holds
     changes = None
@@ -167,14 +180,18 @@ def follow(place: Path | str, group: str | None = None) -> Generator[Mapping[str
 
 @contextlib.asynccontextmanager
 async def holding(group: str, *, state_dir: Path | str | None = None) -> AsyncGenerator[CancelScope]:
-    """Wait until this node holds `group`, and cancel the body when that ends, or when the daemon dies or hangs.
+    """Wait until this node holds the group of virtual IPs `group`, and then run the body of the `async with` block.
 
-    The block then ends without an error; `cancelled_caught` of the yielded scope says that the body was cut short.
-    This is no lock: the next holder does not wait for the body, so two bodies can overlap for a moment, or for as long
-    as this program is frozen or blocks its event loop. An upgrade of the daemon cancels the body, too.
+    `holding` cancels the body when this node stops holding the group, and when the daemon dies, hangs or is upgraded.
+    The `async with` block then ends without an exception. To find out whether the body was cancelled, read the
+    attribute `cancelled_caught` of the object that `holding` yields (an anyio `CancelScope`).
 
-    :param state_dir: the daemon's; default: as for `kubevip status`.
-    :raises KubevipError: as `follow`.
+    `holding` is not a distributed lock, because the next holder does not wait for the body on this node to end. The
+    body can therefore run on two nodes at once for a moment. If your program is frozen or blocks its event loop, the
+    overlap lasts as long as the program is stuck.
+
+    :param state_dir: the daemon's state directory. The default is the directory that `kubevip status` uses.
+    :raises KubevipError: in the same cases as `follow`.
     """
     import anyio  # not at the top: `kubevip status` has to start quickly
 
@@ -209,9 +226,13 @@ async def holding(group: str, *, state_dir: Path | str | None = None) -> AsyncGe
 
 @contextlib.contextmanager
 def reachable(path: Path) -> Generator[str]:
-    """Yield an address for the socket at `path` that fits into sockaddr_un; a long path goes through /proc/self/fd.
+    """Yield a path that a program can use to reach the Unix socket at `path`, even if `path` is too long.
 
-    :raises OSError: when the directory cannot be opened, or the path is too long for a system without /proc.
+    The address of a Unix socket (`sockaddr_un`) has room for only 107 bytes. If `path` is longer, this context manager
+    yields a short path through /proc/self/fd, which is valid until the `with` block ends.
+
+    :raises OSError: when the socket's directory cannot be opened, or when `path` is too long and the system has no
+        /proc.
     """
     if len(os.fsencode(path)) <= _PATH_LIMIT:
         yield str(path)

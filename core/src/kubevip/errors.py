@@ -1,8 +1,10 @@
 """The errors that kubevip raises on purpose.
 
-A plugin raises the error of its kind (`ElectionError`, `AnnounceError`, ...) or a subclass of it, and converts its
-libraries' errors into these. The core restarts a failed task after a growing pause, unless the error is also
-`Permanent`.
+Your plugin should raise the error class for its kind of plugin, or a subclass of that class. For example, an election
+raises `ElectionError`, and an announcer raises `AnnounceError`. Convert the exceptions of your libraries to that class.
+
+When a plugin's task fails, the core restarts the task after a delay that grows with each failure. If the error also
+inherits from `Permanent`, the core does not restart the task.
 """
 
 from __future__ import annotations
@@ -23,22 +25,28 @@ class KubevipError(Exception):
 
 
 class Permanent:
-    """Mixin: trying again cannot help until the configuration or the machine changes; the core does not retry."""
+    """A mixin for an error that a retry cannot fix until the configuration or the machine changes.
+
+    If your error class also inherits from `Permanent`, the core does not retry the operation that failed.
+    """
 
 
 class Awaited:
-    """Mixin: this machine lacks an address, an interface, a mount or a key that may still appear.
+    """A mixin for an error that means that this machine lacks something that may still appear.
 
-    The core retries once a second, without a time limit. The message appears in the log and in the status, and names
-    what is missing.
+    Examples are a missing address, interface, mount or key. If your error class also inherits from `Awaited`, the core
+    retries the operation once a second, without a time limit. The error's message appears in the log and in the status,
+    so the message should name what is missing.
     """
 
 
 class ConfigError(Permanent, KubevipError):
-    """The configuration, or one object of it, is refused; `problems` lists all its problems, in file order.
+    """The configuration, or one object in the configuration, is invalid and was refused.
 
-    `rest` is the readable part of the text, if the source could read one; its `problems` are the same. The core looks
-    for further problems there.
+    The attribute `problems` lists all problems that were found, in the order in which they occur in the file.
+
+    If the source could read a part of the configuration despite the problems, the attribute `rest` holds that part.
+    `rest.problems` then includes the problems of this error. The core validates `rest` too, to find further problems.
     """
 
     def __init__(self, problems: Iterable[Problem], rest: Desired | None = None) -> None:
@@ -52,7 +60,10 @@ class UnknownNodeError(Awaited, ConfigError):
 
 
 class PluginError(Permanent, KubevipError):
-    """A plugin cannot be loaded or broke the plugin interface; names its entry point and its distribution."""
+    """A plugin cannot be loaded, or has broken a rule of the plugin API.
+
+    The message names the plugin's entry point and its distribution.
+    """
 
     def __init__(self, plugin: str, distribution: str, message: str) -> None:
         self.plugin = plugin
@@ -61,7 +72,10 @@ class PluginError(Permanent, KubevipError):
 
 
 class NotPermittedError(Permanent, KubevipError):
-    """The machine refuses a capability, a namespace or an interface. Exit status 77."""
+    """The operating system denies kubevip access to a capability, a namespace or an interface.
+
+    A `kubevip` command that fails with this error exits with status 77.
+    """
 
 
 class ControlError(KubevipError):
@@ -69,11 +83,15 @@ class ControlError(KubevipError):
 
 
 class NoDaemonError(KubevipError):
-    """No daemon answers at the control socket. Exit status 69."""
+    """No daemon answers at the control socket. A `kubevip` command that fails with this error exits with status 69."""
 
 
 class ElectionError(KubevipError):
-    """An election cannot continue; nothing was released."""
+    """An election cannot continue.
+
+    An election that raises this error must not have released its leases, because the virtual IPs may still be up on
+    this node.
+    """
 
 
 class AnnounceError(KubevipError):
@@ -81,11 +99,11 @@ class AnnounceError(KubevipError):
 
 
 class AddressInUse(AnnounceError):
-    """Another machine, program or instance has the address."""
+    """Another machine, another program or another instance of kubevip already uses the address."""
 
 
 class ProxyError(KubevipError):
-    """A listener cannot be opened or kept."""
+    """A proxy cannot open a listener, or cannot keep the listener open."""
 
 
 class SourceError(KubevipError):
@@ -97,7 +115,11 @@ class AgentError(KubevipError):
 
 
 def how_to_install(*extras: str) -> str:
-    """Return the command that adds extras to this installation of kubevip, from the origin of kubevip itself."""
+    """Return the shell command that adds the optional packages `extras` to this installation of kubevip.
+
+    The command installs the extras from the place that kubevip itself was installed from, such as a Git repository or a
+    directory of wheels.
+    """
     from importlib import metadata
     from pathlib import Path
     from urllib.parse import unquote, urlsplit

@@ -6,8 +6,9 @@ _BOOLEAN_OR_NUMBER = re.compile(r"[yYnN]|[-+]?((\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE]
 
 
 def needs_quotes(text: str) -> bool:
-    """Return whether Kubernetes or YAML 1.2 reads a text as a boolean or a number, such as y, 1e5, 08 or 0o17.
+    """Return whether `text` needs quotes because Kubernetes or YAML 1.2 would read it as a boolean or a number.
 
-    PyYAML quotes only the texts that it would misread itself.
+    Examples are y, 1e5, 08 and 0o17. PyYAML does not quote these strings, because PyYAML quotes only the strings that
+    it would misread itself.
     """
     return _BOOLEAN_OR_NUMBER.fullmatch(text.replace("_", "")) is not None

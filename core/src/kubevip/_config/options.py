@@ -19,18 +19,21 @@ LOG_FORMATS = ("text", "json")
 
 
 class Options(NamedTuple):  # not an attrs class: that import would double the time of `kubevip status`
-    """Settings of one `kubevip` process: from the command line, which overrides the `KUBEVIP_...` environment."""
+    """The settings of one `kubevip` process, from its command line and its `KUBEVIP_...` environment variables.
+
+    An option on the command line overrides the environment variable for the same setting.
+    """
 
     config: Path | None = None
-    """The configuration file; None: other sources supply the whole configuration."""
+    """The configuration file. None means that other sources supply the whole configuration."""
     is_config_named: bool = True
-    """Whether the user named the file; otherwise it is the default file, which may be missing."""
+    """Whether the user named the configuration file. If false, `config` is the default file, which may be missing."""
     plugins: tuple[str, ...] | None = None
-    """Names of entry points to load; None: all installed plugins."""
+    """The names of the plugins' entry points to load. With None, kubevip loads all installed plugins."""
     node: str | None = None
-    """This node's name as the user gave it; None: it follows from the configuration and the machine."""
+    """This node's name as the user gave it. With None, kubevip derives the name from the configuration and machine."""
     instance: str = DEFAULT_INSTANCE
-    """The daemon's name on this machine; each daemon touches only objects that have its own name."""
+    """The name that tells this daemon from others on the machine. A daemon changes only objects that bear its name."""
     state_dir: Path = Path("/var/lib/kubevip")
     """The absolute path of the directory with the lock, the control socket and the files that survive a restart."""
     log_level: str = "info"
@@ -42,8 +45,9 @@ class Options(NamedTuple):  # not an attrs class: that import would double the t
 
 
 def options_from(given: Mapping[str, object], environment: Mapping[str, str]) -> Options:
-    """Merge the command line's options (None or absent = not given) with the environment and the defaults.
+    """Return the `Options` that result from the command line, the environment variables and the defaults.
 
+    :param given: the options of the command line. An option that is missing or None counts as not given.
     :raises ValueError: when a value is malformed; the message names the option or variable.
     :raises kubevip_keeper._state.place.PlaceError: when the instance's name is malformed.
     """

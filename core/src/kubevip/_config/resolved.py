@@ -26,7 +26,11 @@ PartName = tuple[str, str]
 
 @frozen(kw_only=True)
 class ResolvedInstance:
-    """A provider to open: `config` is of the class `provider.config`. `name` is unique within its kind."""
+    """One configured service, such as an election or an announcer, with the provider that opens the service.
+
+    `config` holds the service's parsed settings, as an object of the class `provider.config`. No other service of the
+    same `kind` has the same `name`.
+    """
 
     kind: Kind
     name: str

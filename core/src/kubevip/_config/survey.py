@@ -42,9 +42,11 @@ if TYPE_CHECKING:
 
 @frozen(kw_only=True)
 class Answer:
-    """An instance's description of its actions for the virtual IPs and load balancers of `outlook`.
+    """The result of `Provider.describe` for one configured service: what that service would do on this node.
 
-    `group` is set for actions that this node takes only while it leads that group.
+    `instance` is the service. `description` covers the virtual IPs and load balancers that are listed in `outlook`.
+
+    If `group` is set, the service takes the described actions only while this node leads that group.
     """
 
     instance: ResolvedInstance
@@ -55,9 +57,10 @@ class Answer:
 
 @frozen(kw_only=True)
 class Survey:
-    """A configuration, the providers' answers about it, and all its problems in file order.
+    """The result of `survey`: a configuration, what its services would do, and all its problems in file order.
 
-    `is_here`: whether this machine is the node `node`. On a machine that is no member, `node` is the first member.
+    `node` is the name of the node for which the services were described, and `is_here` says whether this machine is
+    that node. If this machine is none of the configured members, `node` is the first member and `is_here` is false.
     """
 
     file: str
@@ -70,11 +73,15 @@ class Survey:
     answers: tuple[Answer, ...]
     problems: tuple[Problem, ...]
     is_refused: bool = False
-    """Whether every machine would refuse the file, as for an unknown key; a missing interface does not set this."""
-    awaited: Mapping[str, Sequence[VirtualIP]] = field(factory=dict[str, "Sequence[VirtualIP]"])
-    """The virtual IPs whose addresses a source has yet to learn, by source. Their `address` is a placeholder.
+    """Whether every machine would refuse the file, for example because the file has an unknown key.
 
-    `resolved` has their groups and load balancers; its `vips` lacks them.
+    A problem that depends on the machine, such as a missing interface, does not set this field.
+    """
+    awaited: Mapping[str, Sequence[VirtualIP]] = field(factory=dict[str, "Sequence[VirtualIP]"])
+    """The virtual IPs whose addresses a source has yet to learn, for example by DHCP, listed by the source's name.
+
+    The `address` of such a virtual IP is a placeholder. These virtual IPs are missing from `resolved.vips`, but
+    `resolved` does contain their groups and load balancers.
     """
 
     def list_files(self) -> Iterator[ConfiguredFile]:
@@ -88,11 +95,12 @@ class Survey:
 
 
 def survey(options: Options, registry: PluginRegistry | None = None, *, is_about_file: bool = False) -> Survey:
-    """Read the configuration, and ask the providers to describe it.
+    """Read and validate the configuration, and ask each configured service to describe what it would do.
 
-    :param registry: the loaded plugins; None: load the plugins that `options` name.
-    :param is_about_file: validate only the file, so that the command also works on a machine that is not a node.
-    :raises ConfigError: when the configuration cannot be read, or for lack of a node name.
+    :param registry: the loaded plugins. With None, the function loads the plugins that `options` names.
+    :param is_about_file: if true, validate only the file, so that your command also works on a machine that is not a
+        node.
+    :raises ConfigError: when the configuration cannot be read, or when this node's name cannot be determined.
     """
     registry = registry or load_plugins(options)
     loaded = load(options, registry)

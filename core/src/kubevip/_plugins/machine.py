@@ -19,7 +19,11 @@ ENTRY_POINT_GROUP = "kubevip.machine"
 
 
 def read_machine() -> Machine:
-    """Return the machine as it is now; only the names of its interfaces where no plugin can read more."""
+    """Return the current host name, network interfaces and addresses of this machine.
+
+    A plugin reads these facts, through the hook `kubevip_machine`. If no plugin can read them, the result has only the
+    host name and the names of the interfaces.
+    """
     machine: Machine | None = _manager().hook.kubevip_machine()
     if machine is not None:
         return machine

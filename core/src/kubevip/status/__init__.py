@@ -1,8 +1,11 @@
-"""The status of a daemon as typed rows, and the problems that follow from it.
+"""The status of a daemon as typed rows, and the problems that follow from that status.
 
-`read_status` makes a `Status` of the JSON that `Host.status` or the control socket returns. `kubevip status`, `doctor`,
-the status page and the probes all show `problems_of`; none of them decides by itself. Only the standard library is
-imported, so that a readiness probe starts quickly.
+`Host.status` and the control socket return the status as JSON. `read_status` converts that JSON to a `Status`.
+
+`problems_of` derives the node's problems from a status. `kubevip status`, `kubevip doctor`, the status page and the
+probes all use that function, so they agree on what is wrong.
+
+This module imports only the standard library, so that a readiness probe starts quickly.
 """
 
 from kubevip.status._history import HistoryRow

@@ -7,16 +7,16 @@ from typing import NamedTuple
 
 
 class HistoryRow(NamedTuple):
-    """Something that happened on a node, or that the node has seen."""
+    """One record of `kubevip history`: an event that happened on a node, or that the node has observed."""
 
     time: float = 0.0  #: wall-clock seconds since 1970
     kind: str = ""  #: "failover", "move", "unheld", "health", "member", "configuration", "command" or "daemon"
-    message: str = ""  #: for people; it may change
+    message: str = ""  #: a description for people; its wording may change
     groups: tuple[str, ...] = ()
     previous: str | None = None  #: the previous holder
     holder: str | None = None  #: the new holder
     cause: str | None = None  #: one of `kubevip.Cause.KINDS`
-    why: str | None = None  #: the election's words for the cause
-    outage_ms: tuple[float, ...] = ()  #: detecting, electing, adding and announcing; only the new holder knows them
+    why: str | None = None  #: the election's own description of the cause
+    outage_ms: tuple[float, ...] = ()  #: the outage's phases, as in `OutageRow.parts`; only the new holder has them
     member: str | None = None
     user: str | None = None  #: the user who gave a command

@@ -21,7 +21,10 @@ _Reader = Callable[[Any], Any]  # takes any JSON value, and returns None for one
 
 
 def read_status(answer: object) -> Status:
-    """Return the status in the JSON answer of a daemon of any version; a `Status` is returned as it is."""
+    """Convert the JSON status from a daemon of any version to a `Status`.
+
+    If `answer` is already a `Status`, the function returns it unchanged.
+    """
     if isinstance(answer, Status):
         return answer
     status = read_row(Status, answer)
@@ -29,7 +32,7 @@ def read_status(answer: object) -> Status:
 
 
 def read_row(row_type: type[RowT], value: object) -> RowT:
-    """Return one row of the status, such as a `VipRow`, from JSON."""
+    """Convert the JSON `value` to one row of the status. `row_type` is the row's class, such as `VipRow`."""
     read = _reader(row_type)
     return cast("RowT", read(value) or read({}))
 

@@ -31,30 +31,34 @@ class ProblemKind(StrEnum):
     CONFIG_REFUSED = "config-refused"  #: The newest configuration was refused, and an older one is in effect.
     CONFIG_ITEM = "config-item"  #: An item of the configuration is left out, or has a warning.
     CERTIFICATE = "certificate"  #: A certificate has expired, expires soon, or does not fit its use.
-    UNFENCED = "unfenced"  #: The kernel does not silence an address whose lease is over.
-    NO_MAJORITY = "no-majority"  #: This node hears too few members.
-    ELECTION_WAITS = "election-waits"  #: An election waits for something else, such as its server.
-    ELECTION_WARNING = "election-warning"  #: An election works, but warns.
-    MEMBER_SILENT = "member-silent"  #: This node does not hear a member.
+    UNFENCED = "unfenced"  #: The kernel would not block a virtual IP's traffic when its lease expires.
+    NO_MAJORITY = "no-majority"  #: This node hears from too few members to have a quorum.
+    ELECTION_WAITS = "election-waits"  #: An election waits for something other than a quorum, such as its server.
+    ELECTION_WARNING = "election-warning"  #: An election works, but reports a warning.
+    MEMBER_SILENT = "member-silent"  #: This node receives no messages from a member.
     MEMBER_UNREACHABLE = "member-unreachable"  #: This node hears a member, but cannot send to it.
-    MEMBER_DIFFERS = "member-differs"  #: A member has another configuration.
+    MEMBER_DIFFERS = "member-differs"  #: A member's configuration differs from this node's.
     SERVICE_CLOSED = "service-closed"  #: A service or an agent does not run.
-    SERVICE_PROBLEM = "service-problem"  #: A service reports a problem without a kind of its own.
+    SERVICE_PROBLEM = "service-problem"  #: A service reports a problem, and does not specify the problem's kind.
     SOURCE_UNREAD = "source-unread"  #: A source has published nothing yet.
     VIP_FAILED = "vip-failed"  #: This node cannot hold an address.
     VIP_DEGRADED = "vip-degraded"  #: This node can serve an address only in part.
-    VIP_WARNING = "vip-warning"  #: An address works, but an announcer warns.
+    VIP_WARNING = "vip-warning"  #: An address works, but one of its announcers reports a warning.
     VIP_UNHELD = "vip-unheld"  #: No member holds an address.
     LISTENER_FAILED = "listener-failed"  #: A listener cannot serve its clients.
-    LISTENER_AT_RISK = "listener-at-risk"  #: A file of a listener is broken, or the name of a backend is gone.
+    LISTENER_AT_RISK = "listener-at-risk"  #: A listener's file is invalid, or a backend's name no longer resolves.
     ROUTE_DOWN = "route-down"  #: No backend of a route is up.
     BACKEND_DOWN = "backend-down"  #: Backends of a listener are down.
-    GROUP_UNFIT = "group-unfit"  #: This node is less fit for a group than it could be.
+    GROUP_UNFIT = "group-unfit"  #: This node's fitness for a group (how much of it the node can serve) is reduced.
     NO_SPARE = "no-spare"  #: No other node can take over a group.
 
 
 def problems_of(status: Status | Mapping[str, object]) -> list[ProblemDetail]:
-    """Return the problems for which `kubevip status --check` fails, and the reasons for being unready."""
+    """Return all problems of the node whose status is `status`.
+
+    The list has the problems that make `kubevip status --check` fail. It also has the reasons why the node is not
+    ready, which are marked with `is_unready`.
+    """
     status = read_status(status)
     finders = (_of_configuration, _of_elections, _of_services, _of_vips, _of_listeners, _of_groups, _of_certificates)
     return [it._replace(kind=str(it.kind), message=printable(it.message)) for find in finders for it in find(status)]

@@ -13,15 +13,19 @@ from typing import NamedTuple
 
 
 class ProblemDetail(NamedTuple):
-    """One problem of a node. Programs decide by `kind` and `objects`; the texts are for people, and may change."""
+    """One problem of a node.
 
-    kind: str  #: a stable word: a `ProblemKind`, or a plugin's own
+    A program should identify a problem by `kind` and `objects`. The other texts are for people, and their wording may
+    change.
+    """
+
+    kind: str  #: a stable identifier: a `ProblemKind`, or a kind that a plugin defines
     objects: tuple[str, ...]  #: the names of the elections, members, addresses or backends that have the problem
     message: str
     consequence: str = ""
     remedy: str = ""
     is_urgent: bool = False  #: whether clients notice the problem
-    #: whether the node cannot take part, so that a rollout waits; false if all nodes share the problem
+    #: whether the problem makes the node not ready, so that a rollout waits; false if all nodes share the problem
     is_unready: bool = False
 
 
@@ -35,8 +39,8 @@ class RefusalRow(NamedTuple):
 class ConfigRow(NamedTuple):
     """The active configuration."""
 
-    digest: str = ""  #: names the part that all nodes have to agree on
-    text_digest: str = ""  #: names the whole file
+    digest: str = ""  #: a hash of the settings that all nodes have to agree on
+    text_digest: str = ""  #: a hash of the whole configuration file
     since: float | None = None
     refused: RefusalRow | None = None  #: the newest configuration, if it was refused
 
@@ -46,7 +50,7 @@ class HistogramRow(NamedTuple):
 
     count_: int = 0
     sum_seconds: float = 0.0
-    within_seconds: Mapping[str, int] = {}  #: for each bound, such as "0.25", how many answers took no longer
+    within_seconds: Mapping[str, int] = {}  #: for each limit, such as "0.25", how many answers took at most that long
 
 
 class MemberRow(NamedTuple):
@@ -55,13 +59,13 @@ class MemberRow(NamedTuple):
     name: str = ""
     address: str = ""
     state: str = ""  #: the election's own word, such as "leader", "follower", "guest" or "unreachable"
-    is_witness: bool = False  #: whether it only votes
+    is_witness: bool = False  #: whether the member only votes, and never holds an address
     problem: str = ""
-    why: str = ""  #: only in `missing`: why it is not heard
-    heard_ms: float | None = None  #: how long ago it was last heard
+    why: str = ""  #: why this node does not hear the member; set only in an election's `missing`
+    heard_ms: float | None = None  #: how long ago this node last heard from the member
     rtt_ms: float | None = None  #: how long a message and its answer take
     version: str = ""
-    config: str = ""  #: the `digest` of its configuration
+    config: str = ""  #: the `digest` of the member's configuration
 
     @property
     def is_heard(self) -> bool:
@@ -72,12 +76,16 @@ class MemberRow(NamedTuple):
 class MissingRow(NamedTuple):
     """The members that an election lacks for a quorum."""
 
-    for_: int = 1  #: how many of them are needed
+    for_: int = 1  #: how many more members are needed for a quorum
     members: tuple[MemberRow, ...] = ()
 
 
 class ElectionRow(NamedTuple):
-    """An election. The keys of its own status are added as they are, so an election leaves out those that it lacks."""
+    """The status of one election.
+
+    kubevip copies the keys that the election plugin reports into this row unchanged. If an election does not report a
+    key, that key is missing from the JSON.
+    """
 
     name: str = ""
     provider: str = ""
@@ -89,14 +97,14 @@ class ElectionRow(NamedTuple):
     voters: int | None = None
     voters_heard: int | None = None
     lease_seconds_left: float | None = None
-    waiting: MissingRow | str | None = None  #: the reason why this node can hold nothing
+    waiting: MissingRow | str | None = None  #: what the election waits for before this node can hold any address
     missing: MissingRow | None = None
-    is_exclusive: bool = True  #: false if a partition can leave two holders
-    is_real_time: bool | None = None  #: whether it has the real-time scheduling that it asked for
+    is_exclusive: bool = True  #: false if a network partition can leave a group with two holders (split brain)
+    is_real_time: bool | None = None  #: whether the election got the real-time scheduling that it asked for
     warnings: tuple[str, ...] = ()
-    notes: tuple[str, ...] = ()  #: remarks that are no problems
+    notes: tuple[str, ...] = ()  #: remarks that do not indicate a problem
     members: tuple[MemberRow, ...] = ()
-    refused: int | None = None  #: how many connections from non-members it refused
+    refused: int | None = None  #: how many connections from non-members the election has refused
     renewal_ms: float | None = None  #: how long a renewal of the lease takes, as a moving average
     renewals: HistogramRow | None = None
 
@@ -110,18 +118,18 @@ class GroupRow(NamedTuple):
     leader: str | None = None
     term: int = 0
     lease_seconds_left: float | None = None
-    fitness: int = 100  #: how fit this node is for the group, from 0 to 100
-    problem: str = ""  #: why the fitness is lower, unless `expectHealthy` allows for that
-    has_many_holders: bool = False  #: whether every fit node holds it; this node then knows only of itself
-    has_spare: bool | None = None  #: whether another node could take over; null if unknown, or not expected
+    fitness: int = 100  #: how much of the group this node could serve, from 0 to 100
+    problem: str = ""  #: why the fitness is below 100; empty if `expectHealthy` declares the failed check as normal
+    has_many_holders: bool = False  #: whether all fit nodes hold the group at once; other holders are then not shown
+    has_spare: bool | None = None  #: whether another node could take over; null if unknown, or if none is expected to
     is_witness: bool = False  #: whether this node only votes
 
 
 class OutageRow(NamedTuple):
-    """The last time that an address had no holder, as this node measured it when it took over."""
+    """The most recent period in which an address had no holder, as measured by this node when it took the address."""
 
     milliseconds: float | None = None
-    parts: tuple[float, ...] = ()  #: the milliseconds of detecting, electing, adding and announcing; or empty
+    parts: tuple[float, ...] = ()  #: the milliseconds to detect, elect, add the address and announce; empty if unknown
     how: str = ""  #: a remark, such as "moved"
 
 
@@ -134,7 +142,7 @@ class HealthRow(NamedTuple):
 
 
 class VipRow(NamedTuple):
-    """A virtual IP. Only its holder knows since when, why, and the last outage."""
+    """The status of one virtual IP. Only the address's holder knows `held_since`, `why` and `last_outage`."""
 
     name: str = ""
     address: str = ""
@@ -151,19 +159,19 @@ class RequestsRow(NamedTuple):
     """The HTTP requests that were answered since a listener began to listen."""
 
     count_: int = 0
-    by_class: Mapping[str, int] = {}  #: by the class of the status, "1xx" to "5xx"
+    by_class: Mapping[str, int] = {}  #: the number of requests for each class of HTTP status, "1xx" to "5xx"
     latency: HistogramRow | None = None
 
 
 class BackendRow(NamedTuple):
-    """A backend of a listener. A count is null if the proxy does not keep it."""
+    """A backend of a listener. A counter such as `connections` is null if the proxy does not count that value."""
 
     name: str = ""
-    host: str | None = None  #: the name in the configuration, if the address was looked up
-    weight: int | None = None  #: 0 if it is drained
+    host: str | None = None  #: the host name in the configuration, if kubevip looked up the backend's address
+    weight: int | None = None  #: the backend's weight, which is 0 if the backend is drained
     is_up: bool = False
-    reason: str = ""  #: why it is down
-    since: float | None = None  #: since when it is down
+    reason: str = ""  #: why the backend is down
+    since: float | None = None  #: the time at which the backend went down
     connections: int | None = None
     accepted: int | None = None
     transferred_bytes: int | None = None
@@ -171,10 +179,10 @@ class BackendRow(NamedTuple):
 
 
 class RouteRow(NamedTuple):
-    """A route of a listener. The route "default" has the requests that take no other."""
+    """A route of a listener. The route named "default" gets the requests that match no other route."""
 
     name: str = ""
-    backends: int = 0  #: 0 if the route answers by itself
+    backends: int = 0  #: the number of the route's backends; 0 if the route answers requests by itself
     backends_up: int = 0
     requests: RequestsRow | None = None
 
@@ -187,7 +195,7 @@ class ListenerRow(NamedTuple):
     proxy: str = ""
     is_listening: bool = False
     connections: int = 0  #: the number of open connections
-    waiting: int = 0  #: the open connections that wait for a backend with room
+    waiting: int = 0  #: the number of open connections that wait for a backend with free capacity
     problem: str = ""
     accepted: int = 0
     connect_errors: int = 0
@@ -198,7 +206,7 @@ class ListenerRow(NamedTuple):
     expect_healthy: int | None = None  #: how many backends pass their check when nothing is wrong; null: all
 
     def count_backends(self) -> tuple[int, int]:
-        """Return how many backends are up, and how many should be. Drained ones count for neither."""
+        """Return how many backends are up, and how many should be up. Neither number includes drained backends."""
         used = [it.is_up for it in self.backends if it.weight != 0]
         return sum(used), max(min(self.expect_healthy or len(used), len(used)), sum(used))
 
@@ -222,25 +230,28 @@ class CertificateRow(NamedTuple):
 
     file: str = ""
     use: str = ""  #: "server", "client" or "ca"
-    expires_at: float | None = None  #: when the first certificate of a chain expires, or the last one of some CAs
-    problem: str = ""  #: why it is not valid, soon expires, or does not fit its use
+    expires_at: float | None = None  #: the earliest expiry in a certificate chain, or the latest in a file of CAs
+    problem: str = ""  #: set if a certificate is not valid, expires soon, or does not fit its use
 
 
 class ServiceDetail(NamedTuple):
-    """The keys of a service's own status that kubevip reads. All are optional, and a plugin may add others."""
+    """The keys that kubevip reads from the status that a plugin's service reports about itself.
+
+    All keys are optional, and a plugin may add other keys.
+    """
 
     problems: tuple[str, ...] = ()
     problem_details: tuple[ProblemDetail, ...] = ()
-    unready: str = ""  #: of a source: why it has published nothing yet
-    requests: int | None = None  #: of a source: how many requests it sent to its API
-    answers: Mapping[str, int] = {}  #: of a source or an election: the answers of its API, by HTTP status
-    groups_without_spare: tuple[str, ...] | None = None  #: of an election: the groups that only their holder could hold
-    fence: str | None = None  #: of an announcer: its fence, for people
-    unfenced: str = ""  #: of an announcer: why it has no fence
-    late_renewals: int = 0  #: of an announcer: how often its fence was renewed too late
-    unheard: tuple[str, ...] = ()  #: of an announcer: the addresses for which it hears no holder on the network
-    conflicts: int | None = None  #: of an announcer: how often another machine claimed a held address
-    peers: tuple[PeerRow, ...] = ()  #: of an announcer
+    unready: str = ""  #: a source reports here why it has published nothing yet
+    requests: int | None = None  #: how many requests a source has sent to its API
+    answers: Mapping[str, int] = {}  #: how many answers a source or an election got from its API, by HTTP status
+    groups_without_spare: tuple[str, ...] | None = None  #: an election's groups that no other node could take over
+    fence: str | None = None  #: describes an announcer's fence (the rules that block an address without a lease)
+    unfenced: str = ""  #: why an announcer has no fence
+    late_renewals: int = 0  #: how often an announcer's fence was renewed too late
+    unheard: tuple[str, ...] = ()  #: the addresses for which an announcer hears no holder on the network
+    conflicts: int | None = None  #: how often an announcer saw another machine claim an address that this node held
+    peers: tuple[PeerRow, ...] = ()  #: the routers with which an announcer has a session
 
 
 class ServiceRow(NamedTuple):
@@ -251,7 +262,7 @@ class ServiceRow(NamedTuple):
     provider: str = ""
     state: str = "open"  #: "opening", "open", "waiting" (for a retry) or "failed"; "running" for a healthy agent
     problem: str = ""
-    detail: Mapping[str, object] = {}  #: its own status: a `ServiceDetail`, with keys of its own
+    detail: Mapping[str, object] = {}  #: the status that the service reports: a `ServiceDetail`, plus the plugin's keys
 
 
 class Status(NamedTuple):
@@ -264,7 +275,7 @@ class Status(NamedTuple):
     up_seconds: float | None = None  #: how long the control process has run
     config: ConfigRow = ConfigRow()
     fence: str | None = None  #: "nft" or "unfenced: REASON"; null if no announcer has a fence
-    unfenced: str | None = None  #: that reason
+    unfenced: str | None = None  #: the reason why the node has no fence, as given in `fence`
     elections: tuple[ElectionRow, ...] = ()
     groups: tuple[GroupRow, ...] = ()
     vips: tuple[VipRow, ...] = ()

@@ -19,18 +19,25 @@ _CREDENTIALS = re.compile(
 
 
 def redact(text: str) -> str:
-    """Return a text without the users and passwords of its URLs. Libraries repeat those in their errors."""
+    """Return `text` with the user name and password of each URL replaced by "***".
+
+    Use this function on the error messages of libraries, which often quote a whole URL.
+    """
     return _CREDENTIALS.sub("***@", text) if "@" in text else text
 
 
 def printable(value: object) -> str:
-    """Return a value as one line, redacted; text from a peer or a backend must not steer the terminal."""
+    """Return `value` as one line of text that is safe to print on a terminal.
+
+    The function replaces unprintable characters with "?", so that text from a peer or a backend cannot control the
+    terminal. It also hides the credentials in URLs, as `redact` does.
+    """
     line = redact(str(value))
     return line if line.isprintable() else "".join(char if char.isprintable() else "?" for char in line)
 
 
 def list_some(items: Sequence[object], most: int = 3, *, separator: str = ", ") -> str:
-    """Write the first `most` items, and count the others: "a, b, c and 4 more"."""
+    """Return a text that names the first `most` items and counts the others, such as "a, b, c and 4 more"."""
     named = separator.join(map(str, items[:most]))
     more = len(items) - most
     return f"{named}{separator.removeprefix(',')}and {more:,} more" if more > 0 else named
@@ -77,7 +84,7 @@ def clock(seconds: float | None, now: float | None) -> str:
 
 
 def date(seconds: float | None) -> str:
-    """Write a moment as "11-22 10:14:58Z"."""
+    """Format a time, given in seconds since 1970, as a UTC date and time such as "11-22 10:14:58Z"."""
     if seconds is None:
         return "-"
     try:

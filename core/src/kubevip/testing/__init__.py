@@ -1,7 +1,10 @@
 """The test kit for authors of plugins: fakes that record their calls, virtual time, and conformance checks.
 
-Each `check_...` function runs a plugin's service as the core would, and raises an AssertionError that names the broken
-duty of `kubevip.abc`. Nothing here needs pytest or trio: the daemon runs on asyncio, so checks on asyncio suffice.
+Call the `check_...` function for your kind of plugin in your own tests. The function uses your plugin as kubevip's core
+would. If your plugin breaks one of the rules in `kubevip.abc`, the function raises an AssertionError that names the
+rule. The error messages call such a rule a "duty".
+
+This module needs neither pytest nor trio. The daemon runs on asyncio, so it is enough to run the checks on asyncio.
 """
 
 from kubevip.testing._checks.agents import check_agent, check_observer

@@ -48,7 +48,10 @@ class _JumpingSelector(selectors.BaseSelector):
 
 
 class VirtualTimeLoop(asyncio.SelectorEventLoop):
-    """An asyncio event loop on virtual time; pass it as `loop_factory`."""
+    """An asyncio event loop that advances its clock instead of waiting, so that a sleep takes no real time.
+
+    To use the loop, pass this class as `loop_factory`, for example to `asyncio.Runner`.
+    """
 
     def __init__(self) -> None:
         self._jumping = _JumpingSelector()

@@ -31,7 +31,10 @@ if TYPE_CHECKING:
 
 
 class Recorder:
-    """Records events, in order: words such as "announce api", each with the time at which it happened."""
+    """A log for tests that stores short texts such as "announce api" in order, each with the time of its recording.
+
+    Pass a `Recorder` as the argument `record` of a fake, and compare `words` with the texts that you expect.
+    """
 
     def __init__(self) -> None:
         self.entries: list[tuple[float, str]] = []
@@ -51,7 +54,7 @@ class Recorder:
 
 
 def make_host(state_dir: Path, *, node_name: str = "n1", seed: int = 1, incarnation: int = 1) -> Host:
-    """Return a `Host` for tests, to open a provider with; `state_dir` must exist."""
+    """Return a `Host` that your test can pass to a provider's `open`. The directory `state_dir` must exist."""
     return Host(
         node_name=node_name,
         instance="test",
@@ -64,7 +67,10 @@ def make_host(state_dir: Path, *, node_name: str = "n1", seed: int = 1, incarnat
 
 
 class ManualElection:
-    """An election that the test decides, for any number of groups. `release_seconds` is how long a release takes."""
+    """A fake election for any number of groups, in which your test decides whether this node leads.
+
+    When the core cancels `campaign`, the fake takes `release_seconds` to release the group.
+    """
 
     def __init__(self, record: Callable[[str], None] = lambda word: None, *, release_seconds: float = 0.0) -> None:
         self.candidacies: dict[str, Candidacy] = {}
@@ -74,7 +80,10 @@ class ManualElection:
         self._term = 0
 
     def lead(self, group: str, seconds: float, *, term: int | None = None) -> int:
-        """Report leadership for `seconds` from now, in a new term unless one is given; return the term."""
+        """Report that this node leads `group` for `seconds` from now, and return the reported term.
+
+        Without `term`, the report starts a new term. To renew a lease, pass the term that an earlier call returned.
+        """
         if term is None:
             self._term += 1
             term = self._term
@@ -82,15 +91,18 @@ class ManualElection:
         return term
 
     def follow(self, group: str, leader: str | None = None, *, seconds: float = -math.inf) -> None:
-        """Report that another node leads, or will: this node has `seconds` for an orderly withdrawal."""
+        """Report that another node leads `group`, or is about to lead it.
+
+        :param seconds: how much time this node has left to withdraw its virtual IPs in an orderly way.
+        """
         self.candidacies[group].report(Following(leader=leader, valid_until=current_time() + seconds))
 
     def fail(self, group: str) -> None:
-        """Let the candidacy raise, as an election does whose storage broke."""
+        """Make `campaign` for `group` raise an exception, like a real election whose storage has failed."""
         self._failing[group].set()
 
     async def campaign(self, candidacy: Candidacy) -> None:
-        """Be a candidate until cancelled; reports come from the test."""
+        """Run until cancelled. The election reports something only when your test calls `lead` or `follow`."""
         failing = self._failing[candidacy.group] = Event()
         self.candidacies[candidacy.group] = candidacy
         self._record(f"stand {candidacy.group}")
@@ -104,7 +116,13 @@ class ManualElection:
 
 
 class FakeAnnouncer:
-    """Records "announce NAME" and "withdraw NAME", each after its seconds; raises `refusal` if set."""
+    """A fake announcer that changes nothing on the network, and describes its calls to the function `record`.
+
+    The fake records "announce NAME" after a delay of `enter_seconds`, and "withdraw NAME" after a delay of
+    `leave_seconds`. NAME is the name of the virtual IP.
+
+    To make `announce` fail, set the attribute `refusal` to the exception that `announce` should raise.
+    """
 
     def __init__(
         self, record: Callable[[str], None], *, enter_seconds: float = 0.0, leave_seconds: float = 0.0, name: str = ""
@@ -118,7 +136,7 @@ class FakeAnnouncer:
 
     @asynccontextmanager
     async def announce(self, vip: VirtualIP, tenure: Tenure, report: Callable[[Health], None]) -> AsyncGenerator[None]:
-        """Pretend that `vip` is reachable, unless the tenure is over."""
+        """Pretend to make `vip` reachable. If `tenure` has already ended, raise `AnnounceError` instead."""
         if self.refusal is not None:
             raise self.refusal
         await sleep(self._enter)
@@ -146,7 +164,17 @@ class _FakeServing:
 
 
 class FakeProxy:
-    """Records "listen NAME", "backends NAME COUNT", "drain NAME SECONDS", "close NAME"; raises `refusal` if set."""
+    """A fake proxy that opens no sockets, and describes its calls to the function `record`.
+
+    The fake records the following texts, in which NAME is the name of the listener:
+
+    - "listen NAME" when the listener opens;
+    - "backends NAME COUNT" for each call of `set_backends`;
+    - "drain NAME SECONDS" for each call of `set_drain`;
+    - "close NAME" when the listener closes.
+
+    To make `serve` fail, set the attribute `refusal` to the exception that `serve` should raise.
+    """
 
     def __init__(self, record: Callable[[str], None], *, enter_seconds: float = 0.0) -> None:
         self.refusal: Exception | None = None
@@ -155,7 +183,7 @@ class FakeProxy:
 
     @asynccontextmanager
     async def serve(self, listener: Listener, report: Callable[[ListenerHealth], None]) -> AsyncGenerator[Serving]:
-        """Pretend to listen."""
+        """Pretend to listen for the clients of `listener`."""
         await sleep(self._enter)
         if self.refusal is not None:
             raise self.refusal
@@ -167,7 +195,13 @@ class FakeProxy:
 
 
 class FakeStandbyProxy(FakeProxy):
-    """Also records "ready NAME", "unready NAME" and "relay NAME". Its `listen` raises the error `deafness` if set."""
+    """A `FakeProxy` that can also prepare a listener before this node holds the virtual IP (`SupportsStandby`).
+
+    In addition to the texts of `FakeProxy`, this fake records "ready NAME" when the standby begins, "unready NAME" when
+    the standby ends, and "relay NAME" for each call of `Standby.relay`. NAME is the name of the listener.
+
+    To make `Standby.listen` fail, set the attribute `deafness` to the error that `listen` should raise.
+    """
 
     def __init__(self, record: Callable[[str], None], *, enter_seconds: float = 0.0) -> None:
         super().__init__(record, enter_seconds=enter_seconds)
@@ -176,7 +210,7 @@ class FakeStandbyProxy(FakeProxy):
 
     @asynccontextmanager
     async def stand_by(self, listener: Listener, report: Callable[[ListenerHealth], None]) -> AsyncGenerator[Standby]:
-        """Pretend to be ready."""
+        """Pretend to prepare `listener`, so that it is ready to listen."""
         await sleep(self._enter)
         if self.refusal is not None:
             raise self.refusal
@@ -222,7 +256,10 @@ async def _spend_time(seconds: float) -> None:
 
 
 class ManualTenure(Tenure):
-    """A tenure that the test moves and ends; to announcers and proxies it looks like a real one."""
+    """A tenure (the period in which this node holds a group) that your test can renew or end.
+
+    To announcers and proxies, this object looks like a real `Tenure`.
+    """
 
     def __init__(
         self, *, group: str = "check", term: int = 1, seconds: float = 60.0, needs_probes: bool = False
@@ -230,20 +267,28 @@ class ManualTenure(Tenure):
         super().__init__(group, term, current_time() + seconds, needs_probes=needs_probes)
 
     def renew(self, seconds: float) -> None:
-        """Move the end to `seconds` from now, as a renewal does."""
+        """Make the tenure end `seconds` from now, as a renewal of the lease does."""
         self._move(current_time() + seconds)
 
     def set_rank(self, rank: int | None, *, is_draining: bool = False) -> None:
-        """Change the rank, as a report of the election does."""
+        """Set the tenure's `rank` and `is_draining`, as a report from a real election does."""
         self._set_rank(rank, is_draining)
 
     def end(self) -> None:
-        """End the tenure permanently, and cancel no task. A process that was paused finds its tenure in this state."""
+        """End the tenure permanently, without cancelling the tasks that use the tenure.
+
+        This simulates a process that was paused: when the process continues, its tasks are still running although its
+        tenure has ended.
+        """
         self._move(-math.inf)
 
 
 def make_tenure(
     *, group: str = "check", term: int = 1, seconds: float = 60.0, needs_probes: bool = False
 ) -> ManualTenure:
-    """Return a tenure of `group` that lasts `seconds` from now unless it is moved; call it while a loop runs."""
+    """Return a tenure (the period in which this node holds `group`) that your test controls.
+
+    The tenure ends `seconds` from now, unless your test calls its `renew` or `end`. Call this function while an event
+    loop is running, because the tenure uses the loop's clock.
+    """
     return ManualTenure(group=group, term=term, seconds=seconds, needs_probes=needs_probes)

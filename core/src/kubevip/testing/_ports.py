@@ -16,7 +16,11 @@ _returned: deque[int] = deque(maxlen=len(_PORTS) // 4)
 
 
 def free_port(*addresses: str) -> int:
-    """Return a TCP port that is free now at all `addresses` (none: 127.0.0.1), and that no recent call returned."""
+    """Return a TCP port that is currently free on all `addresses`, or on 127.0.0.1 if you pass no address.
+
+    The function does not return a port that it has returned recently, because that port's server may not be listening
+    yet.
+    """
     while True:
         port = secrets.choice(_PORTS)
         if port in _returned:

@@ -18,7 +18,10 @@ if TYPE_CHECKING:
 
 
 class Relay:
-    """Passes TCP connections from `port` on 127.0.0.1 to a server; `relay` makes one."""
+    """A TCP forwarder that listens on 127.0.0.1 at `port`, and passes each connection on to a server.
+
+    Create a `Relay` with the function `relay`.
+    """
 
     def __init__(self, port: int, server: tuple[str, int]) -> None:
         self.port = port
@@ -27,7 +30,10 @@ class Relay:
 
     @asynccontextmanager
     async def cut_off(self) -> AsyncGenerator[None]:
-        """Pass nothing on while the body runs, like a pulled cable: nobody gets an error. Bytes arrive afterwards."""
+        """Stop forwarding data while the `async with` block runs, as if a network cable were unplugged.
+
+        Neither the client nor the server gets an error. When the block ends, the relay delivers the delayed data.
+        """
         self._is_cut.set(True)
         try:
             yield
@@ -57,7 +63,11 @@ class Relay:
 
 @asynccontextmanager
 async def relay(host: str, port: int) -> AsyncGenerator[Relay]:
-    """Relay to a server while the body runs. Let the plugin connect to `Relay.port`, and cut it off there."""
+    """Forward TCP connections to the server at `host` and `port` while the `async with` block runs.
+
+    Let your plugin connect to 127.0.0.1 at `Relay.port` instead of connecting to the server. Your test can then
+    simulate a network failure with `Relay.cut_off`.
+    """
     async with await create_tcp_listener(local_host="127.0.0.1") as listener, create_task_group() as tg:
         made = Relay(listener.extra(SocketAttribute.local_port), (host, port))
         tg.start_soon(listener.serve, made._serve)

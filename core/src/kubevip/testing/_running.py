@@ -68,28 +68,28 @@ class _TestSource:
 
 @frozen(kw_only=True, eq=False)
 class RunningApp:
-    """The test's handle on the running node."""
+    """The object with which your test observes and controls the node that `running_app` has started."""
 
     _desired: Latest[Desired] = field(alias="desired")
     _board: StatusStore = field(alias="board")
     _sources: Sources = field(alias="sources")
 
     def status(self) -> Snapshot:
-        """Return the current status of all items."""
+        """Return the node's current status."""
         return self._board.snapshot()
 
     def set(self, desired: Desired) -> None:
-        """Replace the desired state."""
+        """Replace the node's configuration (its desired state) with `desired`."""
         self._desired.set(desired)
 
     def reload(self) -> None:
-        """Ask all sources to read again, as SIGHUP does."""
+        """Ask all configuration sources to read their input again, as SIGHUP does."""
         self._sources.read_again()
 
     async def wait_until(self, test: Callable[[Snapshot], bool], *, seconds: float = 10.0) -> Snapshot:
-        """Wait until `test` accepts the status.
+        """Wait until the function `test` returns true for the node's status, and return that status.
 
-        :raises AssertionError: with the last status, when `test` accepts none within `seconds`.
+        :raises AssertionError: if `test` has not returned true within `seconds`. The message shows the last status.
         """
         with move_on_after(seconds):
             return await self._board.published.wait_until(test)
@@ -111,11 +111,14 @@ async def running_app(
     node_name: str = "n1",
     seed: int = 1,
 ) -> AsyncGenerator[RunningApp]:
-    """Run the core on `desired` while the body runs; then withdraw its addresses, and close its services.
+    """Run kubevip's core inside your test, with the configuration `desired`, while the `async with` block runs.
 
-    Besides the given providers there are the core's own: election "single", source "static".
+    When the block ends, the core withdraws its virtual IPs and closes its services.
 
-    :param state_dir: an existing directory for the instances' files.
+    The configuration can use the providers that you pass, and the two providers that are built into the core: the
+    election "single" and the source "static".
+
+    :param state_dir: an existing directory in which the services can store their files.
     """
     given: tuple[tuple[Kind, Iterable[AnyProvider]], ...] = (
         (Kind.ELECTION, elections),

@@ -24,7 +24,10 @@ if TYPE_CHECKING:
 
 @frozen(kw_only=True)
 class ConfiguredFile:
-    """A file or a directory that the key at `place` names. The daemon reads it, or writes it if `is_output`."""
+    """A file or a directory that the configuration names. `place` is the location of the key that names it.
+
+    If `is_output` is true, the daemon writes to `path`. Otherwise the daemon reads from `path`.
+    """
 
     path: Path
     place: Place

@@ -79,7 +79,11 @@ def _show_type(value: object) -> str:
 
 
 def key_of(attribute: attrs.Attribute[Any]) -> str:
-    """Return the key that a field of a configuration class has in files: camelCase, or its metadata "key"."""
+    """Return the key under which users write a field of a configuration class in a configuration file.
+
+    If the field's metadata has the entry "key", that entry is the key. Otherwise the key is the field's name in
+    camelCase.
+    """
     key = attribute.metadata.get("key")
     if key is not None:
         return str(key)

@@ -46,11 +46,19 @@ _BURSTS = 100  # how often each event is sent, as in a failover of many groups
 async def check_agent(
     make: Callable[[], AbstractAsyncContextManager[Agent]], *, run_seconds: float = 1.0, grace_seconds: float = 1.0
 ) -> None:
-    """Check an agent that can do its work now: cancel it as it begins, then let it run twice.
+    """Check that your agent (a background task) runs until it is cancelled, and that it can be run again.
 
-    :param make: opens an instance, once.
-    :param run_seconds: how long each run lasts.
-    :raises AssertionError: naming the broken duty. The agent's own errors pass through.
+    Before you call this check, set up everything that the agent needs for its work. The check calls the agent's `run`
+    three times. It cancels the first call immediately, and each of the other two calls after `run_seconds`.
+
+    Your agent's `run` must not return before it is cancelled. The agent may report only `Health` objects, only from the
+    event loop's thread, and only while `run` is running.
+
+    :param make: a function that returns a context manager, which opens your agent. The check calls `make` once.
+    :param run_seconds: how long the second and the third call of `run` last.
+    :param grace_seconds: how long `run` may take to end after it is cancelled.
+    :raises AssertionError: if the agent breaks a rule; the message names the rule. If the agent itself raises an
+        exception, the check does not catch that exception.
     """
     with plain_failures():
         async with make() as agent:
@@ -95,11 +103,15 @@ async def _run(agent: Agent, seconds: float, grace_seconds: float) -> None:
 async def check_observer(
     make: Callable[[], AbstractAsyncContextManager[Observer]], *, grace_seconds: float = 5.0
 ) -> None:
-    """Check an observer: send it many events of every name, and close it.
+    """Check that your observer accepts every event without blocking, and that it closes in time.
 
-    :param make: opens an instance, once.
-    :param grace_seconds: how long closing may take, the last deliveries included.
-    :raises AssertionError: naming the broken duty.
+    The check calls the observer's `notify` 100 times for each of several event names. One of the names is unknown, like
+    an event that a later version of kubevip might send. Your `notify` must return at once, and must not raise an
+    exception. Finally the check closes the observer.
+
+    :param make: a function that returns a context manager, which opens your observer. The check calls `make` once.
+    :param grace_seconds: how long the observer may take to close, including the time to deliver its remaining events.
+    :raises AssertionError: if the observer breaks a rule; the message names the rule.
     """
     with plain_failures():
         async with make() as observer:

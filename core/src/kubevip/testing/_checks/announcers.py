@@ -35,17 +35,24 @@ REFUSAL = "Announcer duty 4 (raises AnnounceError naming the address when it can
 
 @frozen(kw_only=True)
 class Wire:
-    """The network's view of the address, as the author of the test observes it.
+    """The functions with which `check_announcer` observes and disturbs the virtual IP of the announcer under test.
 
-    Where an announcer sends nothing itself (it only puts an address on an interface), `count_sent` counts its renewals.
+    You write these functions in your test, because only you know how the effects of your announcer can be seen.
     """
 
     is_reachable: Callable[[], Awaitable[bool]]
-    """Whether the address answers here now."""
+    """Returns whether the virtual IP is reachable on this node now."""
     count_sent: Callable[[], int] | None = None
-    """How many frames or renewals there were so far; None: that cannot be counted."""
+    """Returns how many network frames the announcer has sent so far. Use None if your test cannot count them.
+
+    If your announcer sends no frames and only adds the address to an interface, return how often the announcer has
+    renewed the address.
+    """
     disturb: Callable[[], Awaitable[None]] | None = None
-    """Removes the address, as a network manager would; the announcer has to restore it. None: that is impossible."""
+    """Removes the virtual IP, as a network manager might. The announcer must then restore the address.
+
+    Use None if your test cannot remove the address.
+    """
 
 
 @frozen(kw_only=True)
@@ -129,18 +136,38 @@ async def check_announcer(
     repair_within_seconds: float = 5.0,
     cuts: int = 8,
 ) -> None:
-    """Check an announcer with one address.
+    """Check that your announcer makes the virtual IP `vip` reachable, and withdraws the address when it must.
 
-    Enters, leaves and enters again; cancels it at `cuts` moments while it enters, and while it holds; ends the tenure
-    without cancelling it; disturbs it. It waits for the announcer to leave, so give the test a timeout.
+    Your announcer's method `announce` returns a context manager. The check enters that context manager many times, and
+    uses `wire` to see whether the address is reachable. The check tests these situations:
 
-    :param make: opens an instance, once.
-    :param wire: the test's view of the announcer's effects.
-    :param impossible: an address that cannot be assigned here, say on an interface that does not exist; None: skip
-        that.
-    :param grace_seconds: how long leaving may take.
-    :param quiet_seconds: how long to listen for forbidden frames; longer than the announcer's own interval.
-    :raises AssertionError: naming the duty of `kubevip.abc.Announcer` that is broken.
+    - The check enters the context manager, and later cancels it. The address must be reachable after entering, and
+      unreachable after the cancellation. The announcer must then be able to announce the address again.
+    - The check cancels the announcer while the announcer is still assigning the address. The address must be
+      unreachable afterwards.
+    - If you provide `wire.disturb`, the check removes the announced address. The announcer must restore the address.
+    - The check ends the tenure (the period in which this node may hold the address), but does not cancel the announcer.
+      The announcer must stop sending frames and stop renewing the address.
+    - The check calls `announce` with a tenure that has already ended. The announcer must either raise `AnnounceError`
+      or do nothing.
+
+    After each cancellation, the check waits without a time limit until the announcer has exited the context manager.
+    Give your test a timeout, in case the announcer hangs.
+
+    :param make: a function that returns a context manager, which opens your announcer. The check calls `make` once.
+    :param wire: your functions that observe and disturb the virtual IP.
+    :param impossible: a virtual IP that the announcer cannot assign, for example because its interface does not exist.
+        The announcer must raise an `AnnounceError` whose message contains that virtual IP's name or address. With None,
+        the check skips this test.
+    :param enter_within_seconds: how long the announcer may take to make the address reachable.
+    :param grace_seconds: how long the announcer may take to withdraw the address after it is cancelled.
+    :param quiet_seconds: how long the check watches for frames at times when the announcer must send none. Choose a
+        time that is longer than the interval between your announcer's frames.
+    :param repair_within_seconds: how long the announcer may take to restore a removed address, or to refuse the virtual
+        IP `impossible`.
+    :param cuts: the number of rounds in which the check cancels the announcer while it is assigning the address. Each
+        round cancels the announcer twice, at later moments than the round before.
+    :raises AssertionError: if the announcer breaks a rule of `kubevip.abc.Announcer`; the message names the rule.
     """
     with plain_failures():
         async with make() as announcer:

@@ -37,18 +37,25 @@ LOAD = "SupportsLoad.load (what run would publish first; ConfigError with all pr
 
 @frozen(kw_only=True)
 class Edits:
-    """The test's ways to edit the source's input; each is called from the event loop. None: it cannot be done."""
+    """The functions with which `check_source` edits the input of your source, such as a file or a server's data.
+
+    The check calls each function from the event loop. If your test cannot make one of these edits, leave that field at
+    None. The check then skips the tests that need the edit.
+    """
 
     change: Callable[[], None] | None = None
-    """Changes the input's desired state, at every call."""
+    """Makes a valid change to the input. After every call, the source must have a different snapshot to publish."""
     touch: Callable[[], None] | None = None
-    """Writes the same input again."""
+    """Writes the input again, with the same content."""
     spoil: Callable[[], None] | None = None
     """Makes the input unreadable."""
     mend: Callable[[], None] | None = None
     """Restores the input as it was before `spoil`."""
     away: Callable[[], AbstractAsyncContextManager[object]] | None = None
-    """Takes the source's server away while the body runs; `Relay.cut_off` does that."""
+    """Returns a context manager that makes the source's server unreachable while the context is open.
+
+    You can pass the method `Relay.cut_off` here.
+    """
 
 
 class _Watch:
@@ -88,12 +95,25 @@ async def check_source(
     notice_within_seconds: float = 5.0,
     grace_seconds: float = 1.0,
 ) -> None:
-    """Check a source, whose input is readable now.
+    """Check that your configuration source publishes each change of its input, and rejects unreadable input.
 
-    :param make: opens an instance; it is opened two or three times.
-    :param edits: the ways to edit the input; None: it never changes.
-    :param notice_within_seconds: how long an edit may take to show, without a reload.
-    :raises AssertionError: naming the broken duty.
+    The source's input, such as a file or a server's data, must be valid when you call this check. The check runs the
+    source and waits for its first snapshot (the `Desired` object that the source publishes). The check then calls the
+    functions in `edits`, and expects the following from your source:
+
+    - After `change`, the source publishes a different snapshot.
+    - After `touch`, or after a request to reload, the source's snapshot stays the same.
+    - After `spoil`, the source calls `feed.reject` with the problems, and publishes nothing. The source does the same
+      if the input is already unreadable when the source starts.
+    - After `mend`, the source publishes the snapshot from before `spoil` again.
+    - During `away`, the source publishes no different snapshot, and raises no exception other than `SourceError`.
+
+    :param make: a function that returns a context manager, which opens your source. The check calls `make` twice, and a
+        third time if you provide `edits.away`.
+    :param edits: your functions that edit the source's input. Use None if the input never changes.
+    :param notice_within_seconds: how long the source may take to notice an edit by itself, without a request to reload.
+    :param grace_seconds: how long the source's `run` may take to end after it is cancelled.
+    :raises AssertionError: if the source breaks a rule; the message names the rule.
     """
     edits = edits if edits is not None else Edits()
     with plain_failures():

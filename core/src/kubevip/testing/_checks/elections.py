@@ -42,16 +42,29 @@ async def check_election(
     grace_seconds: float = 1.0,
     renewals: int = 3,
 ) -> None:
-    """Check an election that this node wins, because it is the only candidate.
+    """Check your election on a single node, which must win because it is the only candidate.
 
-    Opens the election twice and runs two candidacies each time; then runs two groups concurrently. It waits for
-    `campaign` to return, so give the test a timeout.
+    The check calls your election's `campaign` for a group of virtual IPs. The election must report that this node
+    leads, and must renew the lease before the lease expires. The check then cancels `campaign`. The check repeats these
+    steps four times, and closes and reopens the election after the second time. The election must report a new term
+    each time.
 
-    :param make: opens an instance; the second opening finds the state that the first has left.
-    :param lead_within_seconds: how long this node may take to lead, also right after it released.
-    :param longest_lease_seconds: no `valid_until` is further away than this.
-    :param renewals: how many renewals to wait for.
-    :raises AssertionError: naming the duty of `kubevip.abc.Election` that is broken.
+    Finally the check opens the election once more, and runs `campaign` for two groups at the same time. The node must
+    keep leading the first group while the check starts and cancels the campaign for the second group.
+
+    After each cancellation, the check waits without a time limit until `campaign` has ended. Give your test a timeout,
+    in case the election hangs.
+
+    :param make: a function that returns a context manager, which opens your election. The check calls `make` three
+        times. Each new instance should find the state that the previous instance has stored.
+    :param groups: the names of the two groups that the check uses.
+    :param lead_within_seconds: how long this node may take to become the leader. The limit also applies right after the
+        node has released the group.
+    :param longest_lease_seconds: the longest lease that the election may report. The check fails if a reported
+        `valid_until` is further in the future than this time.
+    :param grace_seconds: how long `campaign` may take to release the group and end after it is cancelled.
+    :param renewals: how many renewals of the lease the check waits for before it cancels `campaign`.
+    :raises AssertionError: if the election breaks a rule of `kubevip.abc.Election`; the message names the rule.
     """
     limits = Limits(
         lead_within_seconds=lead_within_seconds,

@@ -29,12 +29,18 @@ if TYPE_CHECKING:
 
 @frozen(kw_only=True)
 class Store:
-    """The test's ways to disturb the server on which an election keeps its locks. None: that cannot be done."""
+    """The functions with which `check_handover` disturbs the server that stores your election's locks.
+
+    If your test cannot cause one of these failures, leave that field at None. The check then skips that failure.
+    """
 
     cut_off: Callable[[int], AbstractAsyncContextManager[object]] | None = None
-    """Cuts one node off from the server while the body runs; the number is the node's place in `makes`, from 0."""
+    """Returns a context manager that disconnects one node from the server while the context is open.
+
+    The argument is the node's index in the list `makes` that you pass to `check_handover`, counted from 0.
+    """
     restart: Callable[[], Awaitable[object]] | None = None
-    """Kills the server and starts it again; returns when it answers."""
+    """Kills the server and starts it again. The function should return when the server responds again."""
 
 
 class _Contest:
@@ -169,16 +175,31 @@ async def check_handover(
     longest_lease_seconds: float = 60.0,
     grace_seconds: float = 1.0,
 ) -> None:
-    """Check that competing nodes never cause split brain, whatever happens to the leader.
+    """Check that your election never lets two nodes lead a group at the same time (split brain).
 
-    Cancels the leader as often as there are nodes, and halts it twice. With `store` it also cuts the leader off, and
-    restarts the store. A halt stops the coroutine `campaign`, but no other task of the election; so an election that
-    renews in a task of its own is checked only by `Store.cut_off`. Each fault takes about one lease.
+    The check runs several nodes that compete for one group of virtual IPs, and causes the following failures. Each
+    failure takes about as long as one lease of your election.
 
-    :param makes: opens one node each; all run in this process and so on one clock.
-    :param store: the ways to disturb the election's server; `relay` helps to cut a node off.
-    :param lead_within_seconds: how long a group may be without a leader, after the last lease has ended.
-    :raises AssertionError: naming the duty of `kubevip.abc.Election` that is broken.
+    - The check cancels the leader's `campaign`, and another node must become the leader. The check does this as many
+      times as there are nodes.
+    - The check pauses the leader's `campaign` twice, to simulate a frozen process.
+    - If you provide `store.cut_off`, the check disconnects the leader from the election's server, and another node must
+      become the leader.
+    - If you provide `store.restart`, the check restarts the election's server, and a node must lead again afterwards.
+
+    When the check pauses `campaign`, all other tasks of your election keep running. If your election renews its lease
+    in a separate task, the pause therefore does not interrupt the renewals. For such an election, provide
+    `store.cut_off`, which is then the only test of interrupted renewals.
+
+    :param makes: one function for each node. Each function returns a context manager, which opens that node's election.
+        All nodes run in the test's process, so they share one clock.
+    :param store: your functions that disturb the election's server. To be able to disconnect one node, let each node
+        connect to the server through its own `relay`.
+    :param lead_within_seconds: how long the group may be without a leader after the previous leader's lease has ended.
+    :param longest_lease_seconds: the longest lease that the election may report. The check fails if a reported
+        `valid_until` is further in the future than this time.
+    :param grace_seconds: how long `campaign` may take to release the group and end after it is cancelled.
+    :raises AssertionError: if the election breaks a rule of `kubevip.abc.Election`; the message names the rule.
     """
     limits = Limits(
         lead_within_seconds=lead_within_seconds,

@@ -33,14 +33,22 @@ async def check_health_check(
     target: Target = THIS_NODE,
     answer_within_seconds: float = 5.0,
 ) -> None:
-    """Check a health check whose target is healthy now.
+    """Check that your health check plugin reports correctly when its target fails and recovers.
 
-    :param make: opens the check.
-    :param spoil: makes the target unhealthy; it may be called again.
-    :param mend: makes the target healthy.
-    :param hang: makes the target stop responding; None: it cannot be done.
-    :param answer_within_seconds: how long the probe of a target that answers may take.
-    :raises AssertionError: naming the broken duty.
+    The target (the node or backend that your plugin probes) must be healthy when you call this function. The function
+    makes the target fail and recover twice, and calls your plugin's `probe` after each change. Each time, `probe` must
+    return the right `CheckResult` instead of raising an exception. For an unhealthy target, the result must have a
+    reason of one line.
+
+    If you provide `hang`, the function also probes a target that does not respond. That `probe` must keep waiting until
+    it is cancelled, and must then end at once, because kubevip applies the timeout itself.
+
+    :param make: a function that returns a context manager, which opens your health check.
+    :param spoil: your function that makes the target unhealthy. It is called more than once.
+    :param mend: your function that makes the target healthy again, after `spoil` or `hang`.
+    :param hang: your function that makes the target stop responding. Use None if your test cannot do that.
+    :param answer_within_seconds: how long `probe` may take when the target responds.
+    :raises AssertionError: if your plugin breaks a rule; the message names the rule.
     """
     with plain_failures():
         async with make() as check:

@@ -43,11 +43,18 @@ print("\\n".join(sorted(set(sys.modules) - before)))
 
 
 def check_plugin(module: ModuleType) -> Plugin:
-    """Check an entry module: its hooks, their results, each provider, and the modules that its import loads.
+    """Check your plugin's entry module, which is the module that the plugin's entry point names.
 
-    Starts a Python process of its own to list those modules. Returns the plugin, with its providers and commands.
+    The check loads the module's hooks, which must yield at least one provider or command. It runs `check_provider` on
+    each provider.
 
-    :raises AssertionError: naming the broken rule.
+    The check also imports the module in a separate Python process, to see which other modules that import loads. The
+    entry module must not load third-party libraries, or large parts of the standard library such as `asyncio` and
+    `ssl`. Import those inside the function that opens your service.
+
+    This function returns the loaded plugin, with its providers and commands.
+
+    :raises AssertionError: if the module breaks a rule; the message names the rule.
     """
     name = module.__name__
     try:
@@ -69,12 +76,17 @@ def check_plugin(module: ModuleType) -> Plugin:
 
 
 def check_provider(provider: AnyProvider) -> None:
-    """Check a provider's fields; opens nothing.
+    """Check the fields of your `Provider` object, without opening the service that the provider describes.
 
-    Its configuration classes compare by value (or each reload would restart the instance), refuse unknown keys, and
-    have a docstring below each field.
+    The provider's summary must be one line, and functions such as `open` must accept the arguments that kubevip passes.
+    Each configuration class of the provider (`config` and `options`) must follow these rules:
 
-    :raises AssertionError: naming the broken rule.
+    - The class compares by value. Otherwise every reload of the configuration would look like a change, and would
+      restart your service.
+    - The class refuses unknown keys.
+    - The class has a docstring below each field.
+
+    :raises AssertionError: if the provider breaks a rule; the message names the rule.
     """
     _check_summary(provider.name, provider.summary)
     for cls in filter(None, (provider.config, provider.options)):
@@ -97,7 +109,7 @@ def check_provider(provider: AnyProvider) -> None:
 
 
 def undocumented_fields(cls: type) -> tuple[str, ...]:
-    """Return the fields of an attrs class that have no string below them in the source."""
+    """Return the names of the fields of the attrs class `cls` that have no docstring below them in the source."""
     tree = ast.parse(textwrap.dedent(inspect.getsource(cls))).body[0]
     body = tree.body if isinstance(tree, ast.ClassDef) else []
     documented = {

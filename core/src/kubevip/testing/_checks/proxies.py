@@ -132,16 +132,31 @@ async def check_proxy(
     obey_within_seconds: float = 2.0,
     backend_host: str = "127.0.0.1",
 ) -> None:
-    """Check a proxy that relays TCP connections or HTTP requests, with clients on 127.0.0.1.
+    """Check that your proxy relays TCP connections or HTTP requests, by using real clients and backends.
 
-    It waits for the proxy to stop, so give the test a timeout.
+    The check starts two backends, calls your proxy's `serve` for several listeners, and connects as a client to
+    127.0.0.1. The check expects the following from your proxy:
 
-    :param make: opens an instance, once.
-    :param protocol: a protocol that the provider lists.
-    :param options: the provider's options of an item; None: its defaults.
-    :param obey_within_seconds: how long new backends, a reset or a refusal may take to show.
-    :param backend_host: an address of this machine for the backends, if the proxy cannot use loopback.
-    :raises AssertionError: naming the duty of `kubevip.abc.Proxy` that is broken.
+    - After the backends have changed, new connections go to the new backends, and a running request can finish.
+    - When the listener of a virtual IP closes, the proxy resets the open connections. If the check has called
+      `set_drain`, the proxy first lets the connections continue for that time.
+    - When a listener without a virtual IP closes, the proxy lets a running request finish.
+    - The proxy can listen on an address that is not on this machine yet.
+    - The proxy raises `ProxyError` if the port is in use, or if this node no longer holds the listener's virtual IP.
+    - If the proxy implements `SupportsStandby`, a listener on standby accepts connections only after `listen`.
+
+    Whenever the check closes a listener, it waits without a time limit until the listener has stopped. Give your test a
+    timeout, in case the proxy hangs.
+
+    :param make: a function that returns a context manager, which opens your proxy. The check calls `make` once.
+    :param protocol: the protocol to test, which must be one of your `Provider.protocols`.
+    :param options: the options that each listener gets, as an object of your class `Provider.options`. With None, the
+        proxy uses its default options.
+    :param obey_within_seconds: how long the proxy may take to use new backends, to reset a connection, or to start
+        refusing connections.
+    :param backend_host: the address on which the check's backends listen. If your proxy cannot use backends on the
+        loopback interface, pass another address of this machine.
+    :raises AssertionError: if the proxy breaks a rule of `kubevip.abc.Proxy`; the message names the rule.
     """
     with plain_failures():
         async with make() as proxy, echo_backend("one", backend_host) as one, echo_backend("two", backend_host) as two:
