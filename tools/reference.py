@@ -438,7 +438,7 @@ def signature(node: ast.stmt) -> str:
 def prose(docstring: str) -> str:
     """Return a docstring as Markdown: each list and each `:param` begins a paragraph, and indented text is code."""
     text = re.sub(r"(?m)^:param (\w+):", r"\n`\1`:", docstring)
-    text = re.sub(r"(?m)^:raises (\w+):", r"\nRaises `\1`:", text)
+    text = re.sub(r"(?m)^:raises (?:\w+\.)*(\w+):", r"\nRaises `\1`:", text)
     text = re.sub(r"(?m)^(?![-\d ])(.+)\n(?=- |1\. )", r"\1\n\n", text)
     return "\n\n".join(it if it.startswith("    ") else plain(it) for it in re.split(r"\n{2,}", text.strip("\n")))
 

@@ -25,8 +25,7 @@ class ProblemDetail(NamedTuple):
     consequence: str = ""
     remedy: str = ""
     is_urgent: bool = False  #: whether clients notice the problem
-    #: whether the problem makes the node not ready, so that a rollout waits; false if all nodes share the problem
-    is_unready: bool = False
+    is_unready: bool = False  #: whether the node is not ready, so a rollout waits; false if all nodes have the problem
 
 
 class RefusalRow(NamedTuple):
