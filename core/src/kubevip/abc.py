@@ -10,13 +10,18 @@ configuration that names the provider. There are seven kinds of service:
 - a `Check` probes health;
 - an `Observer` receives events.
 
-A tenure is one unbroken period in which this node holds a group. Fitness is a number from 0 to 100 that says how much
-of a group a node could serve. A bound listener is a load balancer's socket on a virtual IP.
+The protocols use three terms of kubevip's own:
+- A tenure is one unbroken period in which this node holds a group of virtual IPs.
+- Fitness is a number from 0 to 100 that says how much of a group a node could serve.
+- A bound listener is a load balancer's socket on a virtual IP.
 
-The protocols are structural, so a plugin inherits nothing. Adding a method would break third-party plugins, so each new
-capability is a separate optional protocol (`Supports...`), which the core detects with `isinstance`. Services have two
-shapes: a service that reports has `async def run(...)`, and a service that holds a resource is an async context
-manager. The core owns all tasks and cancel scopes, and restarts failed services.
+The protocols are structural (`typing.Protocol`), so a plugin's class needs the right methods but no base class. Adding
+a method to a protocol would break third-party plugins. Each new capability is therefore a separate, optional protocol
+named `Supports...`, which the core detects with `isinstance`.
+
+A service has one of two shapes. A service that keeps reporting to the core has a method `async def run(...)`. A service
+that holds a resource, such as an address or a socket, does so in an async context manager. In both cases the core
+starts the task that runs the service, cancels the task to stop the service, and restarts a service that has failed.
 """
 
 from __future__ import annotations
@@ -48,28 +53,35 @@ if TYPE_CHECKING:
 
 
 class Election(Protocol):
-    """Decides which node leads a group."""
+    """Decides which node leads a group of virtual IPs. The node that leads a group holds its addresses."""
 
     async def campaign(self, candidacy: Candidacy) -> None:
-        """Make this node a candidate for `candidacy.group` until cancelled.
+        """Make this node a candidate for `candidacy.group`, until the core cancels the call.
 
-        The election alone does not prevent split brain. The announcer's fence does: it makes the kernel silence an
-        address when the lease has expired.
+        An election alone does not prevent split brain, in which two nodes answer for one address. The announcer's fence
+        prevents it. The fence is a set of firewall rules by which the kernel silences an address when this node's lease
+        has expired.
 
-        The implementer
-        1. reports each change and each renewal, from the event-loop thread;
-        2. never repeats a term for a group within this process, even if its record was deleted and created again;
-        3. gives `valid_until` in `anyio.current_time()`, measured from BEFORE the request that renewed it was sent,
-           and before the moment at which another node may take over by at least the time that a withdrawal takes
-           (or says by `Provider.is_exclusive` that it cannot know that moment);
-        4. retries transient faults itself;
-        5. releases the lease only when cancelled, within `candidacy.grace_seconds` (the core cannot interrupt a
-           shielded release); after an internal error it raises WITHOUT releasing, because the address is still up;
-        6. never reports after returning;
-        7. promises nothing to any node after a start, until the longest possible lease has passed.
+        The election has these duties:
+        1. It calls `candidacy.report`, from the event-loop thread, for each change of leadership and for each renewal
+           of the lease.
+        2. Within one process, it never uses the same `Leading.term` twice for a group. That also applies if the
+           election's stored record of the group was deleted and created again.
+        3. It gives `Leading.valid_until` on the clock of `anyio.current_time()`, and counts the lease from BEFORE it
+           sent the request that renewed the lease. Between `valid_until` and the moment at which another node may take
+           over, it leaves at least the time that withdrawing the addresses takes. An election that cannot know that
+           moment sets `Provider.is_exclusive` to False.
+        4. It retries after transient faults itself.
+        5. It releases the lease only when the core cancels the call, or as `Candidacy.withdrawn` describes. After a
+           cancellation it finishes the release within `candidacy.grace_seconds`, because the core cannot interrupt code
+           that is shielded from cancellation. After an internal error it raises WITHOUT releasing the lease, because
+           the addresses are still up.
+        6. It never calls `candidacy.report` after `campaign` has returned.
+        7. After a start, it waits until the longest possible lease has passed before it promises any node to support
+           that node as the holder. A lease from before the start may be valid until then.
 
-        The core makes at most one call at a time for each group, and calls for different groups run concurrently. It
-        cancels the call only after all work that depends on the reported leadership has stopped.
+        For each group, the core runs at most one call of `campaign` at a time. Calls for different groups run
+        concurrently. Before the core cancels a call, it stops all work that depends on this node leading the group.
         """
 
 
@@ -79,17 +91,21 @@ class Announcer(Protocol):
     def announce(
         self, vip: VirtualIP, tenure: Tenure, report: Callable[[Health], None]
     ) -> AbstractAsyncContextManager[None]:
-        """Keep `vip` reachable here while the body runs.
+        """Return a context manager that keeps `vip` reachable on this node until the core leaves the context.
 
-        The implementer
-        1. enters when it has sent the first announcement, and withdraws the address on exit, even when cancelled,
-           within a short grace period of its own;
-        2. restores the address when another program removes it, and reports its health;
-        3. checks `tenure.remaining_seconds > 0` right before it sends a frame, or renews an address or a fence;
-        4. raises `AnnounceError` when it cannot assign the address; the message names the address and the remedy.
+        The announcer has these duties:
+        1. Entering the context returns when the announcer has sent the first announcement. Leaving the context
+           withdraws the address, even if the task is cancelled. The announcer itself limits the withdrawal to a short
+           time.
+        2. If another program removes the address, the announcer restores it. The announcer passes the health of the
+           address to `report`.
+        3. Right before the announcer sends a frame, or renews an address or a fence (the firewall rules that silence an
+           address when the lease expires), it checks that `tenure.remaining_seconds > 0`.
+        4. If the announcer cannot assign the address, it raises `AnnounceError`. The message names the address and the
+           remedy.
 
-        The core opens the announcers of an address in the order the configuration lists them and leaves them in
-        reverse.
+        If an address has several announcers, the core enters their contexts in the order in which the configuration
+        lists the announcers. It leaves the contexts in reverse order.
         """
         ...
 
@@ -100,48 +116,55 @@ class Proxy(Protocol):
     def serve(
         self, listener: Listener, report: Callable[[ListenerHealth], None]
     ) -> AbstractAsyncContextManager[Serving]:
-        """Listen and relay while the body runs.
+        """Return a context manager that listens for clients and relays them until the core leaves the context.
 
-        The implementer
-        1. enters when the socket listens, also when its address is not on the machine yet (IP_FREEBIND);
-        2. leaves when nothing listens and nothing is relayed any more: open connections are reset, or drain for as
-           long as `Serving.set_drain` said;
-        3. raises `ProxyError` when the socket cannot be opened, naming address, port and, if known, the process that
-           has it.
+        The proxy has these duties:
+        1. Entering the context returns when the socket listens. That has to work even if the listener's address is not
+           on the machine yet (IP_FREEBIND).
+        2. Leaving the context returns when the socket no longer listens and no connection is relayed any more. The
+           proxy resets the open connections, or first lets them continue for the time that `Serving.set_drain` has set.
+        3. If the proxy cannot open the socket, it raises `ProxyError`. The message names the address, the port and, if
+           known, the process that uses the port.
         """
         ...
 
 
 class ConfigSource(Protocol):
-    """Publishes the desired state."""
+    """Publishes the desired state: the virtual IPs, groups and load balancers that the node should run."""
 
     async def run(self, feed: Feed) -> None:
-        """Publish whole snapshots until cancelled; return when nothing will change again; raise to be restarted."""
+        """Pass the source's whole configuration to `feed.publish`, at the start and after each change.
+
+        The method normally runs until the core cancels it. It may return if the configuration will never change again.
+        If it raises an exception, the core restarts the source.
+        """
 
 
 class Agent(Protocol):
     """A long-running background task."""
 
     async def run(self, report: Callable[[Health], None]) -> None:
-        """Run until cancelled; raise to be restarted."""
+        """Do the agent's work until the core cancels the call. After an exception the core restarts the agent."""
 
 
 class Observer(Protocol):
     """Receives the node's events."""
 
     def notify(self, event: Event) -> None:
-        """Receive `event`. Must not block; the core logs and ignores its exceptions."""
+        """Receive `event`. The method must not block. If it raises, the core logs the exception and continues."""
 
 
 class Check(Protocol):
     """Probes the health of a node or a backend."""
 
     async def probe(self, target: Target) -> CheckResult:
-        """Probe once. The caller handles interval, timeout, rise and fall.
+        """Probe `target` once. The caller handles the interval, the timeout, and the counts `rise` and `fall`.
 
-        Return a result for any response of the target, and also if the target does not respond. A bad result has a
-        reason of one line. An exception counts as a failure, too, and the next probe follows after a growing pause. The
-        probe must end at once when it is cancelled.
+        Return a `CheckResult` for any response of the target, and also if the target does not respond. Give a bad
+        result a `reason` of one line. The probe must end at once when it is cancelled.
+
+        If `probe` raises an exception, the core counts a failed probe, and pauses before the next probe. The pause
+        grows with each further exception.
         """
         ...
 
@@ -155,11 +178,16 @@ class SupportsPreparation(Protocol):
     """
 
     def prepare(self, vip: VirtualIP) -> AbstractAsyncContextManager[Latest[Health] | None]:
-        """Be ready to announce `vip` while the body runs; touches neither the wire nor the kernel for the address.
+        """Return a context manager that keeps the announcer ready to announce `vip`.
 
-        Raise `AnnounceError` when it could not be announced here: another node that is ready is then preferred.
-        To report a problem that comes and goes, such as a link without carrier, yield a cell and keep it up to date. It
-        counts while this node does not hold the address.
+        The preparation must not send anything for the address, or set the address up in the kernel.
+
+        If the announcer could not announce the address on this node, raise `AnnounceError`. The election then prefers
+        another node that is ready.
+
+        To report a problem that comes and goes, such as a link without carrier, yield a `Latest[Health]` from the
+        context manager and keep its value up to date. The core uses that value while this node does not hold the
+        address.
         """
         ...
 
@@ -169,7 +197,10 @@ class SupportsOptions(Protocol):
     """An announcer that applies the edited options of an address without a restart, so that the address stays up."""
 
     def change_options(self, vip: VirtualIP) -> bool:
-        """Apply `vip.options` to an address that is prepared or announced; return False to request a restart."""
+        """Apply the edited `vip.options` to an address that is prepared or announced.
+
+        Return False if the announcer cannot apply the options while it runs. The core then restarts the address.
+        """
         ...
 
 
@@ -177,69 +208,98 @@ class SupportsOptions(Protocol):
 class SupportsBatches(Protocol):
     """An announcer that assigns ("raises") and silences many addresses in one batch.
 
-    The core puts all addresses that move at the same moment into one batch. After `raise_all` it enters `announce` to
-    hold each address, and after `silence_all` it leaves `announce` to remove the address. If any announcer of an
-    address lacks these methods, the core uses only `announce` of all announcers for that address.
+    The core puts all addresses that move at the same moment into one batch. The two batch methods do not replace
+    `Announcer.announce`:
+    - When this node takes addresses over, the core calls `raise_all`. Then it enters the context of `announce` for each
+      address, to hold the address.
+    - When this node gives addresses up, the core calls `silence_all`. Then it leaves the context of `announce` for each
+      address, to remove the address.
+
+    An address can have several announcers. If one of them lacks the batch methods, the core uses no batches for that
+    address, and calls only `announce` on each of its announcers.
     """
 
     async def raise_all(self, led: Sequence[tuple[VirtualIP, Tenure]]) -> Collection[str]:
-        """Make prepared addresses reachable, each in its tenure; return the names of the assigned addresses.
+        """Make prepared addresses reachable, and return the names of the virtual IPs that were assigned.
 
-        Leave out an address that needs longer, or cannot be assigned. The core passes that address once more in the
-        same tenure, when the other addresses are up, and the second call may take longer. If the address is left out
-        again, `announce` handles it and reports the reason. `silence_all` may be called while this method runs. If the
-        core has not entered `announce` for an address when its tenure or its preparation ends, the implementer
-        withdraws the address.
+        `led` has each virtual IP with its tenure, which is the period in which this node holds the address.
+
+        If an address would delay the batch, or cannot be assigned, leave its name out of the result. When the other
+        addresses are up, the core calls `raise_all` a second time with that address and the same tenure. The second
+        call may take longer. If the second call leaves the address out too, the core calls `announce`, which assigns
+        the address or reports why it cannot.
+
+        The core may call `silence_all` while `raise_all` is still running.
+
+        The tenure or the preparation of an assigned address may end before the core has entered `announce` for the
+        address. In that case the announcer has to withdraw the address by itself.
         """
         ...
 
     async def silence_all(self, tenures: Collection[Tenure]) -> bool:
-        """Stop all addresses of these tenures from answering; return False if that cannot be guaranteed.
+        """Stop all addresses of these tenures from answering; return False if the announcer cannot guarantee that.
 
-        After this call the election gives the groups to other nodes, before the core leaves `announce` for each
-        address.
+        When `silence_all` has returned True, the election may give the groups to other nodes at once. It does not wait
+        until the core has left the context of `announce` for each address.
         """
         ...
 
 
 @runtime_checkable
 class SupportsStandby(Protocol):
-    """A proxy that gets a bound listener ready long before its address is assigned here.
+    """A proxy that gets a listener on a virtual IP ready long before the address is assigned to this node.
 
-    It opens its resources in advance, so that they cost nothing during a failover.
+    The proxy opens the listener's resources in advance, so that opening them does not lengthen a failover.
     """
 
     def stand_by(
         self, listener: Listener, report: Callable[[ListenerHealth], None]
     ) -> AbstractAsyncContextManager[Standby]:
-        """Be ready to serve `listener` while the body runs; nothing listens before `Standby.listen`.
+        """Return a context manager that keeps the proxy ready to serve `listener`.
 
-        `listener.tenure` is None, as there is none yet; its address is a virtual IP's. Raise `ProxyError` when it could
-        not be served here: the node is then less fit for its group. Left like `Proxy.serve`, also while it listens.
+        The proxy must not listen before the core calls `Standby.listen`. `listener.address` is a virtual IP.
+        `listener.tenure` is None, because the core passes the tenure (the period in which this node holds the address)
+        to `Standby.listen` later.
+
+        If the proxy could not serve the listener on this node, raise `ProxyError`. The core then lowers this node's
+        fitness for the group of the virtual IP.
+
+        The core may leave the context at any time, even while the proxy listens. The proxy then has the same duties as
+        when the core leaves the context of `Proxy.serve`.
         """
         ...
 
 
 @runtime_checkable
 class SupportsEdits(Protocol):
-    """A `Serving` or `Standby` that applies configuration changes while it runs. Other listeners are restarted."""
+    """A `Serving` or `Standby` that applies an edit of its load balancer's configuration while it runs.
+
+    If a listener lacks this protocol, the core restarts the listener to apply such an edit.
+    """
 
     def edit(self, listener: Listener) -> bool:
-        """Apply `listener`, which has the same protocol, address and port; return False to request a restart.
+        """Apply the settings of `listener`; return False to make the core restart the listener instead.
 
-        Returns at once. No connection ends, none is refused, and the results of checks stay.
+        `listener` has the same protocol, address and port as before. The method must return at once. The edit must not
+        end or refuse any connection, and must keep the results of the backends' health checks.
         """
         ...
 
 
 @runtime_checkable
 class SupportsQuickClose(Protocol):
-    """A `Standby` that can listen again while it still resets the connections of its last tenure."""
+    """A `Standby` that can listen again while it is still resetting its old connections.
+
+    The old connections are those of the last tenure, which is the last period in which this node held the virtual IP.
+    """
 
     def stop_waiting(self) -> None:
-        """Let the `close` for the last tenure return at once, whether it has begun or not. The resets continue.
+        """Make `Standby.close` return at once, instead of waiting until the old connections are reset.
 
-        Without such a `close` this does nothing. The core calls it whenever the node begins to lead the group.
+        The core calls `stop_waiting` whenever this node begins to lead the group. The method affects the call of
+        `close` that ends the previous tenure, whether that call is already running or is still to come. The proxy
+        continues to reset the old connections in the background. If no such `close` is running or due, `stop_waiting`
+        does nothing.
         """
         ...
 
@@ -248,45 +308,52 @@ class SupportsQuickClose(Protocol):
 class SupportsStatus(Protocol):
     """A service that has a status of its own for `kubevip status`.
 
-    kubevip reads the keys of `kubevip.status.ServiceDetail`, and from an election those of `ElectionRow`, too.
+    In the mapping that `status()` returns, kubevip reads the keys that `kubevip.status.ServiceDetail` lists. If the
+    service is an election, kubevip also reads the keys that `kubevip.status.ElectionRow` lists.
     """
 
     def status(self) -> Mapping[str, object]:
-        """Return JSON-compatible values; called from the event loop, must be cheap."""
+        """Return the service's status as JSON-compatible values. The event loop calls this, so it must be cheap."""
         ...
 
 
 @runtime_checkable
 class SupportsTakeover(Protocol):
-    """An announcer whose addresses keep answering for a while when its process hangs, until they expire."""
+    """An announcer whose addresses keep answering for a while if kubevip hangs, so that a failover has to wait."""
 
     @property
     def soonest_takeover_seconds(self) -> float:
-        """How long after the last renewal no other node may take over; 0 where the kernel ends a tenure itself."""
+        """How long other nodes must wait, after the last renewal of this node's lease, before they take over.
+
+        The value is 0 if the kernel itself silences the addresses when the lease expires.
+        """
         ...
 
 
 @runtime_checkable
 class SupportsSlowStart(Protocol):
-    """An announcer or a proxy that may need seconds to start an address or a listener, and bounds that time itself.
+    """An announcer or a proxy that may need seconds to start an address or a listener, and limits that time itself.
 
-    A holder is unfit for a group when an address or its listener has neither started nor failed after a few seconds.
+    Normally the core waits a few seconds for an address or its listener to either start or fail. If neither happens,
+    the core marks this node as unfit to hold the address's group. With this protocol, the core waits longer.
     """
 
     @property
     def max_start_seconds(self) -> float:
-        """How long a start may take; the core waits so much longer."""
+        """The longest time that a start may take. The core adds this time to its usual wait."""
         ...
 
 
 @runtime_checkable
 class SupportsRequests(Protocol):
-    """A service that answers requests from the control socket (`kubevip raft add ...`).
+    """A service that answers requests from the control socket, such as those of `kubevip raft add ...`.
 
-    After `kubevip move` the core sends the request "look" with {"group": NAME} to each announcer with this protocol. An
-    announcer that can see other nodes' addresses returns {NAME OF A VIRTUAL IP: whether another node answers for it}.
+    The core sends one request of its own. After `kubevip move`, it sends the verb "look" with the arguments
+    `{"group": NAME}` to each announcer that has this protocol. If the announcer can see which addresses other nodes
+    answer for, it returns a mapping from the name of each virtual IP to whether another node answers for that address.
 
-    The core logs each request of a client with its user and arguments, except "list" and "look", which change nothing.
+    The core logs each request of a client, with the client's user and the arguments. It does not log the verbs "list"
+    and "look", because they change nothing.
     """
 
     async def request(self, verb: str, args: Mapping[str, object]) -> object:
@@ -299,9 +366,10 @@ class SupportsPlacement(Protocol):
     """An election that can move a group to a node."""
 
     async def move(self, group: str, to: str) -> None:
-        """Move `group` to node `to` and return when it is held there; raise an ElectionError to refuse.
+        """Move `group` to the node `to`, and return when that node holds the group.
 
-        A node that is known to be unfit for the group is refused: it would give the group away again.
+        To refuse the move, raise an `ElectionError`. If the node `to` is known to be unfit for the group, the election
+        refuses the move, because that node would give the group away again.
         """
 
 
@@ -309,16 +377,21 @@ class SupportsPlacement(Protocol):
 class SupportsRelief(Protocol):
     """An election that can transfer this node's groups to other nodes before this node withdraws its addresses.
 
-    A graceful stop then causes almost no outage, because the next holder is chosen and waiting before the address is
-    withdrawn here. An announcer may have the method, too: the core calls it before it calls any election.
+    With this protocol, a graceful stop of kubevip causes almost no outage. The election has already chosen the next
+    holder, and that node is waiting, when this node withdraws an address.
+
+    An announcer may have the method `relieve` too, to learn that this node is about to stop. The core calls `relieve`
+    on the announcers first, and then on the elections.
     """
 
     async def relieve(self) -> None:
-        """Transfer all groups of this node, and stop competing for groups that another node can hold.
+        """Transfer all groups of this node to other nodes, and stop competing for groups that another node can hold.
 
-        Return when this node holds no group, or when no reachable node can take the remaining groups. The limit is 4 s,
-        or one millisecond for each group if that is more. The candidacies continue until they are cancelled, and the
-        remaining groups are withdrawn and released then.
+        Return when this node holds no group, or when no reachable node can take the remaining groups. The core waits at
+        most 4 s, or one millisecond for each group if that is longer.
+
+        The calls of `Election.campaign` keep running after `relieve`, until the core cancels them. If this node still
+        holds a group at that time, the core withdraws the group's addresses, and the election releases the lease.
         """
 
 
@@ -326,34 +399,49 @@ class SupportsRelief(Protocol):
 class SupportsHandover(Protocol):
     """A service that can pass its state to the next version of kubevip, so that an upgrade causes no downtime.
 
-    The control process becomes the next version by execve(2): nothing is withdrawn or released, and no task unwinds.
-    The next version opens the service with `Host.handed_over`. An election, an announcer or a proxy that lacks this
-    protocol prevents such an upgrade of its node.
+    In such an upgrade, kubevip's control process replaces itself with the next version by execve(2). No address is
+    withdrawn, no lease is released, and no task runs its cleanup code. The next version opens the service again, and
+    passes it the saved state in `Host.handed_over`.
+
+    If a node runs an election, an announcer or a proxy that lacks this protocol, kubevip cannot upgrade that node
+    without downtime.
     """
 
     def hand_over(self, seconds: float) -> AbstractAsyncContextManager[Callable[[], Handover]]:
-        """Keep this service's leases, addresses or sockets for `seconds` without this process, while the body runs.
+        """Return a context manager that prepares the service for an upgrade. To refuse, raise a `KubevipError`.
 
-        Yields a function that returns the handover; the core calls it right before execve(2). If the upgrade fails, the
-        body is left, and the service continues as before. Raise a KubevipError to refuse the upgrade. The function may
-        raise BlockingIOError while the service is busy; the core then retries for at most a second.
+        Inside the context, the service's leases, addresses or sockets must be able to last for `seconds` without any
+        help from this process.
+
+        The context manager yields a function that returns the service's state as a `Handover`. The core calls that
+        function right before execve(2). If the service is busy, the function may raise `BlockingIOError`, and the core
+        then retries for at most a second.
+
+        If the upgrade fails, the core leaves the context, and the service has to continue as before.
         """
         ...
 
 
 @runtime_checkable
 class SupportsFitness(Protocol):
-    """An election that learns every node's `Candidacy.fitness` and moves a group to the fittest by itself.
+    """An election that compares the `Candidacy.fitness` of all nodes, and moves a group to the fittest node by itself.
 
-    A fitness of 0 means that the node is unfit, or can hold no address of the group. A value from 1 to 49 says how many
-    clients the node can serve, where 1 means none. From 50 on the node serves all clients. A group moves only to a node
-    whose `min(fitness, 50)` is higher than the holder's. Without this protocol the core makes an unfit leader release
-    the lease and stay out of the election for a while.
+    Fitness is a number that says how much of a group a node could serve:
+    - 0: the node is unfit, or can hold no address of the group.
+    - 1: the node can hold the group, but would serve no client.
+    - 2 to 49: the node would serve only some clients. A higher number means more clients.
+    - 50 to 100: the node would serve all clients.
+
+    When the election compares two nodes, all values from 50 to 100 count as equal. It moves a group only to a node
+    whose `min(fitness, 50)` is higher than that of the current holder.
+
+    If an election lacks this protocol, the core handles an unfit leader itself. It makes the node release the lease and
+    stay out of the election for a while.
     """
 
     @property
     def follows_fitness(self) -> bool:
-        """Always true."""
+        """Always true. The property exists so that the core can detect this protocol."""
         ...
 
 
@@ -366,23 +454,25 @@ class SupportsMarks(Protocol):
     """
 
     def marks(self, group: str) -> Sequence[str]:
-        """Return the marks of the nodes that elect a holder for `group`, this node first.
+        """Return the marks (identifiers) of the nodes that elect a holder for `group`, this node's mark first.
 
-        Either each node has its own mark, or all nodes share one. No node of another cluster has any of these marks.
-        Return an empty sequence while they are unknown. The event loop calls this for every announcement, so it must be
-        cheap.
+        Either each node has its own mark, or all nodes share one mark. No node of another cluster may have any of these
+        marks. While the election does not know the marks, return an empty sequence.
+
+        The event loop calls `marks` for every announcement of an address, so the method must be cheap.
         """
         ...
 
 
 @runtime_checkable
 class SupportsReasons(Protocol):
-    """An election that can say why it knows of no holder."""
+    """An election that can explain why this node knows of no holder for a group."""
 
     def why_nobody_leads(self, group: str) -> str:
-        """Give the reason in a few words with numbers: "only 1 of 3 members is heard, 2 are needed".
+        """Return why `group` has no known holder, such as "only 1 of 3 members is heard, 2 are needed".
 
-        Empty when nothing is wrong as far as this node knows. This node may be no candidate for `group`.
+        Give the reason in a few words, with numbers. If this node knows of nothing that is wrong, return "". The core
+        may also ask about a group for which this node is not a candidate.
         """
         ...
 
@@ -392,18 +482,21 @@ class SupportsHistory(Protocol):
     """An observer that keeps the node's history. Other plugins read it by `Host.history`."""
 
     def history(self) -> Sequence[HistoryRow]:
-        """Return the records, the newest last; called from the event loop, must be cheap."""
+        """Return the history's records, the newest last. The event loop calls this, so it must be cheap."""
         ...
 
 
 @runtime_checkable
 class SupportsLoad(Protocol):
-    """A source that can be read once, before anything runs: for start-up, `kubevip check` and `kubevip plan`."""
+    """A source whose configuration can be read once, before anything runs.
+
+    kubevip reads such a source when it starts, and for `kubevip check` and `kubevip plan`.
+    """
 
     def load(self) -> tuple[Desired, tuple[Problem, ...]]:
-        """Return the first snapshot that `run` would publish, and warnings.
+        """Return the first configuration that `ConfigSource.run` would publish, and the warnings about it.
 
-        :raises ConfigError: with all problems, when nothing would be published.
+        :raises ConfigError: if the input is so faulty that `run` would publish nothing. The error has all problems.
         """
         ...
 
@@ -416,80 +509,132 @@ ServiceT_co = TypeVar("ServiceT_co", covariant=True)  #: The service that a prov
 class Provider(Generic[ConfigT, ServiceT_co]):
     """Describes one service that a plugin offers: its name, its configuration class, and how to open an instance.
 
-    Make it a module-level constant: only then do type checkers compare `config` with `open`.
+    An instance is the provider's service, opened with one section of the configuration. Define each `Provider` as a
+    module-level constant, because only then do type checkers verify that `open` accepts the class in `config`.
     """
 
     name: str
-    """The name that users write: "raft", "arp", "tcp"; lower case letters, digits and dashes."""
+    """The provider's name in the configuration, such as "raft" or "tcp": lower case letters, digits and dashes."""
     summary: str
-    """One line for `kubevip plugins`."""
+    """One line that describes the provider in the output of `kubevip plugins`."""
     config: type[ConfigT]
-    """An attrs class; the section of an instance is structured into it. Field names are camelCase in files."""
+    """The attrs class for the provider's settings.
+
+    The core converts an instance's section of the configuration into an object of this class. Users write the field
+    names in camelCase.
+    """
     open: Callable[[ConfigT, Host], AbstractAsyncContextManager[ServiceT_co]]
-    """Opens an instance for its lifetime: its transport, client, tables. Heavy libraries are imported inside."""
+    """`open(config, host)` returns a context manager that yields the service.
+
+    The core stays in the context for as long as the instance is open, so the context manager is the place to set up and
+    close the instance's connections, clients or tables. Import heavy libraries inside `open`, not at the top of the
+    plugin's module.
+    """
     options: type | None = None
-    """The attrs class of its section within an item (`announce: [{bgp: {...}}]`), if it has one."""
+    """The attrs class for the settings that a single virtual IP or load balancer can give this provider, if any.
+
+    For example, a virtual IP gives such settings to the announcer "bgp" with `announce: [{bgp: {...}}]`.
+    """
     protocols: tuple[str, ...] = ()
-    """Proxies: the load-balancer types that it serves ("tcp", "http")."""
+    """For a proxy: the values of a load balancer's `type` that the proxy serves, such as "tcp" or "http"."""
     checks_backends: bool = False
-    """Proxies: whether it runs `Listener.health_check` on backends; else a load balancer with one is refused."""
+    """For a proxy: whether the proxy runs the health check `Listener.health_check` on the backends.
+
+    If this is false, the core refuses a load balancer that uses this proxy and has a health check.
+    """
     passes_on: Callable[[LoadBalancer], bool] | None = None
-    """Proxies: whether a load balancer binds no port, so that the nodes can be its backends on the same port."""
+    """For a proxy: returns whether the proxy serves the given load balancer without binding its port.
+
+    Direct server return (DSR) is an example. The port then stays free, so the nodes themselves can be the load
+    balancer's backends on the same port.
+    """
     describe: Callable[[ConfigT, Outlook], Description] | None = None
-    """Describes an instance's actions on this machine, for `kubevip check` and `kubevip plan`; touches nothing."""
+    """Returns what an instance would do on this machine, for `kubevip check` and `plan`. It must change nothing."""
     examine: Callable[[ConfigT, Outlook], Awaitable[Sequence[Finding]]] | None = None
     """Examines this machine and everything that an instance needs to reach, for `kubevip doctor`.
 
-    It may use the network and take measurements. It must leave nothing behind, must not disturb a running daemon, and
-    has 15 s.
+    The function may use the network and take measurements. It must leave nothing behind, must not disturb a running
+    daemon, and must finish within 15 s.
     """
     sockets: Callable[[ConfigT], Iterable[Socket]] | None = None
-    """Returns the sockets of an instance, on any node; the core refuses a load balancer that needs one of them."""
-    stays_open: Callable[[ConfigT], bool] | None = None
-    """Elections, announcers: whether a configured instance is open even while unused, because its peers count on it."""
-    is_on_by_default: bool = False
-    """Observers: whether an instance with the default settings is open when the configuration has none."""
-    is_exclusive: bool = True
-    """Elections: False if a partition can leave two nodes leading one group; `plan` and `status` then say so."""
-    has_many_holders: bool = False
-    """Elections: whether every fit node leads a group at the same time, and knows nothing of the others (anycast)."""
-    needs_one_holder: bool = False
-    """Announcers: whether two holders would disturb each other; it is then refused in a group with many holders."""
-    default: Callable[[Mapping[str, str]], Section | None] | None = None
-    """Sources: builds a section from environment variables if there is no file; returns None if it cannot.
+    """Returns the sockets on which an instance listens, on any of the nodes.
 
-    Called only when no file was named, the usual one is not there, and `--plugins` names the plugin. `KUBEVIP_PLUGINS`
-    has the names of all loaded plugins.
+    The core refuses a load balancer that needs one of these sockets.
+    """
+    stays_open: Callable[[ConfigT], bool] | None = None
+    """For an election or announcer: returns whether a configured instance stays open even while nothing uses it.
+
+    Return True if the instance's peers depend on it, as the other members of a raft cluster do.
+    """
+    is_on_by_default: bool = False
+    """For an observer: whether the core opens an instance with the default settings if the configuration has none."""
+    is_exclusive: bool = True
+    """For an election: False if a network partition can leave two nodes leading the same group.
+
+    `kubevip plan` and `kubevip status` then point out that risk.
+    """
+    has_many_holders: bool = False
+    """For an election: whether all fit nodes lead a group at the same time, unaware of each other (anycast)."""
+    needs_one_holder: bool = False
+    """For an announcer: whether two nodes that announce the same address would disturb each other.
+
+    If this is true, the core refuses the announcer in a group whose election has `has_many_holders`.
+    """
+    default: Callable[[Mapping[str, str]], Section | None] | None = None
+    """For a source: builds the source's settings from environment variables, for a node without a configuration file.
+
+    The function gets the environment, and returns None if the variables do not configure the source. In that
+    environment, `KUBEVIP_PLUGINS` has the names of the plugins that the user selected, separated by commas.
+
+    The core calls `default` only if all three conditions are met:
+    - The user named no configuration file.
+    - The default configuration file does not exist.
+    - `--plugins` names the source's plugin.
     """
     variables: Mapping[str, str] = field(factory=dict[str, str])
-    """Options of `kubevip run` that set a variable of the environment: {"--kubeconfig": "KUBECONFIG"}.
+    """Options that the provider adds to `kubevip run`, each with the environment variable that the option sets.
 
-    Providers that share an option have to name the same variable.
+    An example is `{"--kubeconfig": "KUBECONFIG"}`. If several providers add the same option, they have to name the same
+    variable.
     """
     claims: Callable[[ConfigT], str] | None = None
-    """Names an instance's exclusive resource ("Lease kube-system/x"), "" for none; a second claim of it is refused."""
-    foresee: Callable[[ConfigT], Desired] | None = None
-    """Sources: predicts the items that the source publishes for any input, for `kubevip check` and `plan`.
+    """Returns the name of a resource that an instance cannot share, such as "Lease kube-system/x"; "" for none.
 
-    These are the source's own elections and groups, and one example item of each kind. A problem of such an item is
-    reported at the source's section if it has no line number. A virtual IP that is `incomplete` is shown as waiting for
-    its address.
+    If two instances claim the same resource, the core refuses the second instance.
+    """
+    foresee: Callable[[ConfigT], Desired] | None = None
+    """For a source: returns a forecast of the configuration that the source will publish, without reading its input.
+
+    `kubevip check` and `kubevip plan` use the forecast to validate the source's settings. The forecast should have the
+    elections and groups that the source always creates. If the source's virtual IPs and load balancers depend on its
+    input, the forecast should also have one example virtual IP and one example load balancer.
+
+    If the core finds a problem in the forecast, and the problem has no line number, the core reports the problem at the
+    source's section of the configuration.
+
+    A source may know the name of a virtual IP but learn its address only later, as with DHCP. List such a virtual IP in
+    `Desired.incomplete` of the forecast. kubevip then shows that the virtual IP is waiting for its address.
     """
     problem_kinds: Mapping[str, str] = field(factory=dict[str, str])
-    """The kinds of problem that an instance reports in `problem_details` of its status, and what each means."""
-    cleanup: Callable[[str, Path], Sequence[str]] | None = None
-    """`cleanup(instance, state_dir)` removes the leftovers of a dead process of that instance.
+    """Maps each kind of problem that an instance can report to an explanation of that kind.
 
-    Returns one line per thing removed ("address 192.0.2.1 from eth0"); raises a KubevipError when it may not.
+    An instance reports its problems under the key `problem_details` of its status.
+    """
+    cleanup: Callable[[str, Path], Sequence[str]] | None = None
+    """`cleanup(instance, state_dir)` removes what a dead kubevip daemon has left on this machine.
+
+    `kubevip cleanup` calls the function with the daemon's name as `instance`, and with the daemon's state directory.
+    Return one line for each thing that was removed, such as "address 192.0.2.1 from eth0". If the function is not
+    permitted to remove something, raise a `KubevipError`.
     """
 
 
 @frozen(kw_only=True)
 class Command:
-    """A subcommand of `kubevip`.
+    """A subcommand that a plugin adds to `kubevip`.
 
-    `run` gets the parsed arguments and a client of the running daemon, and returns the exit status. `kubevip.cli` has
-    the tools for a command that reads a configuration.
+    The function `run` gets the parsed arguments and a client for the running daemon, and returns the exit status. If
+    your command has to read a configuration, use the helpers in `kubevip.cli`.
     """
 
     name: str

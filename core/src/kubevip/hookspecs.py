@@ -3,9 +3,12 @@
 Most hooks yield providers. A `Provider` describes one service that the plugin offers, and `kubevip.abc` has the
 protocol that each kind of service implements.
 
-All but `kubevip_machine` take no arguments, are called once at start and return descriptors of one type. Names
-are unique per kind; a duplicate is an error that names both distributions. A plugin is a module that an entry point
-of the group `kubevip` names; it imports kubevip, the standard library and its own configuration class only.
+Every hook except `kubevip_machine` takes no arguments, is called once when kubevip starts, and yields providers of one
+kind, or commands. Two providers of the same kind must have different names, and so must two commands. For a duplicate
+name, kubevip reports an error that names the two Python distributions.
+
+A plugin is a module that is named by an entry point in the group `kubevip`. That module imports only kubevip, the
+standard library and the plugin's own configuration class.
 """
 
 from __future__ import annotations
@@ -30,12 +33,12 @@ if TYPE_CHECKING:
     )
 
 hookspec = pluggy.HookspecMarker("kubevip")
-hookimpl = pluggy.HookimplMarker("kubevip")  #: Marks a function of an entry module as a hook.
+hookimpl = pluggy.HookimplMarker("kubevip")  #: The decorator that marks a function of a plugin as a hook.
 
 
 @hookspec
 def kubevip_elections() -> Iterable[ElectionProvider]:
-    """Yield providers of elections; `elections:` and `groups:` of a configuration name them.
+    """Yield the plugin's providers of elections. Users name them under `elections:` and `groups:`.
 
     Example::
 
@@ -50,7 +53,9 @@ def kubevip_elections() -> Iterable[ElectionProvider]:
 
 @hookspec
 def kubevip_announcers() -> Iterable[AnnouncerProvider]:
-    """Yield providers of announcers, which make a virtual IP reachable; they start in listed order and stop in reverse.
+    """Yield the plugin's providers of announcers, which make a virtual IP reachable.
+
+    The announcers of a virtual IP start in the order in which the configuration lists them, and stop in reverse order.
 
     Example::
 
@@ -65,7 +70,9 @@ def kubevip_announcers() -> Iterable[AnnouncerProvider]:
 
 @hookspec
 def kubevip_proxies() -> Iterable[ProxyProvider]:
-    """Yield providers of proxies; a load balancer's `type` is a protocol that the provider lists.
+    """Yield the plugin's providers of proxies, which run load balancers.
+
+    A proxy can run a load balancer if `Provider.protocols` contains the load balancer's `type`.
 
     Example::
 
@@ -80,7 +87,10 @@ def kubevip_proxies() -> Iterable[ProxyProvider]:
 
 @hookspec
 def kubevip_config_sources() -> Iterable[SourceProvider]:
-    """Yield providers of configuration sources; they run side by side and are merged in configured order.
+    """Yield the plugin's providers of configuration sources.
+
+    All configured sources run at the same time. The core merges what they publish, in the order in which the
+    configuration lists the sources.
 
     Example::
 
@@ -95,7 +105,9 @@ def kubevip_config_sources() -> Iterable[SourceProvider]:
 
 @hookspec
 def kubevip_agents() -> Iterable[AgentProvider]:
-    """Yield providers of agents (background tasks); a configured agent runs on every node, or on a group's leader.
+    """Yield the plugin's providers of agents, which are background tasks.
+
+    A configured agent runs either on every node, or only on the node that leads a given group.
 
     Example::
 
@@ -110,7 +122,7 @@ def kubevip_agents() -> Iterable[AgentProvider]:
 
 @hookspec
 def kubevip_checks() -> Iterable[CheckProvider]:
-    """Yield providers of health checks; `healthCheck: {type: NAME}` of a group names them.
+    """Yield the plugin's providers of health checks. A group selects a provider with `healthCheck: {type: NAME}`.
 
     Example::
 
@@ -125,7 +137,9 @@ def kubevip_checks() -> Iterable[CheckProvider]:
 
 @hookspec
 def kubevip_observers() -> Iterable[ObserverProvider]:
-    """Yield providers of observers; each receives every event, and a failure stays with its observer.
+    """Yield the plugin's providers of observers, which receive the node's events.
+
+    Each observer receives every event. If one observer fails, the other observers and the core are not affected.
 
     Example::
 
@@ -153,10 +167,11 @@ def kubevip_commands() -> Iterable[Command]:
 
 @hookspec(firstresult=True)
 def kubevip_machine() -> Machine | None:
-    """Return this machine's interfaces and addresses as they are now; None on a system that the plugin cannot read.
+    """Return this machine's current interfaces and addresses; None on a system that the plugin cannot read.
 
-    It is called whenever the core needs them, also in threads. Only modules of the entry point group `kubevip.machine`
-    are asked, whatever `--plugins` selects. kubevip-netfilter, which is always installed, answers on Linux.
+    The core calls this hook whenever it needs the interfaces or addresses, and may call it from any thread. It calls
+    the hook only in the modules of the entry point group `kubevip.machine`, regardless of which plugins `--plugins`
+    selects. On Linux, the package kubevip-netfilter implements the hook, and that package is always installed.
 
     Example::
 

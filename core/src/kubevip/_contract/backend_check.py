@@ -164,7 +164,7 @@ class BackendCheck:
 
     @property
     def statuses(self) -> tuple[int, int]:
-        """The lowest and the highest status of a good answer."""
+        """The lowest and the highest HTTP status with which a backend passes the check."""
         found = re.fullmatch(r"([0-9]{3})(?:-([0-9]{3}))?", "200-399" if self.status is None else str(self.status))
         return (0, 0) if found is None else (int(found[1]), int(found[2] or found[1]))
 

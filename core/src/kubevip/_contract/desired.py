@@ -28,7 +28,7 @@ EMPTY: Mapping[str, object] = MappingProxyType({})
 
 
 class Kind(enum.Enum):
-    """The kind of a provider; the value is the word of the command line and of messages."""
+    """The kind of service that a provider offers. The command line and messages use the values as names."""
 
     ELECTION = "election"  # decides which node holds a group
     ANNOUNCER = "announcer"  # makes the network send a virtual IP's traffic to this node
@@ -41,9 +41,10 @@ class Kind(enum.Enum):
 
 @frozen(kw_only=True)
 class Section:
-    """The settings for one provider, raw, in the user's own spelling.
+    """The settings for one provider as the user wrote them, before they are validated or converted.
 
-    The core structures it with `Provider.config`, so a source never imports the plugin that it configures.
+    The core converts a section into the provider's configuration class, `Provider.config`. A source can therefore
+    configure another plugin without importing that plugin.
     """
 
     provider: str
@@ -53,22 +54,27 @@ class Section:
 
 @frozen(kw_only=True)
 class Instance:
-    """A configured provider: `elections: {services: {type: k8s, ...}}` is the election "services" of provider "k8s"."""
+    """A provider with a name and a section of settings.
+
+    For example, `elections: {services: {type: k8s, ...}}` defines an instance named "services" of the election provider
+    "k8s".
+    """
 
     kind: Kind
     name: str
     section: Section
     is_private: bool = False
-    """Whether a source adds the instance for its own items.
+    """Whether a source has added the instance only for the source's own groups and virtual IPs.
 
-    A group that names no election never uses a private instance. If another instance claims the same resource
-    (`Provider.claims`), that instance is used instead.
+    The core never chooses a private instance as the election of a group that names no election. If an earlier instance
+    of the same kind claims the same resource as the private instance (see `Provider.claims`), the core uses the earlier
+    instance instead of the private one.
     """
 
 
 @frozen(kw_only=True)
 class Member:
-    """A machine of the cluster that the configuration names. The address is the one it listens on for its peers."""
+    """A machine that the configuration lists as part of the cluster, with the address where it listens for peers."""
 
     name: str
     address: IPAddress
@@ -76,80 +82,102 @@ class Member:
 
 @frozen(kw_only=True)
 class Placement:
-    """A group's preferred nodes, in order, and the seconds until the group returns to them (None: never)."""
+    """The settings that say which nodes should hold a group of virtual IPs."""
 
     prefer: tuple[NodeName, ...] = ()
+    """The nodes that should hold the group, the most preferred node first."""
     fail_back_seconds: float | None = None
+    """How long a more preferred node has to be available before the group moves back to it. None means never."""
     weight: int = 1
 
 
 @frozen(kw_only=True)
 class NodeCheck:
-    """A periodic health check that a node must pass to be fit for a group. `check` names an instance.
+    """A periodic health check that a node must pass to be fit to hold a group of virtual IPs.
 
-    The check runs every `interval_seconds` and has `timeout_seconds` to answer. `fall` bad answers in a row make the
-    node unfit, `rise` good ones make it fit again; the first answer after a start counts by itself. A check with a
-    `weight` makes no node unfit; it is added to the priority while the check passes, or if negative while it fails.
-    `expect_healthy` is the number of nodes that pass when nothing is wrong, such as 1 for a database's primary; None:
-    all.
+    The result of the first probe after a start takes effect at once. After that, `fall` and `rise` say how many probes
+    it takes to change the state of the check.
     """
 
     check: str
+    """The name of the configured check (an `Instance`) that runs the probes."""
     interval_seconds: float = 2.0
+    """The time from one probe to the next."""
     timeout_seconds: float = 1.0
+    """How long a probe may take before it counts as failed."""
     rise: int = 2
+    """How many probes in a row have to pass before an unfit node is fit again."""
     fall: int = 3
+    """How many probes in a row have to fail before the node is unfit."""
     weight: int = 0
+    """If the weight is not 0, the check changes the node's priority in the election and never makes the node unfit.
+
+    A positive weight is added to the priority while the check passes. A negative weight lowers the priority while the
+    check fails.
+    """
     expect_healthy: int | None = None
+    """How many nodes pass the check when nothing is wrong, such as 1 for a database's primary. None means all nodes."""
 
 
 @frozen(kw_only=True)
 class Group:
-    """A group of virtual IPs that one node holds together. `election` names an instance.
+    """A group of virtual IPs that fail over together, so that one node holds all of them.
 
-    With `is_drained` this node holds the group only while no other node can, as after `kubevip drain`. With
-    `is_second_choice` its fitness is halved. With `is_last_choice` it yields to every node that serves any client. A
-    node is fit for the group while it passes `health_check` and all `further_checks`. With `withdraws_when_unfit` an
-    unfit node never holds the group. The core copies `has_many_holders` from the election's provider.
+    A node is fit to hold the group while it passes `health_check` and all `further_checks`.
     """
 
     name: str
     election: str
+    """The name of the configured election (an `Instance`) that chooses the group's holder."""
     placement: Placement = Placement()
     health_check: NodeCheck | None = None
     further_checks: tuple[NodeCheck, ...] = ()
     is_drained: bool = False
+    """If true, this node holds the group only while no other node can, as after `kubevip drain`."""
     is_second_choice: bool = False
+    """If true, the election prefers other nodes, because the core lowers this node's fitness for the group.
+
+    Fitness is the number by which elections compare nodes, and they count all values from 50 on as equal. The core
+    halves this node's fitness on that scale, so a healthy node has 25.
+    """
     is_last_choice: bool = False
+    """If true, this node leaves the group to any other node that can serve at least some of the group's clients."""
     withdraws_when_unfit: bool = False
+    """If true, a node that fails the group's health checks never holds the group, even if no other node can."""
     has_many_holders: bool = False
+    """Whether several nodes hold the group at once. The core copies the value from the election's `Provider`."""
     places: Places = field(factory=Places, eq=False)
 
     @property
     def checks(self) -> tuple[NodeCheck, ...]:
-        """All its checks, in order."""
+        """All health checks of the group: `health_check` first, and then `further_checks`."""
         return self.further_checks if self.health_check is None else (self.health_check, *self.further_checks)
 
 
 @frozen(kw_only=True)
 class VirtualIP:
-    """An address that exactly one node holds.
-
-    `interface` is an interface name or "auto": the interface whose subnet holds the address, else the default route's.
-    `announcers` names the instances that make the address reachable, in the order in which they start. `options` holds
-    a section for each announcer that has options for this address. `prefix_length` is the length of the address's
-    subnet, if the user wrote one. `moves_group` says whether the group leaves a node that cannot hold this address but
-    can hold others of the group.
-    """
+    """An address that exactly one node holds."""
 
     name: str
     address: IPAddress
     prefix_length: int | None = None
+    """The prefix length of the address's subnet, if the user wrote one."""
     group: str
     interface: str = "auto"
+    """The name of the interface for the address, or "auto".
+
+    "auto" selects the interface whose subnet contains the address. If no subnet contains the address, "auto" selects
+    the interface of the default route.
+    """
     announcers: tuple[str, ...] = DEFAULT_ANNOUNCERS
+    """The names of the configured announcers that make the address reachable, in the order in which they start."""
     moves_group: bool = True
+    """Whether a failure of this address alone is a reason to move its group to another node.
+
+    The setting applies when a node cannot hold this address, but can hold other addresses of the group.
+    """
     options: Mapping[str, object] = field(factory=dict[str, object])
+    """The settings that apply only to this address, by the name of the announcer that they are for."""
     places: Places = field(factory=Places, eq=False)
 
     @property
@@ -161,7 +189,7 @@ class VirtualIP:
 
     @property
     def subnet(self) -> IPv4Network | IPv6Network | None:
-        """The subnet that the address was written with; None: it is a single address."""
+        """The subnet that the user wrote with the address; None for an address without a subnet."""
         if self.prefix_length in (None, self.address.max_prefixlen) or self.address.is_link_local:
             return None
         return ip_network((self.address.packed, self.prefix_length), strict=False)
@@ -169,23 +197,28 @@ class VirtualIP:
 
 @frozen(kw_only=True)
 class Backend:
-    """Where a load balancer sends connections; `url` is set where one was given.
-
-    `weight` is a share, 1-256; 0: the backend gets no new connections, and keeps its open ones. A backend that
-    `is_backup` is used while none of the others is up. Without `is_checked` it gets no health check, and a refused
-    connection is not reported.
-
-    `address` is an IP address or a host name. A proxy that looks a name up makes one backend of each address, with the
-    name as `host`.
-    """
+    """A server to which a load balancer sends connections."""
 
     address: str
+    """The backend's IP address or host name."""
     port: int
     weight: int = 1
+    """The backend's share of new connections relative to the other backends, from 0 to 256.
+
+    A backend of weight 0 gets no new connections, but keeps its open connections.
+    """
     url: str | None = None
+    """The backend's URL, if the configuration gave the backend as a URL."""
     is_backup: bool = False
+    """If true, the backend gets clients only while all backends that are not backups are down."""
     host: str | None = None
+    """The host name from which a proxy got `address`.
+
+    When a proxy resolves a backend's host name, it makes one `Backend` for each IP address of the name, and sets `host`
+    in each of them.
+    """
     is_checked: bool = True
+    """If false, the health check skips the backend, and a connection that the backend refuses is not reported."""
 
     def __str__(self) -> str:
         """Show as "192.168.0.81:8080" or "[2001:db8::1]:8080"."""
@@ -194,27 +227,33 @@ class Backend:
 
 @frozen(kw_only=True)
 class LoadBalancer:
-    """A port whose connections are distributed over backends.
-
-    `bind_to` names virtual IPs, and the listener is open while this node holds them. If it is empty, every node always
-    listens on all its addresses. `protocol` is the user's `type` ("tcp"), and `proxy` names the proxy instance. Open
-    connections continue for `drain_seconds` after their backend or listener was removed, and for
-    `upgrade_drain_seconds` after an upgrade.
-    """
+    """A port whose connections are distributed over backends."""
 
     name: str
     protocol: str
+    """The `type` that the user gave the load balancer, such as "tcp"."""
     proxy: str
+    """The name of the configured proxy (an `Instance`) that runs the load balancer."""
     port: int
     bind_to: tuple[str, ...] = ()
+    """The names of the virtual IPs to listen on. A node listens on such an address only while it holds the address.
+
+    If `bind_to` is empty, every node listens all the time: on `own_address` if that is set, and otherwise on all
+    addresses of the node.
+    """
     own_address: IPAddress | None = None
-    """Without `bind_to`: the one address of the node to listen on. 0.0.0.0 and :: mean all of that family."""
+    """For a load balancer without `bind_to`: the one address of the node to listen on.
+
+    0.0.0.0 means all IPv4 addresses of the node, and :: means all IPv6 addresses.
+    """
     backends: tuple[Backend, ...] = ()
     health_check: Section | BackendCheck | None = None
     backend_sources: tuple[str, ...] = ()
-    """The sources that give further backends, in `Desired.backends`."""
+    """The names of the sources that supply further backends for this load balancer, through `Desired.backends`."""
     drain_seconds: float = 10.0
+    """How long open connections may continue after their backend or their listener was removed."""
     upgrade_drain_seconds: float = 3600.0
+    """How long the connections that were open before an upgrade of kubevip may continue after the upgrade."""
     options: Mapping[str, object] = field(factory=dict[str, object])
     places: Places = field(factory=Places, eq=False)
 
@@ -230,10 +269,10 @@ class AgentItem:
 
 @frozen(kw_only=True)
 class Desired:
-    """The desired state of one source, or of all sources together. Names are unique within each tuple.
+    """The desired state: the virtual IPs, groups, load balancers and plugin instances that a node should run.
 
-    `members` are the machines that the configuration names, from which a node learns its own name; `node_name` is set
-    where the file itself names this node. `cluster` is a name for the cluster that the user may choose freely.
+    A `Desired` has the configuration of one source, or the merged configuration of all sources. Within each tuple, such
+    as `vips`, the names are unique.
     """
 
     instances: tuple[Instance, ...] = ()
@@ -242,31 +281,45 @@ class Desired:
     load_balancers: tuple[LoadBalancer, ...] = ()
     agents: tuple[AgentItem, ...] = ()
     members: tuple[Member, ...] = ()
+    """The machines that the configuration lists. A node learns its own name by finding itself in this list."""
     parts: PersistentMap[str, Desired] = field(factory=PersistentMap[str, "Desired"])
-    """More desired items, in independent parts (one for each Kubernetes Service), for sources that have thousands.
+    """Further desired items, split into independent parts, for a source that has thousands of items.
 
-    A part lists items that refer only to one another and to the items above; each of its load balancers is bound to a
-    virtual IP. When one Service changes, a source should publish the same objects for all other parts, because the core
-    then processes only the changed part. If a name or an address is used twice by mistake, the items above take
-    precedence, then the parts in the order of their names.
+    Each part is a small `Desired` with a name. For example, the Kubernetes source makes one part for each Service. The
+    items of a part may refer only to each other, and to the items outside all parts. Each load balancer in a part has
+    to be bound to a virtual IP.
+
+    When one part changes, a source should publish the very same Python objects as before for all other parts. The core
+    then processes only the changed part.
+
+    If two items have the same name or address by mistake, an item outside all parts takes precedence. Between two
+    parts, the part whose name sorts first takes precedence.
     """
     backends: Mapping[str, tuple[Backend, ...]] = field(factory=dict[str, tuple[Backend, ...]])
-    """Backends for the load balancers of the file that name this source, by the names of those load balancers."""
+    """The backends that this source supplies to load balancers of the configuration file, by load balancer name.
+
+    A load balancer gets these backends only if it names this source in `LoadBalancer.backend_sources`.
+    """
     cluster: str = ""
+    """A name for the cluster, which the user may choose freely."""
     node_name: str | None = None
+    """This node's name, if the configuration file itself states it."""
     form: str = field(default="", eq=False)
-    """The source's name for the form of the text ("native"), for people."""
+    """The name of the format in which the configuration was written, such as "native". It is only shown to people."""
     digest: str = ""
     """A hash (eight hexadecimal digits) of only those settings on which all nodes have to agree."""
     text_digest: str = ""
-    """A hash of the whole text of this snapshot, by which its source detects any edit; "" if there is no text."""
+    """A hash of the whole configuration text, by which the source detects any edit; "" if the source reads no text."""
     text: bytes = field(default=b"", eq=False, repr=False)
     """The text of the configuration file: the node keeps a copy of the last good text."""
     problems: tuple[Problem, ...] = field(default=(), eq=False)
     """The problems that the source found in its text.
 
-    One error among them refuses the whole configuration; the source still passes it on, so that the core can look for
-    further problems.
+    If any of the problems is an error, the core refuses the whole configuration. The source should still pass the
+    `Desired` to the core, so that the core can look for further problems.
     """
     incomplete: frozenset[tuple[str, str]] = field(default=frozenset(), eq=False)
-    """Items that have an error, as ("virtual IP", name): the core checks their references, but never starts them."""
+    """The items that have an error or lack a value, each as a pair such as `("virtual IP", name)`.
+
+    The core checks the references of an incomplete item, but never starts the item.
+    """

@@ -28,11 +28,14 @@ WRITE_SECONDS = 0.5
 class DrainedBackends:
     """Counts how often `kubevip backend` has drained or enabled each backend; an odd count means drained.
 
-    The higher of two counts is the newer, so nodes agree without a leader or a clock. For example, n1 drains a backend
-    (count 1), and n2 later enables it (count 2). Whichever message n3 receives first, it ends with 2: enabled.
+    When two nodes have different counts for a backend, the higher count is the newer one. The nodes therefore agree
+    without a leader or a clock. For example, n1 drains a backend (count 1), and n2 later enables it (count 2).
+    Whichever message n3 receives first, n3 ends with the count 2, which means enabled.
 
-    An election sends `text` to its other nodes, passes their texts to `merge`, and sets `is_shared`. An election with a
-    shared store calls `keep_in` instead.
+    An election plugin copies the counts between the nodes, in one of two ways:
+    - If its nodes exchange messages, the election sends `text` (all counts as JSON) to the other nodes, passes the
+      texts that it receives to `merge`, and sets `is_shared` to True.
+    - If its nodes share a store, the election calls `keep_in`.
     """
 
     def __init__(self) -> None:
@@ -56,10 +59,14 @@ class DrainedBackends:
                 self._raise_counts(_read_counts(json.loads(text)))
 
     async def keep_in(self, stored: Latest[str | None], write: Callable[[str], Awaitable[object]]) -> None:
-        """Share the counts through a store until cancelled; errors of `write` pass through.
+        """Keep this node's counts in sync with a store that all nodes share, until cancelled.
 
-        :param stored: the text in the store; "" if there is none, None while that is not known.
-        :param write: replaces that text. It needs no lock: a node whose counts were overwritten writes them again.
+        If `write` raises an exception, `keep_in` passes the exception on to its caller.
+
+        :param stored: the text that is currently in the store. It is "" if the store has no text, and None while the
+            content of the store is not known.
+        :param write: a function that replaces the text in the store. The function needs no lock, because a node whose
+            counts were overwritten writes them again.
         """
         self.is_shared = True
         changed = Event()

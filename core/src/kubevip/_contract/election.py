@@ -24,92 +24,127 @@ if TYPE_CHECKING:
 
 @frozen(kw_only=True)
 class Leading:
-    """This node leads until `valid_until`, a reading of `anyio.current_time()`; no other node takes over sooner.
-
-    `term` is an integer that never repeats for a group within this process. A report with the same term moves the end
-    of the tenure; one with another term ends it and begins the next.
-
-    An election that leads many groups with one promise gives all of them the same `lease`, if `Candidacy.shares_lease`
-    is true. It then renews only that lease, however many groups there are.
-
-    `rank` and `is_draining` are for announcers of routes, and may change within a term. Routers prefer the holder with
-    the higher rank, so each new holder of a group must have a higher rank than the previous holder. Rank 0 is the last
-    resort, and None means that the election has no ranks. A holder that `is_draining` still answers, but attracts no
-    clients.
-
-    `needs_probes` means that the election cannot rule out another holder. Announcers then probe the network for each
-    address first, and wait while another machine answers. `vacant_until` is an exception: the previous holder had all
-    addresses and has silenced them, and no other node can take them before that time. Until then an announcer may
-    assign an address without probes, if it has heard the previous holder announce that address. Both fields are read
-    only when a term begins.
-    """
+    """An election's report that this node leads a group of virtual IPs."""
 
     term: int
+    """A number that identifies one unbroken period in which this node leads the group (a tenure).
+
+    Within one process, the election never uses the same term twice for a group. A report with the current term only
+    changes the time at which the tenure ends. A report with another term ends the current tenure and begins a new one.
+    """
     valid_until: float
+    """The time until which this node leads, on the clock of `anyio.current_time()`. No other node takes over sooner."""
     cause: Cause | None = None
     lease: Lease | None = field(default=None, eq=False)
+    """A `Lease` object that several groups share, for an election that renews all these groups at once.
+
+    If `Candidacy.shares_lease` is true, such an election puts the same `Lease` into its report for each of the groups.
+    Afterwards it renews only that one object, however many groups there are.
+    """
     needs_probes: bool = False
+    """Whether the election cannot rule out that another node still holds the group.
+
+    If this is true, announcers probe the network before they assign an address, and wait while another machine answers
+    for the address. The core reads `needs_probes` only from the first report of a term.
+    """
     vacant_until: float = field(default=-math.inf, eq=False)
+    """The time until which announcers may skip the probes that `needs_probes` asks for.
+
+    The election sets `vacant_until` if it knows two things: the previous holder had all addresses of the group and has
+    silenced them, and no other node can take the addresses before this time. An announcer may skip the probes only for
+    an address that it has heard the previous holder announce. The core reads `vacant_until` only from the first report
+    of a term.
+    """
     rank: int | None = field(default=None, eq=False)
+    """How strongly routers should prefer this node, for announcers that advertise routes.
+
+    Routers prefer the holder with the higher rank, so the election must give each new holder of a group a higher rank
+    than the previous holder had. Rank 0 makes this node the last resort, and None means that the election has no ranks.
+    The rank may change within a term.
+    """
     is_draining: bool = field(default=False, eq=False)
+    """Whether this node should stop attracting clients, while its addresses still answer.
+
+    Announcers that advertise routes then withdraw the routes to this node. The value may change within a term.
+    """
 
 
 @frozen(kw_only=True)
 class Following:
-    """This node does not lead; `leader` is the name of the node that does, if it is known.
-
-    After an orderly transfer, `valid_until` is the `anyio.current_time()` until which no other node can lead. The
-    addresses may then answer until the core has withdrawn them, which it starts at once. Without `valid_until` all
-    addresses are silenced first, and withdrawn afterwards.
-
-    `cause` says why `leader` got the group, if the election knows that on every node.
-    """
+    """An election's report that this node does not lead a group of virtual IPs."""
 
     leader: str | None = None
+    """The name of the node that leads the group; None if the election does not know of one."""
     valid_until: float = field(default=-math.inf, eq=False)
+    """After an orderly transfer of the group: the time until which no other node can lead.
+
+    The time is on the clock of `anyio.current_time()`. If the election sets it, the core starts at once to withdraw the
+    group's addresses, and the addresses may answer until they are withdrawn. If the election does not set it, the core
+    first silences all addresses of the group, and withdraws them afterwards.
+    """
     cause: Cause | None = field(default=None, eq=False)
+    """Why the node `leader` got the group. Only an election that knows the cause on every node sets this field."""
 
 
-Leadership = Leading | Following  #: A report of an election.
+Leadership = Leading | Following  #: An election's report on whether this node leads a group.
 
 
 @frozen(kw_only=True)
 class Candidacy:
-    """The core's request that an election make this node a candidate for one group.
+    """The core's request to an election to make this node a candidate for one group of virtual IPs.
 
-    The election calls `report` for each change and each renewal, from the event-loop thread. `fitness` is 0 (unfit) to
-    100, and changes over time. `grace_seconds` limits how long the release after a cancellation may take. `withdrawn()`
-    returns when the addresses of all earlier reports have stopped answering. An election that gives up leadership
-    without being cancelled reports `Following`, awaits `withdrawn()`, and then releases. If `withdrawn` is None, it
-    waits until the lease expires.
-
-    `soonest_takeover()` returns the seconds that this node's addresses need to stop answering if this process hangs. No
-    other node may take over sooner than that after the last renewal was requested. The value is 0 if a fence silences
-    the addresses, and it may change. An election that cannot respect it reports that in its status.
-
-    `shares_lease`: whether the core reads `Leading.lease`. Where it does not, each group is renewed by reports.
-
-    `vips()` returns the group's current virtual IPs; they may change during the candidacy.
-    `is_drained`: whether the fitness is 0 on purpose, as after `kubevip drain`, and not for a fault alone.
-    `is_second_choice`: whether the fitness is lowered on purpose, by `Group.is_second_choice`.
-    `fitness_without_checks`: the fitness if all checks passed, for an election that weighs checks itself.
-    `weights`: the sum of the `NodeCheck.weight`s that count now, for an election with priorities.
-    `may_lead()`: False while the core would refuse to lead, and end the candidacy; see `Group.withdraws_when_unfit`.
-    `has_all_up()`: whether every address of the group is up on this node.
+    The core passes a `Candidacy` to `Election.campaign`.
     """
 
     group: str
     report: Callable[[Leadership], None]
+    """The election calls `report` with `Leading` or `Following` for each change of leadership and each lease renewal.
+
+    The election must call `report` from the event-loop thread.
+    """
     fitness: Latest[int]
+    """How much of the group this node could serve, from 0 (unfit) to 100. The value changes over time."""
     placement: Placement
     grace_seconds: float
+    """How long the election may take to release the lease after the core has cancelled `Election.campaign`."""
     withdrawn: Callable[[], Awaitable[None]] | None = None
+    """`await withdrawn()` returns when this node no longer answers for the addresses of a group that it has led.
+
+    An election needs `withdrawn` when it gives the group up by its own decision, while the core has not cancelled
+    `Election.campaign`. The election then takes three steps:
+    1. It reports `Following`, which makes the core silence the group's addresses.
+    2. It awaits `withdrawn()`. If `withdrawn` is None, the election waits until the lease has expired instead.
+    3. It releases the lease, so that another node can take over.
+    """
     soonest_takeover: Callable[[], float] = lambda: 0.0
+    """`soonest_takeover()` returns the seconds that this node's addresses need to stop answering if kubevip hangs.
+
+    The election must let at least that time pass between this node's last request to renew the lease and a failover to
+    another node. An election that cannot guarantee the delay says so in its status.
+
+    The result of `soonest_takeover()` may change during the candidacy. It is 0 if the addresses have a fence, which is
+    a set of firewall rules that silences them when the lease expires.
+    """
     shares_lease: bool = False
+    """Whether the core reads `Leading.lease`. If not, the election has to renew each group with a call of `report`."""
     vips: Callable[[], Collection[VirtualIP]] = tuple
+    """`vips()` returns the group's current virtual IPs, which may change during the candidacy."""
     is_drained: Latest[bool] = field(factory=lambda: Latest(False))
+    """Whether this node's fitness is 0 on purpose, as after `kubevip drain`, and not only because of a fault."""
     is_second_choice: Latest[bool] = field(factory=lambda: Latest(False))
+    """Whether this node's fitness is lowered on purpose, because `Group.is_second_choice` is set."""
     fitness_without_checks: Latest[int] = field(factory=lambda: Latest(100))
+    """The fitness that this node would have if all health checks passed, for an election that weighs checks itself."""
     weights: Latest[int] = field(factory=lambda: Latest(0))
+    """The amount that weighted health checks currently add to this node's priority, for an election with priorities.
+
+    The amount is a sum of `NodeCheck.weight` values: the positive weights of the checks that pass, and the negative
+    weights of the checks that fail.
+    """
     may_lead: Callable[[], bool] = lambda: True
+    """`may_lead()` returns False while this node must not hold the group; see `Group.withdraws_when_unfit`.
+
+    If the election reports `Leading` during that time, the core ignores the report and ends the candidacy.
+    """
     has_all_up: Callable[[], bool] = lambda: False
+    """`has_all_up()` returns whether every address of the group is up on this node."""

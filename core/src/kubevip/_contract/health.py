@@ -19,7 +19,12 @@ if TYPE_CHECKING:
 
 
 class Level(enum.IntEnum):
-    """A level of health. Its number is the highest fitness that a node can have while a component is at this level."""
+    """The level of health of a component, such as an address or a listener.
+
+    The number of a level is the highest fitness that the node can have while a component is at that level. Fitness is
+    the number by which elections choose the holder of a group. There is one exception: if an address has `FAILED` while
+    other addresses of its group work, the node's fitness drops, but not to 0.
+    """
 
     FAILED = 0
     DEGRADED = 50
@@ -33,84 +38,109 @@ class Health:
     level: Level = Level.GOOD
     reason: str = ""
     is_in_use: bool = False
-    """Whether the cause is that another machine, program or instance has the address."""
+    """Whether the problem is that another machine, program or kubevip instance already has the address."""
     shortfall: float = 0.0
-    """The share of an address's clients, 0 to 1, that would not reach this node. An announcer reports it on standby,
-    too, so that elections can compare it."""
+    """The share of an address's clients, from 0 to 1, that would not reach this node.
+
+    An announcer also reports the share while this node does not hold the address, so that elections can compare the
+    nodes.
+    """
     settle_seconds: float = 0.0
-    """How much later other nodes may notice the same fault. The holder lowers its fitness only after this delay."""
+    """How much later than this node the other nodes may notice the same fault.
+
+    The holder of a group lowers its fitness only after this delay, so that a fault that affects all nodes does not move
+    the group.
+    """
 
 
 @frozen(kw_only=True)
 class RequestCounts:
     """The HTTP requests that were answered since a listener began to listen.
 
-    A request's latency lasts from the end of its headers to the headers of the response.
+    The latency of a request is the time from the end of the request's headers to the headers of the response.
     """
 
     BOUNDS_SECONDS: ClassVar[tuple[float, ...]] = BOUNDS_SECONDS
 
     by_class: tuple[int, ...] = (0,) * 5
-    """Responses with a status of 1xx (switched protocols), 2xx, 3xx, 4xx and 5xx."""
+    """The number of responses in each class of status: 1xx (switched protocols), 2xx, 3xx, 4xx and 5xx."""
     by_latency: tuple[int, ...] = (0,) * (len(BOUNDS_SECONDS) + 1)
-    """Responses by the first of `BOUNDS_SECONDS` that their latency does not exceed; last, all slower ones."""
+    """The number of responses in each latency bucket. `BOUNDS_SECONDS` has the upper bounds of the buckets.
+
+    A response counts only in the first bucket whose bound its latency does not exceed. One extra bucket at the end
+    counts the responses that exceed all bounds.
+    """
     sum_seconds: float = 0.0
     """The sum of all latencies."""
 
 
 @frozen(kw_only=True)
 class BackendHealth:
-    """The health of one backend; `reason` says why it is down, `since` from when on (wall-clock seconds, for people).
-
-    `connections` counts the open connections, and `accepted` all connections since the listener listens.
-    `transferred_bytes` counts their bytes in both directions, and `requests` the answered requests. Each is None if the
-    proxy does not count it.
-    """
+    """The health and the traffic counters of one backend. A counter is None if the proxy does not keep it."""
 
     backend: Backend
     is_up: bool = True
     reason: str = ""
+    """Why the backend is down."""
     since: float | None = None
+    """Since when the backend has been down, in wall-clock seconds. The time is only shown to people."""
     connections: int | None = None
+    """The number of open connections to the backend."""
     accepted: int | None = None
+    """The number of all connections to the backend since the listener began to listen."""
     transferred_bytes: int | None = None
+    """The bytes that the backend's connections have carried, in both directions together."""
     requests: RequestCounts | None = None
+    """The HTTP requests that the backend has answered."""
 
 
 @frozen(kw_only=True)
 class RouteHealth:
-    """One route of a listener: its number of backends (0: it answers by itself), and of those that take clients."""
+    """The health of one route of a listener."""
 
     name: str
     backends: int = 0
+    """The number of the route's backends. It is 0 for a route whose requests the proxy answers itself."""
     backends_up: int = 0
+    """How many of the route's backends can take clients."""
     requests: RequestCounts | None = None
 
 
 @frozen(kw_only=True)
 class ListenerHealth:
-    """The health of a listener: its open connections (a count), its backends, and its problem (empty: none).
-
-    Of the connections, `waiting` wait until a backend has room for them. `accepted` counts all connections since it
-    listens, `connect_errors` the attempts to connect to a backend that failed. `requests` includes the requests that
-    the proxy answered itself; None: it does not read HTTP. `warning` is a fault that no client notices yet.
-
-    `is_broken` means that the cause of `problem` is local, such as workers that keep crashing, so another node would do
-    better. The node is then unfit for the group of a bound listener, or for all groups if the listener is unbound. A
-    listener on standby reports this, too. `is_unusable` means that the listener refuses every client, and that other
-    nodes know in advance whether their listeners would. `shortfall` is similar, but gives the share of routes, from 0
-    to 1, that refuse their clients.
-    """
+    """The health and the traffic counters of a listener, which a proxy reports to the core."""
 
     connections: int = 0
+    """The number of open connections."""
     waiting: int = 0
+    """How many of the open connections are waiting until a backend has room for them."""
     backends: tuple[BackendHealth, ...] = ()
     problem: str = ""
+    """What is wrong with the listener; empty if nothing is wrong."""
     accepted: int = 0
+    """The number of all connections since the listener began to listen."""
     connect_errors: int = 0
+    """The number of failed attempts to connect to a backend."""
     is_broken: bool = False
+    """Whether the cause of `problem` is on this node, such as workers that keep crashing.
+
+    Another node would then do better, so the core marks this node as unfit. If the listener is on a virtual IP, the
+    node is unfit for the group of that address. Otherwise the node is unfit for all groups. A proxy also reports
+    `is_broken` for a listener that is on standby and does not listen yet.
+    """
     is_unusable: bool = False
+    """Whether the listener refuses every client, for example because all its backends are down.
+
+    `is_unusable` lowers this node's fitness, which elections compare between the nodes. Set it only for a fault that
+    the other nodes can detect in their own listeners before they take over.
+    """
     requests: RequestCounts | None = None
+    """The answered HTTP requests, including those that the proxy answered itself; None if it does not read HTTP."""
     routes: tuple[RouteHealth, ...] = ()
     warning: str = ""
+    """A fault that does not affect any client yet; empty if there is none."""
     shortfall: float = 0.0
+    """The share of the listener's routes, from 0 to 1, that refuse their clients.
+
+    `shortfall` lowers this node's fitness as `is_unusable` does, but for a fault that affects only some routes.
+    """

@@ -20,19 +20,23 @@ if TYPE_CHECKING:
 
 @frozen(kw_only=True)
 class Interface:
-    """A network interface with the addresses that are on it, each with its prefix, and the other names that it has."""
+    """A network interface, with its addresses (each with a prefix length) and its alternative names."""
 
     name: str
     addresses: tuple[IPv4Interface | IPv6Interface, ...] = ()
     is_up: bool = True
     temporary: tuple[IPAddress, ...] = ()
-    """The addresses without a subnet that expire unless they are renewed, as kubevip's virtual IPs do."""
+    """The interface's addresses that have no subnet and expire unless they are renewed, like kubevip's virtual IPs."""
     other_names: tuple[str, ...] = ()
 
 
 @frozen(kw_only=True)
 class Machine:
-    """The interfaces of a machine, and the interface of its default route per family ("" if there is none)."""
+    """The network interfaces of a machine.
+
+    `default_device4` and `default_device6` name the interfaces of the IPv4 and the IPv6 default route. Each is "" if
+    the machine has no such route.
+    """
 
     host_name: str = ""
     interfaces: tuple[Interface, ...] = ()
@@ -66,14 +70,19 @@ class Machine:
         return self._interface_by_address.get(address, "")
 
     def is_own(self, address: IPAddress) -> bool:
-        """Return whether `address` is the machine's own: it is assigned with a subnet, which a virtual IP never is."""
+        """Return whether `address` is one of the machine's own addresses, as opposed to a virtual IP.
+
+        An address counts as the machine's own if it is assigned with a subnet, because kubevip never assigns a virtual
+        IP with a subnet.
+        """
         return address in self._interface_by_address and any(own.ip == address for _, own in self._with_subnets)
 
     def device_for(self, address: IPAddress, interface: str = "auto") -> str:
-        """Return the interface that a virtual IP belongs on; "" if there is none.
+        """Return the name of the interface that the virtual IP `address` belongs on; "" if there is none.
 
-        "auto" is the interface whose subnet holds the address (the longest prefix wins; host routes do not count), then
-        the interface of the default route of that family.
+        If `interface` is "auto", the result is the interface whose subnet contains the address. The longest prefix
+        wins, and a subnet of a single address (/32 or /128) does not count. If no subnet contains the address, the
+        result is the interface of the default route for the address's IP version.
         """
         if interface != "auto":
             named = self.interface(interface)
@@ -94,7 +103,7 @@ class Machine:
         return any(name == nic.name and address in own.network for name, own in self._with_subnets)
 
     def without_held(self, addresses: Collection[IPAddress]) -> Machine:
-        """Return the machine without each of `addresses` that a running kubevip has assigned."""
+        """Return a copy of this `Machine` without those of `addresses` that a running kubevip has assigned."""
 
         def without(nic: Interface) -> Interface:
             held = {address for address in nic.temporary if address in addresses}
@@ -103,5 +112,8 @@ class Machine:
         return evolve(self, interfaces=tuple(map(without, self.interfaces)))
 
     def broadcast_on(self, address: IPAddress) -> str:
-        """Return the interface whose subnet has `address` as its broadcast address; else "". IPv6 has none."""
+        """Return the interface whose subnet has `address` as its broadcast address; "" if there is no such interface.
+
+        The result is always "" for an IPv6 address, because IPv6 has no broadcast addresses.
+        """
         return self._broadcasts.get(address, "")

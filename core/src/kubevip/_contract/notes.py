@@ -15,14 +15,16 @@ if TYPE_CHECKING:
 
 
 class Notes:
-    """Sets of short records, by topic, which an election copies to the nodes that could follow this one.
+    """Short records, grouped by topic, that a plugin passes to the nodes that could take over from this node.
 
-    A copy may be late, old or missing, and outlives its writer. Use this in the event-loop thread only.
+    An election copies the records to those nodes. A node's copy may arrive late, be out of date or be missing. The copy
+    remains after the node that wrote the records has stopped. Use `Notes` only in the event-loop thread.
     """
 
     MOST_RECORDS = 50_000
+    """The maximum number of records that one node may have in one topic."""
     LONGEST_RECORD = 64
-    """A node's maximum number of records in a topic, and the maximum length of a record and of a topic's name."""
+    """The maximum length of a record, and of the name of a topic."""
 
     def __init__(self) -> None:
         self.own: Latest[Mapping[str, frozenset[bytes]]] = Latest({})

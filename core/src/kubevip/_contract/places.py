@@ -24,7 +24,7 @@ def show_path(path: Path) -> str:
 
 
 class Severity(enum.Enum):
-    """The weight of a problem: an error refuses the object, and a warning is only reported."""
+    """How serious a problem is. kubevip refuses an object that has an error, and only reports a warning."""
 
     ERROR = "error"
     WARNING = "warning"
@@ -32,9 +32,10 @@ class Severity(enum.Enum):
 
 @frozen(kw_only=True)
 class Place:
-    """Where a value was written: a file, a line, a full path.
+    """Where a configuration value was written: the file, the line, and the full path of keys to the value.
 
-    Lines count from 1; 0 means not in a file: an option, a variable of the environment.
+    Lines count from 1. Line 0 means that the value is not from a file, but for example from a command-line option or an
+    environment variable.
     """
 
     file: str
@@ -49,13 +50,16 @@ class Place:
 
 @frozen(kw_only=True)
 class Problem:
-    """One mistake with its place and remedy: "config.yaml:23: loadBalancers[0].port: expected ..."."""
+    """One mistake in a configuration, with its place and a message that says how to fix it.
+
+    A problem is printed like `config.yaml:23: loadBalancers[0].port: expected ...`.
+    """
 
     place: Place
     message: str = field(converter=redact)
     severity: Severity = Severity.ERROR
     reason: str = field(default="", eq=False)
-    """Why an item is left out, without the item's name; "" for any other problem."""
+    """If the problem makes kubevip ignore an item, such as a virtual IP: why, without the item's name. Otherwise ""."""
 
     def __str__(self) -> str:
         """Show as "file:line: path: message"."""
@@ -64,19 +68,22 @@ class Problem:
 
 @frozen(kw_only=True, eq=False)
 class Places:
-    """The places of one object and of its inner values, by path relative to the object.
+    """Says where one object of the configuration was written, and where each value inside the object was written.
 
-    `inner` may cover a whole file; then `base` is the object's path in that file.
+    The methods take the path of keys and list indices that leads from the object to a value. `inner` may have the
+    places of a whole file, so that all objects of the file can share one mapping. In that case `base` is the object's
+    path in the file.
     """
 
     root: Place = Place(file="(built in)")
-    inner: Mapping[Path, Place] = field(factory=dict[Path, Place], repr=False)  # the whole file, for each object in it
+    inner: Mapping[Path, Place] = field(factory=dict[Path, Place], repr=False)  # may cover the whole file
     base: Path = ()
 
     def at(self, *path: str | int) -> Place:
-        """Return the place of `path`; for a value that is not written down, the place of the nearest enclosing one.
+        """Return the place of the value at `path`.
 
-        The result always bears the full path that was asked for.
+        If the user did not write that value, the result has the file and line of the nearest enclosing value. In both
+        cases, the result has the full path to the value that you asked for.
         """
         full = self.root.path + path
         known = path
@@ -88,9 +95,12 @@ class Places:
         return Place(file=self.root.file, line=self.root.line, path=full)
 
     def below(self, *path: str | int) -> Places:
-        """Return the places of the value at `path`, relative to it; in constant time, so that items may be many."""
+        """Return a `Places` for the value at `path`, whose own paths start at that value.
+
+        The call takes constant time, so it is cheap even in a configuration with many items.
+        """
         return Places(root=self.at(*path), inner=self.inner, base=self.base + path)
 
     def problem(self, message: str, *path: str | int, severity: Severity = Severity.ERROR) -> Problem:
-        """Make a problem of the value at `path`."""
+        """Return a `Problem` with `message`, placed at the value at `path`."""
         return Problem(place=self.at(*path), message=message, severity=severity)

@@ -35,47 +35,75 @@ class Role(enum.Enum):
     CLIENT_CERTIFICATE = enum.auto()
 
 
-#: A text that no message repeats, even if it has the wrong type. Give its field `repr=False`, too.
 Secret = Annotated[str, Role.SECRET]
+"""The type for a configuration key that holds a secret, such as a password.
 
-#: A program and its arguments. If a string is given instead, the error proposes the equivalent list.
+No message of kubevip repeats the value, even if the user gave a value of the wrong type. Also declare the field with
+`repr=False`.
+"""
+
 CommandLine = Annotated[tuple[str, ...], Role.COMMAND]
+"""The type for a configuration key that holds a program and its arguments, as a list.
 
-#: The name of a node in an election's list of all its members.
+If the user writes one string instead, the error message proposes the equivalent list.
+"""
+
 MemberName = Annotated[str, Role.MEMBER]
+"""The type for a node's name in the configuration key that lists all members of an election."""
 
-#: A reference to a node; `kubevip check` warns if no election lists it.
 NodeName = Annotated[str, Role.NODE]
+"""The type for a configuration key that names a node. `kubevip check` warns if no election lists that node."""
 
-#: A reference to a group; `kubevip check` warns if there is no such group.
 GroupName = Annotated[str, Role.GROUP]
+"""The type for a configuration key that names a group. `kubevip check` warns if there is no such group."""
 
-#: A reference to a virtual IP by its address; `kubevip check` warns if there is no such virtual IP.
 VirtualAddress = Annotated[IPAddress, Role.VIRTUAL_ADDRESS]
+"""The type for a configuration key that refers to a virtual IP by its address.
 
-#: A host name that clients ask for. If the same section has server certificates, one of them has to be valid for it.
+`kubevip check` warns if no virtual IP has that address.
+"""
+
 ServedName = Annotated[str, Role.SERVED_NAME]
+"""The type for a configuration key that holds a host name that clients ask for.
 
-#: A file that the daemon writes; `kubevip check` warns if the systemd unit does not allow that.
+If the same section also names server certificates, and none of them is valid for the host name, the core warns.
+"""
+
 OutputFile = Annotated[Path, Role.OUTPUT_FILE]
+"""The type for a configuration key that names a file that the daemon writes.
 
-#: A PEM file with trusted CAs; the core reports it if all of them expire.
+`kubevip check` warns if the systemd unit does not let the daemon write that file.
+"""
+
 CaFile = Annotated[Path, Role.CA_FILE]
+"""The type for a configuration key that names a PEM file with trusted CAs.
 
-#: A PEM file with a server's certificate chain, or a directory of files `*.pem` and `*.crt`; the core reports problems.
+The core warns if all certificates in the file have expired or expire soon.
+"""
+
 ServerCertificateFile = Annotated[Path, Role.SERVER_CERTIFICATE]
+"""The type for a configuration key that names a PEM file with a server's certificate chain.
 
-#: A PEM file with a client's certificate chain; the core reports problems.
+The key may also name a directory of `*.pem` and `*.crt` files. The core warns about problems with the certificates,
+such as a certificate that expires soon.
+"""
+
 ClientCertificateFile = Annotated[Path, Role.CLIENT_CERTIFICATE]
+"""The type for a configuration key that names a PEM file with a client's certificate chain.
+
+The core warns about problems with the certificates, such as a certificate that expires soon.
+"""
 
 
 @frozen(kw_only=True)
 class CertificateSource:
-    """Certificates that no key names directly. A configuration class yields them from a method `find_certificates()`.
+    """Tells the core about certificates that a plugin uses, but that no configuration key names directly.
 
-    That method may block. A file that cannot be read is skipped. `pem` has certificates that are embedded in `file`.
+    To make the core check such certificates, give the plugin's configuration class a method `find_certificates()` that
+    yields one `CertificateSource` for each file. The method may block. The core skips a file that it cannot read.
     """
 
     file: Path
     use: Literal["ca", "server", "client"]
     pem: str | None = field(default=None, repr=False)
+    """The certificates as PEM text, if they are embedded in `file`. The core then reads this text instead of `file`."""

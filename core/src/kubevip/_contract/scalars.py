@@ -8,5 +8,5 @@ IPAddress = IPv4Address | IPv6Address  #: An address of either family.
 #: A TCP or UDP port, 1-65535; converted from an integer.
 Port = NewType("Port", int)
 
-#: A time span in seconds; converted from "150ms", "5s", "1m30s", "1h".
 Duration = NewType("Duration", float)
+"""A time span in seconds. Users write it in the configuration as "150ms", "5s", "1m30s" or "1h"."""

@@ -114,9 +114,10 @@ def _by_socket(
 
 @frozen(kw_only=True)
 class Snapshot:
-    """The status of all items at one moment.
+    """The status of this node's virtual IPs, groups, listeners and plugin services at one moment.
 
-    Snapshots share unchanged rows: there may be thousands of virtual IPs, and a snapshot ten times a second.
+    A new snapshot shares its unchanged rows with the previous snapshot. That keeps snapshots cheap, even with thousands
+    of virtual IPs and ten snapshots a second.
     """
 
     node: str = ""
@@ -137,7 +138,7 @@ class Snapshot:
 
     @cached_property
     def vips(self) -> tuple[VipStatus, ...]:
-        """All virtual IPs; the holder of an address that is not held here is the leader of its group."""
+        """All virtual IPs. If this node does not hold an address, its `holder` is the node that leads its group."""
         leaders = {group.name: group.leader for group in self.groups}
 
         def holder(vip: VipStatus) -> str | None:
@@ -154,8 +155,9 @@ class Snapshot:
         return tuple(self._listeners.values())
 
     def vips_since(self, before: Snapshot) -> dict[str, VipStatus | None]:
-        """Return the virtual IPs that differ from `before`, None where one is gone; without their holders.
+        """Return the status of each virtual IP that has changed since the snapshot `before`, by name.
 
-        If one snapshot was derived from the other, the cost depends only on the number of differences.
+        The value is None for a virtual IP that was removed. Unlike `vips`, this method does not fill in `holder`. If
+        one snapshot was derived from the other, the cost depends only on the number of differences.
         """
         return {name: self._vips.get(name) for name in self._vips.changed_since(before._vips)}

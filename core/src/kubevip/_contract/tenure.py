@@ -30,13 +30,7 @@ _PLANNED_KINDS = frozenset(("first", "moved", "upgraded", "preferred", "balanced
 
 @frozen(kw_only=True)
 class Cause:
-    """Why this node leads: `why` is a few words for people ("n3 is silent"), `kind` one of `KINDS` for programs.
-
-    `silent_since` and `stood_at` are values of `anyio.current_time()`. The first is when the previous leader was last
-    heard or sent its goodbye, and the second is when this node became a candidate. Each is None if it is unknown or
-    there was no such moment. `may_be_fault` means that the election cannot distinguish this cause from a fault, such as
-    a stop from a crash.
-    """
+    """The reason why a node has become the leader of a group of virtual IPs."""
 
     KINDS: ClassVar[tuple[str, ...]] = (
         "first",  # the group had no holder before
@@ -55,19 +49,35 @@ class Cause:
     )
 
     why: str
+    """The reason in a few words for people, such as "n3 is silent"."""
     kind: str = "other"
+    """The reason for programs: one of the words in `KINDS`."""
     silent_since: float | None = None
+    """When the previous leader was last heard, or when it told the other nodes that it had stopped answering.
+
+    The time is on the clock of `anyio.current_time()`. It is None if the time is unknown, or if there was no such
+    moment.
+    """
     stood_at: float | None = None
+    """When this node became a candidate to replace the previous leader.
+
+    The time is on the clock of `anyio.current_time()`. It is None if the time is unknown, or if there was no such
+    moment.
+    """
     may_be_fault: bool = False
+    """Whether the real cause may be a fault, as when the election cannot tell a planned stop from a crash."""
 
     @property
     def is_planned(self) -> bool:
-        """Whether an operator or the configuration caused the move, and no fault."""
+        """Whether the group moved because of an operator or the configuration, and not because of a fault."""
         return self.kind in _PLANNED_KINDS and not self.may_be_fault
 
 
 class Lease:
-    """The time until which no other node may lead. An election makes and renews the lease; all others read it."""
+    """This node's permission to lead until a certain time. No other node may lead before that time.
+
+    An election creates and renews the lease. All other code only reads it.
+    """
 
     def __init__(self, valid_until: float) -> None:
         self._valid_until = valid_until
@@ -80,19 +90,20 @@ class Lease:
 
     @property
     def valid_until(self) -> float:
-        """The end as known now, in `anyio.current_time()`. May be read from any thread."""
+        """The lease's current expiry time, on the clock of `anyio.current_time()`. Any thread may read it."""
         return self._valid_until
 
     @property
     def remaining_seconds(self) -> float:
-        """Seconds until the end; zero or less means over. Only in the event-loop thread."""
+        """The seconds until the lease expires; zero or less if it has expired. Read this in the event-loop thread."""
         return self._valid_until - current_time()
 
     def renew(self, valid_until: float) -> bool:
-        """Set a new expiry time, and call the followers; return False if the lease has already expired.
+        """Set a new expiry time, and call the callbacks of `follow`; return False if the lease has already expired.
 
-        An expired lease cannot be renewed, because work that depends on it may have stopped and would not start again.
-        The election must then create a new lease and new terms.
+        An expired lease cannot be renewed, because work that depends on the lease may have stopped and would not start
+        again. The election must then create a new `Lease`, and report a new `Leading.term` for each group that used the
+        expired lease.
         """
         now = current_time()
         if self._valid_until <= now:
@@ -103,16 +114,16 @@ class Lease:
         return True
 
     def follow(self, moved: Callable[[float], None]) -> Callable[[], None]:
-        """Call `moved(valid_until)` in the event-loop thread when the end moves; return a function to unsubscribe.
+        """Call `moved(valid_until)` whenever the expiry time changes; return a function that stops these calls.
 
-        `moved` must not block or raise. Code that keeps a lease in the kernel uses this to pass each change to its
-        thread.
+        `moved` runs in the event-loop thread, and must not block or raise. For example, a plugin whose own thread
+        copies the expiry time into the kernel uses `follow` to pass each new time to that thread.
         """
         self._followers.append(moved)
         return partial(_remove, self._followers, moved)
 
     async def wait_until_over(self) -> None:
-        """Return when the lease has run out. One waiting task has a timer; the others cost nothing until then."""
+        """Return when the lease has expired. Many tasks can wait cheaply, because they share one timer."""
         while self.remaining_seconds > 0:
             if self._timer_ended is not None:
                 await self._timer_ended.wait()
@@ -138,13 +149,15 @@ class Lease:
 
 
 class Tenure:
-    """One uninterrupted period in which this node leads a group. Plugins only read it.
+    """One uninterrupted period in which this node leads a group of virtual IPs. Plugins only read a tenure.
 
-    The group's addresses and agents share the tenure, which ends by itself at `valid_until`. Check `remaining_seconds >
-    0` right before you send a frame or change the kernel's state for an address, because a frozen process that resumes
-    runs for a moment before it is cancelled.
+    The group's addresses and agents share one tenure, which ends by itself at `valid_until`.
 
-    :param lease: the lease that the tenure depends on; None: it has a lease of its own.
+    Check that `remaining_seconds > 0` right before you send a frame or change the kernel's state for an address. The
+    check is needed because the process may have been frozen until after the end of the tenure. When such a process
+    resumes, your code runs for a moment before the core cancels it.
+
+    :param lease: the lease that the tenure depends on. With None, the tenure gets a lease of its own.
     """
 
     def __init__(
@@ -179,12 +192,12 @@ class Tenure:
 
     @property
     def group(self) -> str:
-        """The group that is led."""
+        """The name of the group that this node leads."""
         return self._group
 
     @property
     def term(self) -> int:
-        """The election's term, as it reported it."""
+        """The number that the election reported for this tenure in `Leading.term`."""
         return self._term
 
     @property
@@ -194,12 +207,12 @@ class Tenure:
 
     @property
     def rank(self) -> int | None:
-        """The preference that routers should give this node's routes, higher first; see `Leading`."""
+        """How strongly routers should prefer this node's routes; the higher rank wins. See `Leading.rank`."""
         return self._rank
 
     @property
     def is_draining(self) -> bool:
-        """Whether routes to this holder are to be withdrawn while its addresses still answer."""
+        """Whether announcers should withdraw the routes to this node, while its addresses still answer."""
         return self._is_draining
 
     @property
@@ -219,39 +232,41 @@ class Tenure:
 
     @property
     def shares_lease(self) -> bool:
-        """Whether the election renews its lease for other groups as well."""
+        """Whether the tenure depends on a `Lease` that the election may use for other groups as well."""
         return not self._has_own_lease
 
     @property
     def began_at(self) -> float:
-        """When leadership was reported, in `anyio.current_time()`."""
+        """When the election reported that this node leads, on the clock of `anyio.current_time()`."""
         return self._began_at
 
     @property
     def ends_at(self) -> float:
-        """When the tenure ends although its shared lease continues, in `anyio.current_time()`; otherwise infinite."""
+        """When this tenure ends, if it ends while its shared lease continues for other groups; otherwise infinity.
+
+        The time is on the clock of `anyio.current_time()`.
+        """
         return self._ends_at
 
     @property
     def valid_until(self) -> float:
-        """The end as known now, in `anyio.current_time()`. May be read from any thread.
+        """When the tenure ends unless it is renewed, on the clock of `anyio.current_time()`. Any thread may read it.
 
-        After the leadership has ended, it is the deadline for withdrawing the addresses, or minus infinity.
+        After this node has stopped leading, `valid_until` is the deadline for withdrawing the addresses. It is minus
+        infinity if there is no time left for that.
         """
         return min(self._ends_at, self._lease.valid_until)
 
     @property
     def remaining_seconds(self) -> float:
-        """Seconds until the end; zero or less means over. Only in the event-loop thread."""
+        """The seconds until the tenure ends; zero or less if it has ended. Read this in the event-loop thread."""
         return self.valid_until - current_time()
 
     def follow(self, moved: Callable[[float], None]) -> Callable[[], None]:
-        """Call `moved(valid_until)` at each renewal and once at the end.
+        """Call `moved(valid_until)` at each renewal, and once when the tenure ends; return a function to unsubscribe.
 
-        The calls come from the event-loop thread. Returns a function to unsubscribe.
-
-        `moved` must not block or raise. Code that keeps a lease in the kernel uses this to pass each change to its
-        thread.
+        `moved` runs in the event-loop thread, and must not block or raise. For example, a plugin whose own thread
+        copies the expiry time into the kernel uses `follow` to pass each new time to that thread.
         """
         if self._stop_following is None:
             self._stop_following = self._lease.follow(self._notify_followers)
@@ -259,7 +274,7 @@ class Tenure:
         return partial(self._unfollow, moved)
 
     def follow_end(self, ended: Callable[[], None]) -> Callable[[], None]:
-        """Call `ended()` when this tenure ends while its lease continues; return a function to unsubscribe."""
+        """Call `ended()` if this tenure ends while its shared lease continues; return a function to unsubscribe."""
         self._end_followers.append(ended)
         return partial(_remove, self._end_followers, ended)
 

@@ -23,7 +23,10 @@ _RESERVED = IPv4Network("240.0.0.0/4")
 
 
 def why_unusable(address: IPAddress) -> str:
-    """Return why `address` cannot be a virtual IP, to be read after it: "is a multicast address"; "" if it can."""
+    """Return why `address` cannot be a virtual IP; "" if it can be one.
+
+    The reason is worded to follow the address in a message, such as "is a multicast address".
+    """
     if address.is_unspecified:
         return "means any address; name one"
     if isinstance(address, IPv6Address) and address.scope_id is not None:

@@ -41,17 +41,17 @@ class StaticConfig:
 
 
 class StaticSource:
-    """Publishes one snapshot."""
+    """A configuration source that publishes one fixed `Desired`, for programs that embed kubevip and for tests."""
 
     def __init__(self, desired: Desired) -> None:
         self._desired = desired
 
     async def run(self, feed: Feed) -> None:
-        """Publish, and return: nothing will change again."""
+        """Publish the configuration and return, because the configuration never changes."""
         feed.publish(self._desired)
 
     def load(self) -> tuple[Desired, tuple[Problem, ...]]:
-        """Return the snapshot, which has no warnings."""
+        """Return the configuration, and an empty tuple of warnings."""
         return self._desired, ()
 
 

@@ -48,9 +48,9 @@ _converter = cache(new_converter)
 
 
 def structure(section: Section, cls: type[T]) -> T:
-    """Return the value of class `cls` that `section` describes.
+    """Convert the settings in `section` into an object of the configuration class `cls`.
 
-    :raises ConfigError: with every problem of the section, each at its place, in file order.
+    :raises ConfigError: if the section is invalid. The error lists every problem with its place, in file order.
     """
     try:
         return _converter().structure(section.data, cls)

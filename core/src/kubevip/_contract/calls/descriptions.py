@@ -25,15 +25,9 @@ if TYPE_CHECKING:
 
 @frozen(kw_only=True, eq=False)
 class Outlook:
-    """The facts about this machine and its configuration from which a provider describes its actions.
+    """The facts about this machine and its configuration that a provider needs to describe what it would do.
 
-    `kubevip check`, `plan` and `doctor` pass it to `Provider.describe` and `Provider.examine`.
-
-    `vips` and `load_balancers` are the items to describe. `devices` maps the name of each virtual IP to the interface
-    that it would use here, if there is one. `state_dir` is the state directory of the daemon, which may be running; the
-    directory may be missing or unreadable. `status` is the running daemon's status, for `Provider.examine`, or None if
-    no daemon runs. `asker` says who is calling: the daemon itself, a command on this node, or a command on a machine
-    that is not a node.
+    `kubevip check`, `plan` and `doctor` pass an `Outlook` to `Provider.describe` and `Provider.examine`.
     """
 
     node_name: str
@@ -41,24 +35,41 @@ class Outlook:
     machine: Machine
     allow_insecure: bool = False
     vips: tuple[VirtualIP, ...] = ()
+    """The virtual IPs for which the provider should describe its actions."""
     load_balancers: tuple[LoadBalancer, ...] = ()
+    """The load balancers for which the provider should describe its actions."""
     devices: Mapping[str, str] = field(factory=dict[str, str])
+    """Maps the name of each virtual IP to the interface that the address would use on this machine, if there is one."""
     state_dir: FilePath | None = None
+    """The daemon's state directory. It may be missing or unreadable, and a running daemon may be using it."""
     status: Mapping[str, object] | None = None
+    """The status of the running daemon, for `Provider.examine`; None if no daemon runs."""
     groups_with_many_holders: frozenset[str] = frozenset()
     asker: Literal["daemon", "node", "elsewhere"] = "node"
+    """Who is calling the provider.
+
+    - "daemon": the daemon itself.
+    - "node": a command that runs on this node.
+    - "elsewhere": a command that runs on a machine that is not a node.
+    """
 
     def severity_of(self, error: Exception) -> Severity:
-        """Return the severity of an error with a file that the configuration names.
+        """Return the severity to report if reading a file that the configuration names has failed with `error`.
 
-        It is only a warning if the daemon might still read the file: a command may lack the daemon's permissions, or
-        run on a machine that is not a node.
+        The severity is normally an error. It is only a warning in two cases, in which the daemon might still be able to
+        read the file:
+        - A command was denied permission to read the file. The daemon may have more permissions.
+        - A command runs on a machine that is not a node.
         """
         is_forbidden = isinstance(error, PermissionError) and self.asker != "daemon"
         return Severity.WARNING if is_forbidden or self.asker == "elsewhere" else Severity.ERROR
 
     def try_file(self, key: str, path: FilePath | None, read: Callable[[FilePath], object]) -> tuple[Problem, ...]:
-        """Call `read` for the file that `key` of a provider's section names, if any; return its error as a problem."""
+        """Test whether a file can be read, by calling `read(path)`; return a `Problem` if that call fails.
+
+        `key` is the key in the provider's section that names the file, and the problem is reported at that key. If
+        `path` is None or the call succeeds, the result is empty.
+        """
         try:
             if path is not None:
                 read(path)
@@ -74,8 +85,9 @@ class Outlook:
 class Finding:
     """One finding of `kubevip doctor` about this machine, or about a machine that it reaches.
 
-    `fact` names the examined object and its state: "a sync of /var/lib/kubevip takes 2 ms". For a bad state,
-    `consequence` gives its effect and `remedy` the way to fix it; both are empty for a good state.
+    `fact` names the examined object and its state, such as "a sync of /var/lib/kubevip takes 2 ms". If that state is
+    bad, `consequence` says what effect it has, and `remedy` says how to fix it. If the state is good, leave
+    `consequence` and `remedy` empty.
     """
 
     fact: str
@@ -99,22 +111,23 @@ class Socket:
 
 @frozen(kw_only=True)
 class Opening:
-    """Packets that this machine's firewall has to allow; `kubevip doctor` and `plan` check that it does.
-
-    `purpose` names the receiver: "load balancer 'web'". `protocol` is "tcp", "udp", or "vrrp", which has no port. Empty
-    `sources` means any sender, empty `destinations` any address of the machine, and an empty `device` the interface of
-    those addresses. `is_translated` is true if a rule has changed the packets' destination (DNAT). `senders`
-    tells the reader of `kubevip plan` who sends the packets, such as "Prometheus"; the default is the `sources`.
-    """
+    """Incoming packets that this machine's firewall has to allow. `kubevip doctor` and `plan` check that it does."""
 
     purpose: str
+    """Who receives the packets, such as "load balancer 'web'"."""
     protocol: str = "tcp"
+    """The protocol of the packets: "tcp", "udp" or "vrrp". VRRP has no port."""
     port: int = 0
     sources: tuple[IPAddress, ...] = ()
+    """The addresses that send the packets. Empty means any sender."""
     destinations: tuple[IPAddress, ...] = ()
+    """The addresses to which the packets are sent. Empty means any address of this machine."""
     device: str = ""
+    """The interface on which the packets arrive. Empty means the interface of the destination address."""
     is_translated: bool = False
+    """Whether a NAT rule has changed the destination of the packets (DNAT)."""
     senders: str = ""
+    """Who sends the packets, in words for `kubevip plan`, such as "Prometheus". By default it shows the `sources`."""
 
     def describe(self) -> str:
         """Return the text that `kubevip plan` shows, such as "in 10000/tcp from 192.168.0.70"."""
@@ -132,16 +145,19 @@ def _describe_openings(description: Description) -> tuple[str, ...]:
 
 @frozen(kw_only=True)
 class Description:
-    """Describes what a provider would do with its configuration.
-
-    `lines` are for `kubevip plan`. `openings` lists the incoming packets that the firewall has to allow. `firewall` is
-    the text about ports that `kubevip plan` shows. By default it describes the `openings`; set it to say more, for
-    example about outgoing connections. The path of a problem's place is relative to the provider's section.
-    `holds_nothing` is set by an election in which this node only votes.
-    """
+    """Describes what a provider would do with its configuration. `Provider.describe` returns a `Description`."""
 
     lines: tuple[str, ...] = ()
+    """The lines that `kubevip plan` shows for the provider."""
     problems: tuple[Problem, ...] = ()
+    """The problems that the provider has found. Give each `Place.path` relative to the provider's own section."""
     holds_nothing: bool = False
+    """For an election: whether this node only votes, and never holds a group."""
     openings: tuple[Opening, ...] = ()
+    """The incoming packets that the firewall has to allow."""
     firewall: tuple[str, ...] = Factory(_describe_openings, takes_self=True)
+    """The lines about ports that `kubevip plan` shows.
+
+    By default there is one line for each of the `openings`. Set `firewall` to say more, for example about outgoing
+    connections.
+    """

@@ -12,20 +12,26 @@ if TYPE_CHECKING:
 
 @frozen(kw_only=True)
 class Event:
-    """An event for people and metrics, never for control.
+    """An event that the core sends to observers. Use it to inform people or for metrics, never to control anything.
 
-    `name` is a stable word; `message` one line; `fields` has its objects and its numbers:
+    `name` is a stable word that identifies the kind of event, and `message` is one line for people. The keys in
+    `fields` depend on the event's name:
+    - `leading`: this node has begun to lead a group. The keys are `group`, `term`, `why` and `kind`. `why` and `kind`
+      are as in `Cause`. `why` is a text such as "n3 is silent", or "" if the election gives no reason.
+    - `following`: this node does not lead a group. The keys are `group` and `leader`.
+    - `announced`: a virtual IP is up on this node. The keys are `vip`, `group` and `outage_ms`. `outage_ms` has the
+      milliseconds of the four phases of the failover: detecting, electing, adding and announcing. It is empty if the
+      announcement did not end a failover.
+    - `withdrawn`: a virtual IP is no longer up on this node. The key is `vip`.
+    - `health`: the health of a virtual IP has changed. The keys are `vip` and `level`, which is "good", "degraded" or
+      "failed".
+    - `fit` and `unfit`: one of a group's health checks has begun to pass, or to fail. The key is `group`.
+    - `fitness`: this node's fitness for a group has changed, for any cause. The keys are `group`, `fitness` (0 to 100),
+      `reason` and `is_drained`.
 
-    leading     group, term, why ("n3 is silent", "" where the election does not say), kind (as in `Cause`)
-    following   group, leader
-    announced   vip, group, outage_ms (the parts of `Outage`; empty where no failover ended)
-    withdrawn   vip
-    health      vip, level ("good", "degraded", "failed")
-    fit, unfit  group (one of its health checks begins to pass, or to fail)
-    fitness     group, fitness (0 to 100, for any cause), reason, is_drained
-
-    The events failover, move (a planned one), unheld, member, configuration, command and daemon are for the history.
-    Their fields are those of `kubevip.status.HistoryRow`. Groups that move together share one event.
+    The core also sends the events that make up the node's history: `failover`, `move` (a planned move), `unheld`,
+    `member`, `configuration`, `command` and `daemon`. Their `fields` have the keys of `kubevip.status.HistoryRow`. If
+    several groups move together, the core sends one event for all of them.
     """
 
     name: str

@@ -22,22 +22,27 @@ if TYPE_CHECKING:
 
 @frozen(kw_only=True, eq=False)
 class Feed:
-    """A source's link to the core.
-
-    - `publish(desired)` passes the source's whole configuration (a snapshot), which replaces the previous one.
-    - `reject(problems)` reports that the input could not be read; the last good snapshot stays.
-    - `status` has the holder of each address, for sources that write it back.
-    - `reload` grows when the user asks to read again (SIGHUP).
-    - `known` is the `text_digest` of the source's snapshot in effect, from `SupportsLoad` or from before a restart of
-      the source; "" if there is none, and after a reload. A source that begins with the same text need not publish it.
-    - `judge(desired)` validates a snapshot, and returns the errors for which `kubevip check` would refuse it; call it
-      in any thread. Use it for input that is accepted or refused as a whole, such as a file that a person edits, so
-      that one mistake does not remove running items.
-    """
+    """The object through which a configuration source talks to the core. `ConfigSource.run` receives a `Feed`."""
 
     publish: Callable[[Desired], None]
+    """`publish(desired)` passes the source's whole configuration to the core, and replaces what it published before."""
     reject: Callable[[Sequence[Problem]], None]
+    """`reject(problems)` reports that the source could not read its input. Its last good configuration stays in use."""
     status: Latest[Snapshot]
+    """The node's status, with the holder of each address, for a source that writes the status back to its input."""
     reload: Latest[int]
+    """A counter that grows each time the user asks kubevip to read the configuration again (SIGHUP)."""
     known: str = ""
+    """The `Desired.text_digest` of the configuration that the core already has from this source.
+
+    The core got that configuration from `SupportsLoad.load`, or from the source before the source was restarted. If the
+    first text that the source reads has the same digest, the source need not publish the text again. `known` is "" if
+    the core has no such configuration, and also after the user has asked for a reload.
+    """
     judge: Callable[[Desired], tuple[Problem, ...]] = lambda desired: ()
+    """`judge(desired)` validates a configuration, and returns the errors for which `kubevip check` would refuse it.
+
+    Use `judge` for input that should be accepted or refused as a whole, such as a file that a person edits. If there
+    are errors, call `reject` instead of `publish`, so that one mistake does not remove running virtual IPs or load
+    balancers. Any thread may call `judge`.
+    """

@@ -36,12 +36,18 @@ class Will(Protocol):
     def __call__(self, order: int, function: str, payload: bytes | None) -> None:
         """Register `function(payload)` as a cleanup action; actions with a lower `order` run first.
 
-        Orders below 100 clean up this machine. Orders from 100 on notify the peers that the cleanup is done, so the
-        keeper skips them if a cleanup raised. `function` is "package.module:function" and may use only the standard
-        library. The keeper imports its module now, so that the later call needs no import. The function may be a
-        generator: the peers are notified when all cleanups have reached their first `yield`, and the remaining code
-        runs afterwards. A later call with the same order and function replaces the payload, and None removes the
-        action. This call is cheap and never blocks.
+        Use an `order` below 100 for an action that cleans up this machine. Use 100 or more for an action that tells the
+        peers that the cleanup is done. If a cleanup of the machine raises an exception, the keeper skips the actions
+        that would tell the peers.
+
+        `function` has the form "package.module:function", and its code may use only the standard library. The keeper
+        imports the module at registration, so that the call after a crash needs no import.
+
+        The function may be a generator. The keeper then tells the peers as soon as all cleanups have reached their
+        first `yield`, and runs the code after the `yield` afterwards.
+
+        A later call with the same `order` and `function` replaces the payload, and the payload None removes the action.
+        Registering an action is cheap and never blocks.
         """
 
 
@@ -56,69 +62,93 @@ async def _never_urgent(priority: int) -> AsyncGenerator[bool]:
 
 @frozen(kw_only=True, eq=False)
 class Host:
-    """A provider instance's view of the process that it runs in.
-
-    - `instance` is the name of this daemon, which tells several daemons on one machine apart.
-    - `incarnation` is a number that grows each time a new process of this daemon is started, so that peers can detect a
-      restart. An upgrade without downtime keeps the process, and so the number.
-    - `rng` is the process's source of randomness (seeded in tests).
-    - `state_dir` exists, mode 0700; an instance keeps its files in a directory of its own below it.
-    - `config_digest()` names this node's running configuration in at most eight characters, "" while there is none. The
-      members of an election can compare it.
-    - `urgent(priority)` returns a context in which this process runs in real time (SCHED_FIFO, 1 to 99); it yields
-      whether that is permitted. It is for elections that count in milliseconds. Child processes do not inherit it, and
-      500 ms of work without a pause suspend it.
-    - `keep_open(descriptor)` makes the keeper hold a copy of a descriptor until it has run the cleanup actions. It
-      returns a function that releases the copy; call that before closing the descriptor. Use it for descriptors that
-      the kernel is slow to release, such as raw sockets, because the keeper notifies no peer until the dead process is
-      reaped.
-    - `marks(group)` returns the identifiers ("marks") of the nodes in a group's election, this node first; see
-      `kubevip.abc.SupportsMarks`. It is empty for an election without marks.
-    - `why_nobody_leads(election, group)` asks the election of that name, also about a group for which this node is no
-      candidate; see `kubevip.abc.SupportsReasons`. It is empty for an election that gives no reasons.
-    - `machine()` reads the current interfaces and addresses.
-    - `await status()` returns the output of `kubevip status --json`. A thread computes it, so that thousands of
-      addresses delay no heartbeat.
-    """
+    """The object through which a plugin's service uses the daemon that runs it. `Provider.open` receives a `Host`."""
 
     node_name: str
     instance: str
+    """The name of this daemon, which tells several kubevip daemons on one machine apart."""
     state_dir: FilePath
+    """The daemon's state directory, which exists and has mode 0700. Keep a service's files in its own subdirectory."""
     rng: Random
+    """The process's source of random numbers. Tests give it a fixed seed."""
     will: Will
     incarnation: int = 0
+    """A number that grows each time a new process of this daemon starts, so that peers can detect a restart.
+
+    An upgrade without downtime keeps the same process, so it does not change the number.
+    """
     allow_insecure: bool = False
     config_digest: Callable[[], str] = lambda: ""
+    """`config_digest()` returns a hash of this node's running configuration, of at most eight characters.
+
+    The result is "" while the node has no configuration. The members of an election can compare their hashes to detect
+    that their configurations differ.
+    """
     urgent: Callable[[int], AbstractAsyncContextManager[bool]] = _never_urgent
+    """`urgent(priority)` returns a context manager inside which this process has real-time priority.
+
+    It is meant for elections whose timeouts are measured in milliseconds. `priority` is a SCHED_FIFO priority from 1 to
+    99. The context manager yields whether the machine permits real-time scheduling. Child processes do not inherit the
+    priority. If the process works for 500 ms without a pause, it returns to normal scheduling for a while.
+    """
     keep_open: Callable[[int], Callable[[], None]] = lambda descriptor: lambda: None
+    """`keep_open(descriptor)` makes the keeper, kubevip's parent process, hold a copy of a file descriptor.
+
+    Use `keep_open` for a descriptor that the kernel is slow to release, such as a raw socket. Without the copy, such a
+    descriptor delays the exit of a crashed process, and the keeper tells no peer to take over until that exit is
+    complete. The keeper holds the copy until it has run the cleanup actions (see `Will`).
+
+    `keep_open` returns a function that releases the keeper's copy. Call that function before you close the descriptor.
+    """
     marks: Callable[[str], Sequence[str]] = lambda group: ()
+    """`marks(group)` returns the identifiers ("marks") of the nodes in a group's election, this node's mark first.
+
+    The result is empty if the election lacks the protocol `kubevip.abc.SupportsMarks`.
+    """
     why_nobody_leads: Callable[[str, str], str] = lambda election, group: ""
+    """`why_nobody_leads(election, group)` asks the election of that name why the group has no known holder.
+
+    This node need not be a candidate for the group. The result is "" if the election lacks the protocol
+    `kubevip.abc.SupportsReasons`.
+    """
     machine: Callable[[], Machine] = Machine
+    """`machine()` reads this machine's current interfaces and addresses."""
     status: Callable[[], Awaitable[Mapping[str, object]]] = _no_status
+    """`await status()` returns the data that `kubevip status --json` prints.
+
+    The core computes the status in a thread, so that a status with thousands of addresses does not delay an election's
+    heartbeats.
+    """
     handed_over: Handover | None = None
-    """The state that this instance had in the previous version, after an upgrade without downtime."""
+    """After an upgrade without downtime: the state that this service saved in the previous version of kubevip."""
     drained_backends: DrainedBackends = field(factory=DrainedBackends)
     """The backends that an operator has drained. Elections replicate them to their other nodes."""
     notes: Notes = field(factory=Notes)
-    """Records that plugins write for the next holder, and that elections replicate."""
+    """Records that plugins write for the next holder of an address. Elections copy the records to the other nodes."""
     on_reconfigure: Callable[[Callable[[Any], bool]], None] = lambda apply: None  # Any: the provider's own class
-    """`on_reconfigure(apply)` lets an open instance take a changed section: the core calls `apply(config)`.
+    """`on_reconfigure(apply)` registers a function by which an open service accepts edits of its settings.
 
-    `apply` returns at once, with True if the instance has applied the configuration. Otherwise the core closes the
-    instance and opens it again, as it does for every instance that has not called `on_reconfigure`.
+    When the user edits the service's section, the core calls `apply(config)` with the new settings. `apply` must return
+    at once, with True if the service has applied the settings. If `apply` returns False, or if the service has
+    registered no function, the core closes the service and opens it again with the new settings.
     """
     note_interruption: Callable[[Sequence[str], str], None] = lambda keys, effect: None
-    """`note_interruption(keys, effect)` makes `kubevip reload` report that applying these keys affected clients."""
+    """`note_interruption(keys, effect)` makes `kubevip reload` report that an edit has affected clients.
+
+    `keys` are the edited configuration keys. `effect` says what happened, such as "the BGP session with r1 is
+    restarted".
+    """
     history: Callable[[], Sequence[HistoryRow]] = tuple
-    """`history()` returns the records of `kubevip history`, the newest last; none while no observer keeps them."""
+    """`history()` returns the records of `kubevip history`, the newest last; empty if no observer keeps a history."""
 
 
 @frozen(kw_only=True)
 class Handover:
     """The state that the next version of a service needs to continue after an upgrade.
 
-    `state` is JSON-compatible. It may name open files by their numbers; the files in `descriptors` stay open. The next
-    version closes them, or uses them.
+    `state` must be JSON-compatible. To pass open files or sockets to the next version, list their descriptor numbers in
+    `descriptors`, which keeps them open during the upgrade. `state` may refer to the files by these numbers. The next
+    version of the service has to use or close each descriptor.
     """
 
     state: Mapping[str, object] = field(factory=dict[str, object])

@@ -21,26 +21,31 @@ if TYPE_CHECKING:
 
 @frozen(kw_only=True, eq=False)
 class Listener:
-    """One socket to listen on and relay from.
-
-    `address` None means every address of the machine, IPv4 and IPv6; 0.0.0.0 and :: mean every address of that family.
-    `tenure` is set if `address` is a virtual IP. It is the period in which this node holds that address. The proxy must
-    check that the tenure is still valid before it binds the socket, because another node may have taken over.
-    `options` has the item's structured options for the provider, or None.
-    `health_check` says how to check the backends; it is set only for a provider that `checks_backends`.
-    After an upgrade the connections from before it may continue for `upgrade_drain_seconds`.
-    """
+    """Describes one socket on which a proxy should listen, and the backends to which it should relay the clients."""
 
     name: str
     protocol: str
     address: IPAddress | None
+    """The address to listen on.
+
+    None means every address of the machine, both IPv4 and IPv6. 0.0.0.0 means every IPv4 address, and :: means every
+    IPv6 address.
+    """
     port: int
     backends: tuple[Backend, ...] = ()
     drain_seconds: float = 10.0
     tenure: Tenure | None = None
+    """If `address` is a virtual IP: the period in which this node holds that address.
+
+    Before the proxy binds the socket, it must check that the tenure is still valid, because another node may have taken
+    over.
+    """
     options: object | None = None
+    """The load balancer's settings for this proxy, as an object of the class `Provider.options`, or None."""
     health_check: BackendCheck | None = None
+    """How the proxy should check the backends. The core sets this only if `Provider.checks_backends` is true."""
     upgrade_drain_seconds: float = 3600.0
+    """How long the connections that were open before an upgrade of kubevip may continue after the upgrade."""
 
     @property
     def is_bound(self) -> bool:
@@ -52,32 +57,40 @@ class Serving(Protocol):
     """The handle by which the core controls a listener while it listens."""
 
     def set_backends(self, backends: Sequence[Backend]) -> None:
-        """Use `backends` for new connections, except backends of weight 0; connections to removed backends drain.
+        """Send new connections to `backends` from now on, except to backends of weight 0.
 
-        Returns at once.
+        Open connections to a backend that is no longer in the list may continue for `Listener.drain_seconds`. The
+        method must return at once.
         """
 
     def set_drain(self, seconds: float) -> None:
         """Set how long open connections may continue after the listener has stopped listening.
 
-        0 resets them at once, which is the default on a virtual IP. Other listeners start with `drain_seconds`.
+        With 0, the proxy resets the connections at once. Until the core calls `set_drain`, the time is 0 for a listener
+        on a virtual IP, and `Listener.drain_seconds` for any other listener.
         """
 
 
 class Standby(Serving, Protocol):
-    """A listener on a virtual IP, ready to listen at once in each tenure; it has the duties of `Proxy.serve`.
+    """The handle for a listener on a virtual IP that is ready to listen as soon as this node takes the address over.
 
-    While it listens, `set_drain` and `set_backends` apply at once; before that, they apply when it listens.
+    While a `Standby` listens, it has the same duties as `Proxy.serve`, and calls of `set_drain` and `set_backends`
+    apply at once. If the core calls those two methods earlier, the values apply when the `Standby` begins to listen.
     """
 
     def listen(self, tenure: Tenure) -> None:
-        """Listen at once, while the address is not there yet; clients may wait until `relay`.
+        """Start listening at once, although the address is not assigned to this node yet.
 
-        :raises ProxyError: when that is refused, or `tenure` is over.
+        The proxy may keep clients waiting until the core calls `relay`.
+
+        :raises ProxyError: if the proxy cannot listen, or if `tenure` has already ended.
         """
 
     def relay(self) -> None:
         """Start serving clients, because the address is now assigned. Returns at once."""
 
     async def close(self) -> None:
-        """Stop listening, reset the connections or let them drain; returns when that is done, even when cancelled."""
+        """Stop listening, and reset the open connections or let them drain.
+
+        The method returns only when the connections have ended, even if its task is cancelled.
+        """

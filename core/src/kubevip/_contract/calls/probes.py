@@ -12,9 +12,10 @@ if TYPE_CHECKING:
 
 @frozen(kw_only=True)
 class Target:
-    """The address at which a check aims one probe.
+    """The address that a health check should probe.
 
-    A check of the node itself gets 127.0.0.1 and port 0: its own configuration names the real target.
+    When a check tests the node itself, the core passes 127.0.0.1 and port 0 as placeholders. The check then takes the
+    real target from its own settings.
     """
 
     address: str
@@ -24,14 +25,17 @@ class Target:
 
 @frozen(kw_only=True)
 class CheckResult:
-    """The result of one probe.
-
-    Normally the health changes only after several equal results in a row (`rise` and `fall`). A result that
-    `is_certain` changes it at once. `wait_until_stale()` returns when the result may no longer be true, as when a
-    process ends; the core then probes again without waiting for the interval.
-    """
+    """The result of one probe of a health check."""
 
     is_good: bool
     reason: str = ""
     is_certain: bool = False
+    """Whether this one result changes the state of the check at once.
+
+    Normally the state changes only after several equal results in a row, as set by `rise` and `fall`.
+    """
     wait_until_stale: Callable[[], Awaitable[None]] | None = field(default=None, eq=False)
+    """`await wait_until_stale()` returns when this result may no longer be true, as when a checked process ends.
+
+    The core then probes again, without waiting for the rest of the interval.
+    """

@@ -26,11 +26,14 @@ _PAUSE_SECONDS = 0.003
 
 
 async def in_background(work: Callable[[], T], limiter: CapacityLimiter | None = None) -> T:
-    """Return `work()`, computed in a thread. When this is cancelled, the work continues and its result is dropped.
+    """Run `work()` in a thread, and return its result. Use this for computations of more than a few milliseconds.
 
-    Use it for computations of more than a few milliseconds. A node's threads may have real-time priority, and such a
-    thread keeps its CPU until it blocks (sched(7), SCHED_FIFO). The thread therefore pauses often. A lower priority
-    would not work, because on a busy machine the thread would wait for a CPU while it holds the GIL.
+    If the calling task is cancelled, `work` continues in its thread, and its result is dropped.
+
+    kubevip's threads may have real-time priority, and such a thread keeps its CPU until it blocks (sched(7),
+    SCHED_FIFO). In that case `in_background` pauses `work` every few milliseconds, so that the event loop can run.
+    Giving the thread a lower priority would not work: on a busy machine the thread would wait for a CPU while it holds
+    Python's global interpreter lock (GIL), and so block the event loop.
     """
     return await to_thread.run_sync(_run_with_pauses, work, abandon_on_cancel=True, limiter=limiter)
 

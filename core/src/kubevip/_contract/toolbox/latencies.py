@@ -15,7 +15,11 @@ BOUNDS_SECONDS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 
 
 
 class Latencies:
-    """A histogram of constant size. An election shows the histogram of its renewals as "renewals" in its status."""
+    """A histogram of response times, which takes a constant amount of memory.
+
+    For example, an election records how long each renewal of its lease takes, and shows the histogram under the key
+    "renewals" in its status.
+    """
 
     def __init__(self) -> None:
         self._counts = [0] * (len(BOUNDS_SECONDS) + 1)
@@ -27,7 +31,11 @@ class Latencies:
         self._sum_seconds += seconds
 
     def status(self) -> dict[str, object]:
-        """Return JSON: `count` and `sum_seconds` of all answers, and how many came `within_seconds`, by bound."""
+        """Return the histogram as JSON-compatible values.
+
+        `count` is the number of all answers, and `sum_seconds` is their total time. `within_seconds` maps the upper
+        bound of each bucket to the number of answers that took at most that long.
+        """
         return histogram_status(self._counts, self._sum_seconds)
 
 

@@ -20,7 +20,7 @@ T = TypeVar("T")
 
 
 class Latest(Generic[T]):
-    """The latest value, for which readers can wait. Set and read in the event-loop thread only."""
+    """Holds one value, and lets tasks wait until the value changes. Use it only in the event-loop thread."""
 
     def __init__(self, value: T) -> None:
         self._value = value
@@ -33,7 +33,10 @@ class Latest(Generic[T]):
         return self._value
 
     def set(self, value: T) -> None:
-        """Replace the value and wake the readers that wait for it; never blocks. An equal value is a change as well."""
+        """Replace the value, and wake the tasks that wait for it. The call never blocks.
+
+        Setting a value that equals the old value also counts as a change.
+        """
         self._value = value
         for accepted, test in self._waiting.items():
             if test(value):
@@ -42,9 +45,10 @@ class Latest(Generic[T]):
             changed(value)
 
     def follow(self, changed: Callable[[T], None]) -> Callable[[], None]:
-        """Call `changed(value)` for each value that is set from now on; return a function that stops this.
+        """Call `changed(value)` for each value that is set from now on; return a function that stops these calls.
 
-        It costs far less than a task that waits, where there are thousands of cells. `changed` must not block or raise.
+        A callback costs far less than a waiting task, which matters if you watch thousands of `Latest` objects.
+        `changed` must not block or raise.
         """
 
         def stop() -> None:
@@ -54,13 +58,14 @@ class Latest(Generic[T]):
         return stop
 
     async def wait_until(self, test: Callable[[T], bool]) -> T:
-        """Return the value as soon as `test` accepts it.
+        """Wait until `test(value)` is true for the current value, and return that value.
 
-        A checkpoint comes first and nothing is awaited after the accepted test, so the value returned is still the
-        value of the cell when the caller continues. Values that are replaced before the reader runs are not seen.
+        The method first lets other tasks run (an anyio checkpoint), and awaits nothing after the successful test. The
+        returned value is therefore still the current value when the caller continues. If a value is replaced before the
+        waiting task gets to run, the task never sees that value.
 
-        :param test: must not raise, wait, or change anything: the task that sets a value calls it, so that a value that
-            fails the test wakes no task.
+        :param test: must not raise, wait, or change anything, because `set` also calls it, in the task that sets the
+            value. That way, a value that fails the test wakes no task.
         """
         await checkpoint()
         while not test(self._value):
@@ -73,5 +78,9 @@ class Latest(Generic[T]):
         return self._value
 
     async def wait_for_change(self, seen: object) -> T:
-        """Return the value as soon as it is another object than `seen`; at once for a reader that has seen nothing."""
+        """Wait until the value is a different object than `seen`, and return the value.
+
+        Pass the value that you read last as `seen`. If you have not read a value yet, pass an object that cannot be the
+        value, and the method returns at once.
+        """
         return await self.wait_until(lambda value: value is not seen)

@@ -73,7 +73,7 @@ class PersistentMap(Mapping[K, V]):
         return f"PersistentMap({dict(self)!r})"
 
     def with_item(self, key: K, value: V) -> PersistentMap[K, V]:
-        """Return a map in which `key` has `value`; this map itself if it has that very object already."""
+        """Return a map in which `key` has `value`. If `key` already has that very object, return this map itself."""
         branch, leaf = _position(key)
         old = self._branches[branch][leaf]
         entry = old.get(key)
@@ -85,7 +85,7 @@ class PersistentMap(Mapping[K, V]):
         return PersistentMap(self._with_leaf(branch, leaf, new), size, self._next + (entry is None))
 
     def without(self, key: K) -> PersistentMap[K, V]:
-        """Return a map without `key`; this map itself if it lacks the key."""
+        """Return a map without `key`. If this map lacks the key, return this map itself."""
         branch, leaf = _position(key)
         old = self._branches[branch][leaf]
         if key not in old:
@@ -94,7 +94,10 @@ class PersistentMap(Mapping[K, V]):
         return PersistentMap(self._with_leaf(branch, leaf, new), self._size - 1, self._next)
 
     def changed_since(self, before: PersistentMap[K, V]) -> Iterator[K]:
-        """Yield the keys that have another value than in `before`, as an object, or are in one of the two only."""
+        """Yield each key that was added, removed or given another value since the map `before`.
+
+        The method compares values by identity (`is`), not by equality.
+        """
         for mine, others in zip(self._branches, before._branches, strict=True):
             if mine is not others:
                 for leaf, other in zip(mine, others, strict=True):
