@@ -4,9 +4,10 @@ from __future__ import annotations
 
 
 class Backoff:
-    """The pauses between attempts: each twice the one before, up to the longest, until `reset`.
+    """Computes the pauses between retries, by exponential backoff with jitter.
 
-    Each is shortened by up to half at random, so that nodes that failed together do not try again together.
+    The pause starts at `first_seconds`, and doubles after each attempt until it reaches `longest_seconds`. Each pause
+    is shortened by up to half at random, so that nodes that failed together do not try again together.
     """
 
     def __init__(self, first_seconds: float = 1.0, longest_seconds: float = 60.0) -> None:

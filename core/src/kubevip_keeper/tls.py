@@ -38,10 +38,10 @@ def make_tls_context(
     """Return a context that trusts the given CAs. The caller adds its own certificate, if it has one.
 
     A client without `ca_file` and `ca_text` trusts the CAs of the machine. A server requires a client certificate only
-    if it is given CAs. May block.
+    if it is given CAs. This function reads files, so it may block.
 
     :param ca_text: certificates in PEM format.
-    :param verify: False: a client accepts any server.
+    :param verify: whether to verify the peer's certificate. If it is false, a client accepts any server.
     :raises OSError: when the CAs cannot be read, or are no certificates.
     """
     import ssl  # it takes 6 MB, and most commands load this module without needing it

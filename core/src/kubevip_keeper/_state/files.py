@@ -7,10 +7,11 @@ import os
 
 
 def save_file(path: str | os.PathLike[str], content: bytes, *, sync: bool = True) -> None:
-    """Replace a file in one step, readable for this user alone. Blocks.
+    """Replace a file atomically with one that only the current user can read. This function blocks.
 
-    :param sync: return only when content and name are on the disk.
-    :raises OSError: naming a file, also for a full disk; the old file stays.
+    :param sync: whether to wait until the content and the directory entry are on the disk.
+    :raises OSError: if the file cannot be written, for example on a full disk. The error names the file. A failed
+        write leaves the old file as it was.
     """
     path = os.fspath(path)
     new = path + ".new"
