@@ -224,15 +224,19 @@ class SupportsBatches(Protocol):
 
         `led` has each virtual IP with its tenure, which is the period in which this node holds the address.
 
-        If an address would delay the batch, or cannot be assigned, leave its name out of the result. When the other
-        addresses are up, the core calls `raise_all` a second time with that address and the same tenure. The second
-        call may take longer. If the second call leaves the address out too, the core calls `announce`, which assigns
-        the address or reports why it cannot.
+        If an address cannot be assigned, or would take so long that it delays the other addresses, skip the address and
+        leave its name out of the result. The core then tries that address again, in up to two steps:
+        - When the other addresses are up, the core calls `raise_all` a second time, with the skipped address and the
+          same tenure. This second call may take longer than the first.
+        - If the second call skips the address too, the core calls `announce`, which assigns the address or reports why
+          it cannot.
 
         The core may call `silence_all` while `raise_all` is still running.
 
-        The tenure or the preparation of an assigned address may end before the core has entered `announce` for the
-        address. In that case the announcer has to withdraw the address by itself.
+        After `raise_all` has assigned an address, and before the core enters `announce` for that address, two things
+        may happen: the tenure may end, or the core may leave the context of `SupportsPreparation.prepare`. In either
+        case there is no `announce` context that would remove the address, so the announcer has to withdraw the address
+        by itself.
         """
         ...
 
@@ -264,8 +268,9 @@ class SupportsStandby(Protocol):
         If the proxy could not serve the listener on this node, raise `ProxyError`. The core then lowers this node's
         fitness for the group of the virtual IP.
 
-        The core may leave the context at any time, even while the proxy listens. The proxy then has the same duties as
-        when the core leaves the context of `Proxy.serve`.
+        The core may leave the context at any time, even while the proxy listens. The proxy then has to stop listening,
+        and to reset or drain the open connections. As with `Proxy.serve`, leaving the context returns only when no
+        connection is relayed any more.
         """
         ...
 
@@ -296,10 +301,13 @@ class SupportsQuickClose(Protocol):
     def stop_waiting(self) -> None:
         """Make `Standby.close` return at once, instead of waiting until the old connections are reset.
 
-        The core calls `stop_waiting` whenever this node begins to lead the group. The method affects the call of
-        `close` that ends the previous tenure, whether that call is already running or is still to come. The proxy
-        continues to reset the old connections in the background. If no such `close` is running or due, `stop_waiting`
-        does nothing.
+        A node may lose a group and lead it again moments later, while `close` is still resetting the old connections.
+        New clients should not have to wait for those resets, so the core calls `stop_waiting` whenever this node begins
+        to lead the group.
+
+        `stop_waiting` affects only the call of `close` that ends the previous tenure. That call may be running already,
+        or may be still to come. The proxy continues to reset the old connections in the background. If there is no such
+        call, `stop_waiting` does nothing.
         """
         ...
 
@@ -348,9 +356,10 @@ class SupportsSlowStart(Protocol):
 class SupportsRequests(Protocol):
     """A service that answers requests from the control socket, such as those of `kubevip raft add ...`.
 
-    The core sends one request of its own. After `kubevip move`, it sends the verb "look" with the arguments
-    `{"group": NAME}` to each announcer that has this protocol. If the announcer can see which addresses other nodes
-    answer for, it returns a mapping from the name of each virtual IP to whether another node answers for that address.
+    One request comes from the core itself. After `kubevip move`, the core wants to know whether the new holder answers
+    for the group's addresses. It therefore sends the verb "look", with the arguments `{"group": NAME}`, to each
+    announcer that has this protocol. If your announcer can see this on the network, return a mapping from the name of
+    each virtual IP to True (another node answers for the address) or False.
 
     The core logs each request of a client, with the client's user and the arguments. It does not log the verbs "list"
     and "look", because they change nothing.
@@ -368,8 +377,8 @@ class SupportsPlacement(Protocol):
     async def move(self, group: str, to: str) -> None:
         """Move `group` to the node `to`, and return when that node holds the group.
 
-        To refuse the move, raise an `ElectionError`. If the node `to` is known to be unfit for the group, the election
-        refuses the move, because that node would give the group away again.
+        To refuse the move, raise an `ElectionError`. Refuse it if the node `to` is known to be unfit for the group,
+        because an unfit node would give the group away again.
         """
 
 
@@ -377,21 +386,23 @@ class SupportsPlacement(Protocol):
 class SupportsRelief(Protocol):
     """An election that can transfer this node's groups to other nodes before this node withdraws its addresses.
 
-    With this protocol, a graceful stop of kubevip causes almost no outage. The election has already chosen the next
-    holder, and that node is waiting, when this node withdraws an address.
+    With this protocol, a graceful stop of kubevip causes almost no outage. By the time this node withdraws an address,
+    the election has chosen the next holder, and that holder is waiting to take the address over.
 
-    An announcer may have the method `relieve` too, to learn that this node is about to stop. The core calls `relieve`
-    on the announcers first, and then on the elections.
+    An announcer may also implement this protocol. For an announcer, a call of `relieve` is only a notice that this node
+    is about to stop. The core calls `relieve` on the announcers first, and then on the elections.
     """
 
     async def relieve(self) -> None:
         """Transfer all groups of this node to other nodes, and stop competing for groups that another node can hold.
 
         Return when this node holds no group, or when no reachable node can take the remaining groups. The core waits at
-        most 4 s, or one millisecond for each group if that is longer.
+        most 4 s for `relieve` to return. With more than 4,000 groups, the limit is one millisecond for each group
+        instead.
 
-        The calls of `Election.campaign` keep running after `relieve`, until the core cancels them. If this node still
-        holds a group at that time, the core withdraws the group's addresses, and the election releases the lease.
+        The calls of `Election.campaign` keep running after `relieve` has returned, until the core cancels them. If this
+        node still holds a group when the core ends the group's `campaign`, the core withdraws the group's addresses,
+        and the election releases the lease.
         """
 
 
@@ -456,8 +467,9 @@ class SupportsMarks(Protocol):
     def marks(self, group: str) -> Sequence[str]:
         """Return the marks (identifiers) of the nodes that elect a holder for `group`, this node's mark first.
 
-        Either each node has its own mark, or all nodes share one mark. No node of another cluster may have any of these
-        marks. While the election does not know the marks, return an empty sequence.
+        The election may give each node its own mark, or use one mark for all its nodes. In both cases the marks must
+        differ from those of every other cluster, because announcers use the marks to recognize the frames of their own
+        cluster. If the election does not know the marks yet, return an empty sequence.
 
         The event loop calls `marks` for every announcement of an address, so the method must be cheap.
         """
@@ -545,8 +557,9 @@ class Provider(Generic[ConfigT, ServiceT_co]):
     passes_on: Callable[[LoadBalancer], bool] | None = None
     """For a proxy: returns whether the proxy serves the given load balancer without binding its port.
 
-    Direct server return (DSR) is an example. The port then stays free, so the nodes themselves can be the load
-    balancer's backends on the same port.
+    For example, a proxy that uses direct server return (DSR) only forwards packets, and does not bind the load
+    balancer's port. Because that port stays free, a server on the nodes themselves can listen on it and be a backend of
+    the load balancer.
     """
     describe: Callable[[ConfigT, Outlook], Description] | None = None
     """Returns what an instance would do on this machine, for `kubevip check` and `plan`. It must change nothing."""
@@ -583,8 +596,8 @@ class Provider(Generic[ConfigT, ServiceT_co]):
     default: Callable[[Mapping[str, str]], Section | None] | None = None
     """For a source: builds the source's settings from environment variables, for a node without a configuration file.
 
-    The function gets the environment, and returns None if the variables do not configure the source. In that
-    environment, `KUBEVIP_PLUGINS` has the names of the plugins that the user selected, separated by commas.
+    `default` gets the environment variables as a mapping, and returns None if they do not configure the source. In the
+    mapping, `KUBEVIP_PLUGINS` has the names of the plugins that the user selected, separated by commas.
 
     The core calls `default` only if all three conditions are met:
     - The user named no configuration file.
@@ -609,11 +622,12 @@ class Provider(Generic[ConfigT, ServiceT_co]):
     elections and groups that the source always creates. If the source's virtual IPs and load balancers depend on its
     input, the forecast should also have one example virtual IP and one example load balancer.
 
-    If the core finds a problem in the forecast, and the problem has no line number, the core reports the problem at the
-    source's section of the configuration.
+    The core may find a problem in the `Desired` that `foresee` returns. If the problem has no line number of its own,
+    the core reports it at the section of the configuration that configures the source.
 
-    A source may know the name of a virtual IP but learn its address only later, as with DHCP. List such a virtual IP in
-    `Desired.incomplete` of the forecast. kubevip then shows that the virtual IP is waiting for its address.
+    A source may know the name of a virtual IP but learn its address only later, as with DHCP. In the `Desired` that
+    `foresee` returns, list such a virtual IP in the field `incomplete`. kubevip then shows that the virtual IP is
+    waiting for its address.
     """
     problem_kinds: Mapping[str, str] = field(factory=dict[str, str])
     """Maps each kind of problem that an instance can report to an explanation of that kind.

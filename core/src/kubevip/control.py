@@ -130,8 +130,8 @@ def follow(place: Path | str, group: str | None = None) -> Generator[Mapping[str
     """Yield the state of the daemon's groups of virtual IPs after each change, and at least once a second.
 
     Each yielded value maps the names of the groups to their `GroupRow`. The generator blocks the calling thread while
-    it waits. If the daemon is down, or does not answer before this node's lease expires, the generator yields an empty
-    mapping.
+    it waits. It yields an empty mapping in two cases: the daemon is down, or the daemon hangs and has not responded by
+    the time this node's lease expires.
 
     In a yielded row, `is_leading` becomes true when this node leads the group and at least one of the group's addresses
     is up. For a group without addresses, it is enough that this node leads. `is_leading` then stays true until this

@@ -34,9 +34,9 @@ class Permanent:
 class Awaited:
     """A mixin for an error that means that this machine lacks something that may still appear.
 
-    Examples are a missing address, interface, mount or key. If your error class also inherits from `Awaited`, the core
-    retries the operation once a second, without a time limit. The error's message appears in the log and in the status,
-    so the message should name what is missing.
+    For example, an address, an interface, a mounted directory or a certificate file may be missing. If a plugin raises
+    an error that inherits from `Awaited`, the core retries the failed operation once a second, without a time limit.
+    The error's message appears in the log and in the status, so the message should name what is missing.
     """
 
 
@@ -45,8 +45,9 @@ class ConfigError(Permanent, KubevipError):
 
     The attribute `problems` lists all problems that were found, in the order in which they occur in the file.
 
-    If the source could read a part of the configuration despite the problems, the attribute `rest` holds that part.
-    `rest.problems` then includes the problems of this error. The core validates `rest` too, to find further problems.
+    The plugin that read the configuration (the source) may have understood a part of it despite the problems. The
+    attribute `rest` then holds that part as a `Desired`, and `rest.problems` includes the problems of this error. The
+    core validates `rest` too, to find further problems.
     """
 
     def __init__(self, problems: Iterable[Problem], rest: Desired | None = None) -> None:

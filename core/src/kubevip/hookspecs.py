@@ -7,8 +7,8 @@ Every hook except `kubevip_machine` takes no arguments, is called once when kube
 kind, or commands. Two providers of the same kind must have different names, and so must two commands. For a duplicate
 name, kubevip reports an error that names the two Python distributions.
 
-A plugin is a module that is named by an entry point in the group `kubevip`. That module imports only kubevip, the
-standard library and the plugin's own configuration class.
+A plugin is a Python module that its package registers as an entry point, in the entry point group `kubevip`. At import
+time, that module may import only kubevip, the standard library and the plugin's own configuration class.
 """
 
 from __future__ import annotations

@@ -37,8 +37,10 @@ def make_tls_context(
 ) -> ssl.SSLContext:
     """Return a context that trusts the given CAs. The caller adds its own certificate, if it has one.
 
-    A client without `ca_file` and `ca_text` trusts the CAs of the machine. A server requires a client certificate only
-    if it is given CAs. This function reads files, so it may block.
+    The context is for a TLS client unless `is_server` is true. If you pass neither `ca_file` nor `ca_text`, a client
+    context trusts the CAs of the machine, and a server context asks for no client certificate. If you pass CAs for a
+    server context, it requires a client certificate, unless `verify` is false. This function reads files, so it may
+    block.
 
     :param ca_text: certificates in PEM format.
     :param verify: whether to verify the peer's certificate. If it is false, a client accepts any server.

@@ -59,8 +59,9 @@ class Answer:
 class Survey:
     """The result of `survey`: a configuration, what its services would do, and all its problems in file order.
 
-    `node` is the name of the node for which the services were described, and `is_here` says whether this machine is
-    that node. If this machine is none of the configured members, `node` is the first member and `is_here` is false.
+    The survey describes the services as they would run on one node, and `node` is the name of that node. Normally that
+    node is this machine, and `is_here` is true. If this machine is none of the configured members, `node` is the first
+    member and `is_here` is false.
     """
 
     file: str
@@ -80,8 +81,8 @@ class Survey:
     awaited: Mapping[str, Sequence[VirtualIP]] = field(factory=dict[str, "Sequence[VirtualIP]"])
     """The virtual IPs whose addresses a source has yet to learn, for example by DHCP, listed by the source's name.
 
-    The `address` of such a virtual IP is a placeholder. These virtual IPs are missing from `resolved.vips`, but
-    `resolved` does contain their groups and load balancers.
+    The `address` of each virtual IP in `awaited` is only a placeholder. The field `resolved` leaves these virtual IPs
+    out of `resolved.vips`, but does contain their groups and load balancers.
     """
 
     def list_files(self) -> Iterator[ConfiguredFile]:

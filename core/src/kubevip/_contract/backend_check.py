@@ -39,8 +39,8 @@ class CheckStep:
     """
 
     send: Secret | None = field(default=None, repr=False)  # it may hold a password
-    """Text to send to the backend, at most 4 KiB. If a step sends nothing, its `expect` is compared with the response
-    that the previous step received.
+    """Text to send to the backend, at most 4 KiB. A step that sends nothing asks for no new response. It looks for its
+    `expect` in the same response as the previous step, including any data that arrives later.
     """
     send_hex: Secret | None = field(default=None, repr=False)
     """Bytes to send instead of `send`, as pairs of hexadecimal digits such as `"00 0a ff"`."""

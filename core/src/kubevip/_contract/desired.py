@@ -66,9 +66,10 @@ class Instance:
     is_private: bool = False
     """Whether a source has added the instance only for the source's own groups and virtual IPs.
 
-    The core never chooses a private instance as the election of a group that names no election. If an earlier instance
-    of the same kind claims the same resource as the private instance (see `Provider.claims`), the core uses the earlier
-    instance instead of the private one.
+    If a group names no election, the core never chooses a private instance as that group's election.
+
+    A private instance may claim a resource (see `Provider.claims`) that another instance of the same kind has already
+    claimed. The core then reports no conflict, and uses that other instance instead of the private one.
     """
 
 
@@ -95,8 +96,8 @@ class Placement:
 class NodeCheck:
     """A periodic health check that a node must pass to be fit to hold a group of virtual IPs.
 
-    The result of the first probe after a start takes effect at once. After that, `fall` and `rise` say how many probes
-    it takes to change the state of the check.
+    When the check starts, its first probe alone decides whether the node passes. After that, the node becomes unfit
+    when `fall` probes in a row have failed, and fit again when `rise` probes in a row have passed.
     """
 
     check: str
@@ -137,8 +138,8 @@ class Group:
     is_second_choice: bool = False
     """If true, the election prefers other nodes, because the core lowers this node's fitness for the group.
 
-    Fitness is the number by which elections compare nodes, and they count all values from 50 on as equal. The core
-    halves this node's fitness on that scale, so a healthy node has 25.
+    Fitness is the number from 0 to 100 by which elections compare nodes. Elections treat every value above 50 as 50.
+    The core therefore first limits this node's fitness to 50 and then halves it, so that a healthy node has 25.
     """
     is_last_choice: bool = False
     """If true, this node leaves the group to any other node that can serve at least some of the group's clients."""
@@ -214,8 +215,8 @@ class Backend:
     host: str | None = None
     """The host name from which a proxy got `address`.
 
-    When a proxy resolves a backend's host name, it makes one `Backend` for each IP address of the name, and sets `host`
-    in each of them.
+    When a proxy resolves a backend's host name, it makes one `Backend` for each IP address of that name. In each of
+    these objects, `address` is the IP address and `host` is the original host name.
     """
     is_checked: bool = True
     """If false, the health check skips the backend, and a connection that the backend refuses is not reported."""
@@ -292,8 +293,9 @@ class Desired:
     When one part changes, a source should publish the very same Python objects as before for all other parts. The core
     then processes only the changed part.
 
-    If two items have the same name or address by mistake, an item outside all parts takes precedence. Between two
-    parts, the part whose name sorts first takes precedence.
+    Two items, such as two virtual IPs, may have the same name or address by mistake. If one of them is not in any entry
+    of `parts`, that item takes precedence. If the two items are in different parts, the item of the part whose name
+    sorts first takes precedence.
     """
     backends: Mapping[str, tuple[Backend, ...]] = field(factory=dict[str, tuple[Backend, ...]])
     """The backends that this source supplies to load balancers of the configuration file, by load balancer name.
@@ -315,8 +317,8 @@ class Desired:
     problems: tuple[Problem, ...] = field(default=(), eq=False)
     """The problems that the source found in its text.
 
-    If any of the problems is an error, the core refuses the whole configuration. The source should still pass the
-    `Desired` to the core, so that the core can look for further problems.
+    If `problems` contains an error, and not only warnings, the core refuses the whole configuration. Even then the
+    source should pass the `Desired` to the core, because the core can find further problems in it.
     """
     incomplete: frozenset[tuple[str, str]] = field(default=frozenset(), eq=False)
     """The items that have an error or lack a value, each as a pair such as `("virtual IP", name)`.

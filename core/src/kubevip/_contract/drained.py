@@ -65,8 +65,9 @@ class DrainedBackends:
 
         :param stored: the text that is currently in the store. It is "" if the store has no text, and None while the
             content of the store is not known.
-        :param write: a function that replaces the text in the store. The function needs no lock, because a node whose
-            counts were overwritten writes them again.
+        :param write: a function that replaces the text in the store. The function needs no lock against other nodes: if
+            one node overwrites the changes of another, `keep_in` on that other node notices the loss and writes the
+            changes again.
         """
         self.is_shared = True
         changed = Event()

@@ -29,8 +29,9 @@ class Leading:
     term: int
     """A number that identifies one unbroken period in which this node leads the group (a tenure).
 
-    Within one process, the election never uses the same term twice for a group. A report with the current term only
-    changes the time at which the tenure ends. A report with another term ends the current tenure and begins a new one.
+    Within one process, the election never uses the same term for two tenures of a group. To renew the lease, the
+    election reports `Leading` again with the current term, which only changes the time at which the tenure ends. If it
+    reports `Leading` with another term, the core ends the current tenure and begins a new one.
     """
     valid_until: float
     """The time until which this node leads, on the clock of `anyio.current_time()`. No other node takes over sooner."""
@@ -38,8 +39,9 @@ class Leading:
     lease: Lease | None = field(default=None, eq=False)
     """A `Lease` object that several groups share, for an election that renews all these groups at once.
 
-    If `Candidacy.shares_lease` is true, such an election puts the same `Lease` into its report for each of the groups.
-    Afterwards it renews only that one object, however many groups there are.
+    An election may use this field if `Candidacy.shares_lease` is true. The election then puts the same `Lease` object
+    into the `Leading` report of each group that shares the lease. Afterwards one call of `Lease.renew` renews all these
+    groups, however many there are.
     """
     needs_probes: bool = False
     """Whether the election cannot rule out that another node still holds the group.
@@ -50,17 +52,19 @@ class Leading:
     vacant_until: float = field(default=-math.inf, eq=False)
     """The time until which announcers may skip the probes that `needs_probes` asks for.
 
-    The election sets `vacant_until` if it knows two things: the previous holder had all addresses of the group and has
-    silenced them, and no other node can take the addresses before this time. An announcer may skip the probes only for
-    an address that it has heard the previous holder announce. The core reads `vacant_until` only from the first report
-    of a term.
+    The election sets `vacant_until` only if it knows both of these facts:
+    - The previous holder had all addresses of the group, and has stopped answering for them.
+    - No other node can take the addresses before the time `vacant_until`.
+
+    Even then, an announcer may skip the probes for an address only if it has heard the previous holder announce that
+    address. The core reads `vacant_until` only from the first `Leading` report of a term.
     """
     rank: int | None = field(default=None, eq=False)
     """How strongly routers should prefer this node, for announcers that advertise routes.
 
-    Routers prefer the holder with the higher rank, so the election must give each new holder of a group a higher rank
-    than the previous holder had. Rank 0 makes this node the last resort, and None means that the election has no ranks.
-    The rank may change within a term.
+    If two nodes advertise a route to the same virtual IP, for example by BGP, routers prefer the node with the higher
+    rank. The election must therefore give each new holder of a group a higher rank than the previous holder had. Rank 0
+    makes this node the last resort, and None means that the election has no ranks. The rank may change within a term.
     """
     is_draining: bool = field(default=False, eq=False)
     """Whether this node should stop attracting clients, while its addresses still answer.
@@ -78,9 +82,10 @@ class Following:
     valid_until: float = field(default=-math.inf, eq=False)
     """After an orderly transfer of the group: the time until which no other node can lead.
 
-    The time is on the clock of `anyio.current_time()`. If the election sets it, the core starts at once to withdraw the
-    group's addresses, and the addresses may answer until they are withdrawn. If the election does not set it, the core
-    first silences all addresses of the group, and withdraws them afterwards.
+    The time is on the clock of `anyio.current_time()`. `valid_until` decides how the core gives up the addresses:
+    - If the election sets `valid_until`, no other node can answer for the addresses yet. The core starts at once to
+      withdraw them, but each address may keep answering until it is withdrawn.
+    - Otherwise the core first stops all addresses of the group from answering, and withdraws them afterwards.
     """
     cause: Cause | None = field(default=None, eq=False)
     """Why the node `leader` got the group. Only an election that knows the cause on every node sets this field."""
@@ -119,11 +124,12 @@ class Candidacy:
     soonest_takeover: Callable[[], float] = lambda: 0.0
     """`soonest_takeover()` returns the seconds that this node's addresses need to stop answering if kubevip hangs.
 
-    The election must let at least that time pass between this node's last request to renew the lease and a failover to
-    another node. An election that cannot guarantee the delay says so in its status.
+    After this node's last request to renew the lease, the election must wait at least `soonest_takeover()` seconds
+    before it lets another node take over. An election that cannot guarantee this delay says so in its status.
 
-    The result of `soonest_takeover()` may change during the candidacy. It is 0 if the addresses have a fence, which is
-    a set of firewall rules that silences them when the lease expires.
+    The result of `soonest_takeover()` may change during the candidacy. It is 0 if the addresses have a fence, because
+    no further wait is needed then. A fence is a set of firewall rules by which the kernel itself silences the addresses
+    when the lease expires.
     """
     shares_lease: bool = False
     """Whether the core reads `Leading.lease`. If not, the election has to renew each group with a call of `report`."""
@@ -138,8 +144,8 @@ class Candidacy:
     weights: Latest[int] = field(factory=lambda: Latest(0))
     """The amount that weighted health checks currently add to this node's priority, for an election with priorities.
 
-    The amount is a sum of `NodeCheck.weight` values: the positive weights of the checks that pass, and the negative
-    weights of the checks that fail.
+    To compute `weights`, the core adds up the `NodeCheck.weight` values of the group's checks. A positive weight counts
+    while its check passes, and a negative weight counts while its check fails.
     """
     may_lead: Callable[[], bool] = lambda: True
     """`may_lead()` returns False while this node must not hold the group; see `Group.withdraws_when_unfit`.

@@ -21,9 +21,10 @@ if TYPE_CHECKING:
 class Level(enum.IntEnum):
     """The level of health of a component, such as an address or a listener.
 
-    The number of a level is the highest fitness that the node can have while a component is at that level. Fitness is
-    the number by which elections choose the holder of a group. There is one exception: if an address has `FAILED` while
-    other addresses of its group work, the node's fitness drops, but not to 0.
+    Each level has a number, which limits the node's fitness: while a component is `DEGRADED`, for example, the fitness
+    is at most 50. Fitness is the number by which elections choose the holder of a group. There is one exception: if one
+    address is at the level `FAILED` while other addresses of its group work, the node's fitness drops to 50 or less,
+    but not to 0.
     """
 
     FAILED = 0
@@ -48,8 +49,8 @@ class Health:
     settle_seconds: float = 0.0
     """How much later than this node the other nodes may notice the same fault.
 
-    The holder of a group lowers its fitness only after this delay, so that a fault that affects all nodes does not move
-    the group.
+    The holder of a group waits for `settle_seconds` before it lowers its fitness. If the fault affects all nodes, the
+    other nodes have lowered their own fitness by then, so the group does not move to a node that has the same fault.
     """
 
 
@@ -124,15 +125,16 @@ class ListenerHealth:
     is_broken: bool = False
     """Whether the cause of `problem` is on this node, such as workers that keep crashing.
 
-    Another node would then do better, so the core marks this node as unfit. If the listener is on a virtual IP, the
-    node is unfit for the group of that address. Otherwise the node is unfit for all groups. A proxy also reports
-    `is_broken` for a listener that is on standby and does not listen yet.
+    If `is_broken` is true, the core marks this node as unfit, because another node would serve the clients better. If
+    the listener is on a virtual IP, the node is unfit for the group of that address. Otherwise the node is unfit for
+    all groups. A proxy also reports `is_broken` for a listener that is on standby and does not listen yet.
     """
     is_unusable: bool = False
     """Whether the listener refuses every client, for example because all its backends are down.
 
     `is_unusable` lowers this node's fitness, which elections compare between the nodes. Set it only for a fault that
-    the other nodes can detect in their own listeners before they take over.
+    the other nodes can detect in their own listeners while they are on standby. Otherwise a node with the same fault
+    would look healthier than this node, and the group would move for nothing.
     """
     requests: RequestCounts | None = None
     """The answered HTTP requests, including those that the proxy answered itself; None if it does not read HTTP."""

@@ -17,8 +17,9 @@ if TYPE_CHECKING:
 class Notes:
     """Short records, grouped by topic, that a plugin passes to the nodes that could take over from this node.
 
-    An election copies the records to those nodes. A node's copy may arrive late, be out of date or be missing. The copy
-    remains after the node that wrote the records has stopped. Use `Notes` only in the event-loop thread.
+    An election plugin copies this node's records to the other nodes. On another node, the records may arrive late, be
+    out of date or be missing. The other nodes keep their copies after the node that wrote the records has stopped. Use
+    `Notes` only in the event-loop thread.
     """
 
     MOST_RECORDS = 50_000

@@ -70,9 +70,11 @@ class Problem:
 class Places:
     """Says where one object of the configuration was written, and where each value inside the object was written.
 
-    The methods take the path of keys and list indices that leads from the object to a value. `inner` may have the
-    places of a whole file, so that all objects of the file can share one mapping. In that case `base` is the object's
-    path in the file.
+    The methods take a `path`: the keys and list indices that lead from the object to one of its values. The field
+    `inner` maps such paths to their places.
+
+    All objects of one file may share a single `inner` mapping, whose paths then start at the top of the file. In that
+    case `base` is the path from the top of the file to this object.
     """
 
     root: Place = Place(file="(built in)")
@@ -82,8 +84,9 @@ class Places:
     def at(self, *path: str | int) -> Place:
         """Return the place of the value at `path`.
 
-        If the user did not write that value, the result has the file and line of the nearest enclosing value. In both
-        cases, the result has the full path to the value that you asked for.
+        If the user did not write a value at `path`, the result has the file and line of the nearest enclosing value.
+        The `Place.path` of the result is always the full path to the value that you asked for, even if that value is
+        missing.
         """
         full = self.root.path + path
         known = path

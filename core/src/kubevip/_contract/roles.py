@@ -84,8 +84,8 @@ The core warns if all certificates in the file have expired or expire soon.
 ServerCertificateFile = Annotated[Path, Role.SERVER_CERTIFICATE]
 """The type for a configuration key that names a PEM file with a server's certificate chain.
 
-The key may also name a directory of `*.pem` and `*.crt` files. The core warns about problems with the certificates,
-such as a certificate that expires soon.
+Instead of one file, the user may name a directory of `*.pem` and `*.crt` files. The core warns about problems with the
+certificates, such as a certificate that expires soon.
 """
 
 ClientCertificateFile = Annotated[Path, Role.CLIENT_CERTIFICATE]

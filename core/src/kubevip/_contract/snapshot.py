@@ -157,7 +157,8 @@ class Snapshot:
     def vips_since(self, before: Snapshot) -> dict[str, VipStatus | None]:
         """Return the status of each virtual IP that has changed since the snapshot `before`, by name.
 
-        The value is None for a virtual IP that was removed. Unlike `vips`, this method does not fill in `holder`. If
-        one snapshot was derived from the other, the cost depends only on the number of differences.
+        In the result, a virtual IP that was removed maps to None. Unlike the property `vips`, this method does not fill
+        in `VipStatus.holder`. If this snapshot was derived from `before`, or the reverse, the time that the call takes
+        depends only on the number of differences, and not on the number of virtual IPs.
         """
         return {name: self._vips.get(name) for name in self._vips.changed_since(before._vips)}

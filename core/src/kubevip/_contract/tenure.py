@@ -101,9 +101,9 @@ class Lease:
     def renew(self, valid_until: float) -> bool:
         """Set a new expiry time, and call the callbacks of `follow`; return False if the lease has already expired.
 
-        An expired lease cannot be renewed, because work that depends on the lease may have stopped and would not start
-        again. The election must then create a new `Lease`, and report a new `Leading.term` for each group that used the
-        expired lease.
+        An expired lease cannot be renewed, because the work that depends on it may already have stopped, and a renewal
+        would not restart that work. If `renew` returns False, the election must create a new `Lease`, and report a new
+        `Leading.term` for each group that used the expired lease.
         """
         now = current_time()
         if self._valid_until <= now:
@@ -252,8 +252,8 @@ class Tenure:
     def valid_until(self) -> float:
         """When the tenure ends unless it is renewed, on the clock of `anyio.current_time()`. Any thread may read it.
 
-        After this node has stopped leading, `valid_until` is the deadline for withdrawing the addresses. It is minus
-        infinity if there is no time left for that.
+        After this node has stopped leading, `valid_until` is the time by which the group's addresses must have stopped
+        answering. It is minus infinity if they must stop at once.
         """
         return min(self._ends_at, self._lease.valid_until)
 

@@ -56,8 +56,8 @@ class Outlook:
     def severity_of(self, error: Exception) -> Severity:
         """Return the severity to report if reading a file that the configuration names has failed with `error`.
 
-        The severity is normally an error. It is only a warning in two cases, in which the daemon might still be able to
-        read the file:
+        For a file that cannot be read, the result is normally `Severity.ERROR`. It is `Severity.WARNING` in the
+        following two cases, because the daemon might still be able to read the file:
         - A command was denied permission to read the file. The daemon may have more permissions.
         - A command runs on a machine that is not a node.
         """
@@ -67,8 +67,8 @@ class Outlook:
     def try_file(self, key: str, path: FilePath | None, read: Callable[[FilePath], object]) -> tuple[Problem, ...]:
         """Test whether a file can be read, by calling `read(path)`; return a `Problem` if that call fails.
 
-        `key` is the key in the provider's section that names the file, and the problem is reported at that key. If
-        `path` is None or the call succeeds, the result is empty.
+        `key` is the configuration key, in the provider's own section, whose value is `path`. The returned `Problem`
+        points to that key. If `path` is None or `read(path)` succeeds, the result is an empty tuple.
         """
         try:
             if path is not None:

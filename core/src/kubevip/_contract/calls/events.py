@@ -29,9 +29,16 @@ class Event:
     - `fitness`: this node's fitness for a group has changed, for any cause. The keys are `group`, `fitness` (0 to 100),
       `reason` and `is_drained`.
 
-    The core also sends the events that make up the node's history: `failover`, `move` (a planned move), `unheld`,
-    `member`, `configuration`, `command` and `daemon`. Their `fields` have the keys of `kubevip.status.HistoryRow`. If
-    several groups move together, the core sends one event for all of them.
+    The core also sends the following events, which `kubevip history` shows. Their `fields` have the keys of
+    `kubevip.status.HistoryRow`.
+    - `failover` and `move`: a group has a new holder; a `move` was planned. If several groups move together, the core
+      sends one event for all of them.
+    - `unheld`: this node has lost a group without handing it over, or a group has had no holder for a while, or such a
+      group has a holder again.
+    - `member`: a member of the cluster was added or removed, has stopped responding, or responds again.
+    - `configuration`: the node has applied or rejected a changed configuration.
+    - `command`: someone has run a command that changes something.
+    - `daemon`: kubevip starts, stops, or has noticed that it was frozen.
     """
 
     name: str

@@ -35,14 +35,15 @@ class Feed:
     known: str = ""
     """The `Desired.text_digest` of the configuration that the core already has from this source.
 
-    The core got that configuration from `SupportsLoad.load`, or from the source before the source was restarted. If the
-    first text that the source reads has the same digest, the source need not publish the text again. `known` is "" if
-    the core has no such configuration, and also after the user has asked for a reload.
+    The core may already have a configuration from this source when `run` starts: from `SupportsLoad.load`, or from a
+    run before the source was restarted. If the digest of the first text that the source reads equals `known`, the
+    source need not publish that text. `known` is "" if the core has no configuration from this source, and also after
+    the user has asked for a reload.
     """
     judge: Callable[[Desired], tuple[Problem, ...]] = lambda desired: ()
     """`judge(desired)` validates a configuration, and returns the errors for which `kubevip check` would refuse it.
 
-    Use `judge` for input that should be accepted or refused as a whole, such as a file that a person edits. If there
-    are errors, call `reject` instead of `publish`, so that one mistake does not remove running virtual IPs or load
-    balancers. Any thread may call `judge`.
+    Call `judge` before `publish` if the input should be accepted or refused as a whole, such as a file that a person
+    edits. If `judge` returns errors, pass them to `reject` and do not publish, so that one mistake does not remove
+    running virtual IPs or load balancers. Any thread may call `judge`.
     """

@@ -87,16 +87,19 @@ class Host:
     urgent: Callable[[int], AbstractAsyncContextManager[bool]] = _never_urgent
     """`urgent(priority)` returns a context manager inside which this process has real-time priority.
 
-    It is meant for elections whose timeouts are measured in milliseconds. `priority` is a SCHED_FIFO priority from 1 to
-    99. The context manager yields whether the machine permits real-time scheduling. Child processes do not inherit the
-    priority. If the process works for 500 ms without a pause, it returns to normal scheduling for a while.
+    Real-time priority is meant for elections whose timeouts are measured in milliseconds. `priority` is a SCHED_FIFO
+    priority from 1 to 99. The context manager yields True if the machine permits real-time scheduling, and False
+    otherwise. Child processes do not inherit the priority. If this process works for 500 ms without a pause, it returns
+    to normal scheduling for up to 2 s, so that it does not starve other programs.
     """
     keep_open: Callable[[int], Callable[[], None]] = lambda descriptor: lambda: None
     """`keep_open(descriptor)` makes the keeper, kubevip's parent process, hold a copy of a file descriptor.
 
-    Use `keep_open` for a descriptor that the kernel is slow to release, such as a raw socket. Without the copy, such a
-    descriptor delays the exit of a crashed process, and the keeper tells no peer to take over until that exit is
-    complete. The keeper holds the copy until it has run the cleanup actions (see `Will`).
+    Use `keep_open` for a descriptor that the kernel is slow to release, such as a raw socket. If this process crashes,
+    releasing such a descriptor delays the exit of the process. That delays the failover too, because the keeper tells
+    the peers to take over only when the exit is complete. If the keeper holds a copy of the descriptor, the kernel does
+    not have to release it during the exit. The keeper closes its copy after it has run the cleanup actions (see
+    `Will`).
 
     `keep_open` returns a function that releases the keeper's copy. Call that function before you close the descriptor.
     """

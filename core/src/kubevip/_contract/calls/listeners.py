@@ -66,16 +66,20 @@ class Serving(Protocol):
     def set_drain(self, seconds: float) -> None:
         """Set how long open connections may continue after the listener has stopped listening.
 
-        With 0, the proxy resets the connections at once. Until the core calls `set_drain`, the time is 0 for a listener
-        on a virtual IP, and `Listener.drain_seconds` for any other listener.
+        If `seconds` is 0, the proxy resets the open connections as soon as it stops listening. Until the core first
+        calls `set_drain`, the proxy uses a default: 0 for a listener on a virtual IP, and `Listener.drain_seconds` for
+        any other listener.
         """
 
 
 class Standby(Serving, Protocol):
     """The handle for a listener on a virtual IP that is ready to listen as soon as this node takes the address over.
 
-    While a `Standby` listens, it has the same duties as `Proxy.serve`, and calls of `set_drain` and `set_backends`
-    apply at once. If the core calls those two methods earlier, the values apply when the `Standby` begins to listen.
+    Between `listen` and `close`, a `Standby` serves clients like a listener that `Proxy.serve` has opened. It must
+    follow the rules that `Proxy.serve` lists for opening and closing the socket.
+
+    The core may call `set_drain` and `set_backends` at any time. While the `Standby` listens, the new values apply at
+    once. While it does not listen, it stores the values, and applies them when the core calls `listen`.
     """
 
     def listen(self, tenure: Tenure) -> None:

@@ -30,10 +30,12 @@ async def in_background(work: Callable[[], T], limiter: CapacityLimiter | None =
 
     If the calling task is cancelled, `work` continues in its thread, and its result is dropped.
 
-    kubevip's threads may have real-time priority, and such a thread keeps its CPU until it blocks (sched(7),
-    SCHED_FIFO). In that case `in_background` pauses `work` every few milliseconds, so that the event loop can run.
-    Giving the thread a lower priority would not work: on a busy machine the thread would wait for a CPU while it holds
-    Python's global interpreter lock (GIL), and so block the event loop.
+    kubevip may run with real-time priority. A real-time thread keeps its CPU until it blocks (sched(7), SCHED_FIFO), so
+    a long computation could keep the event loop from running. While kubevip has real-time priority, `in_background`
+    therefore pauses `work` every few milliseconds.
+
+    Giving the thread of `work` a lower priority would not solve the problem. On a busy machine that thread would wait
+    for a CPU while it holds Python's global interpreter lock (GIL), and so block the event loop.
     """
     return await to_thread.run_sync(_run_with_pauses, work, abandon_on_cancel=True, limiter=limiter)
 

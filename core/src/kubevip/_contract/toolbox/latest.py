@@ -60,12 +60,13 @@ class Latest(Generic[T]):
     async def wait_until(self, test: Callable[[T], bool]) -> T:
         """Wait until `test(value)` is true for the current value, and return that value.
 
-        The method first lets other tasks run (an anyio checkpoint), and awaits nothing after the successful test. The
-        returned value is therefore still the current value when the caller continues. If a value is replaced before the
-        waiting task gets to run, the task never sees that value.
+        The method first lets other tasks run (an anyio checkpoint). Once `test` has returned True, the method returns
+        without awaiting anything, so the returned value is still the current value when the caller continues. If a
+        value is replaced before the waiting task gets to run, the task never sees that value.
 
-        :param test: must not raise, wait, or change anything, because `set` also calls it, in the task that sets the
-            value. That way, a value that fails the test wakes no task.
+        :param test: a function that must not raise, wait, or change anything, because it also runs in the task that
+            calls `set`. `set` tests each new value itself, so that it wakes the waiting task only for a value that
+            passes.
         """
         await checkpoint()
         while not test(self._value):
@@ -80,7 +81,7 @@ class Latest(Generic[T]):
     async def wait_for_change(self, seen: object) -> T:
         """Wait until the value is a different object than `seen`, and return the value.
 
-        Pass the value that you read last as `seen`. If you have not read a value yet, pass an object that cannot be the
-        value, and the method returns at once.
+        Pass the value that you read last as `seen`. If you have not read a value yet, pass a new `object()`. The method
+        then returns the current value at once.
         """
         return await self.wait_until(lambda value: value is not seen)

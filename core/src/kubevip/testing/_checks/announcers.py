@@ -165,8 +165,9 @@ async def check_announcer(
         time that is longer than the interval between your announcer's frames.
     :param repair_within_seconds: how long the announcer may take to restore a removed address, or to refuse the virtual
         IP `impossible`.
-    :param cuts: the number of rounds in which the check cancels the announcer while it is assigning the address. Each
-        round cancels the announcer twice, at later moments than the round before.
+    :param cuts: the number of rounds that test a cancellation while the announcer is assigning the address. In each
+        round, the check starts and cancels the announcer twice: once after a number of event-loop iterations, and once
+        after a delay. The number and the delay grow from round to round.
     :raises AssertionError: if the announcer breaks a rule of `kubevip.abc.Announcer`; the message names the rule.
     """
     with plain_failures():

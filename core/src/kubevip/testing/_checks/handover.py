@@ -189,12 +189,13 @@ async def check_handover(
 
     When the check pauses `campaign`, all other tasks of your election keep running. If your election renews its lease
     in a separate task, the pause therefore does not interrupt the renewals. For such an election, provide
-    `store.cut_off`, which is then the only test of interrupted renewals.
+    `store.cut_off`, because otherwise the check never tests what happens when the leader cannot renew its lease.
 
     :param makes: one function for each node. Each function returns a context manager, which opens that node's election.
         All nodes run in the test's process, so they share one clock.
-    :param store: your functions that disturb the election's server. To be able to disconnect one node, let each node
-        connect to the server through its own `relay`.
+    :param store: a `Store` with your functions that disconnect a node from the election's server (such as etcd), and
+        that restart the server. To be able to disconnect one node, let each node connect to the server through its own
+        TCP forwarder, which `kubevip.testing.relay` provides.
     :param lead_within_seconds: how long the group may be without a leader after the previous leader's lease has ended.
     :param longest_lease_seconds: the longest lease that the election may report. The check fails if a reported
         `valid_until` is further in the future than this time.

@@ -48,9 +48,9 @@ def check_plugin(module: ModuleType) -> Plugin:
     The check loads the module's hooks, which must yield at least one provider or command. It runs `check_provider` on
     each provider.
 
-    The check also imports the module in a separate Python process, to see which other modules that import loads. The
-    entry module must not load third-party libraries, or large parts of the standard library such as `asyncio` and
-    `ssl`. Import those inside the function that opens your service.
+    The check also imports the entry module in a separate Python process, and looks at which other modules are loaded as
+    a result. The entry module must not load third-party libraries, or large parts of the standard library such as
+    `asyncio` and `ssl`. Import those inside the function that opens your service.
 
     This function returns the loaded plugin, with its providers and commands.
 
