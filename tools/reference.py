@@ -220,9 +220,11 @@ def extras_page() -> Iterator[str]:
     """Yield the paragraphs of the page that lists the extras."""
     yield "# Extras"
     yield (
-        "Each feature of kubevip is an *extra*, which you name when you install kubevip from wheels, as in\n"
-        "`dist/install DIRECTORY raft,arp,tcp`. Without extras, kubevip reads a configuration and has the election\n"
-        "`single`. If a configuration needs an extra that is missing, the error names that extra."
+        "An *extra* is an optional feature of kubevip. When you\n"
+        "[install kubevip from wheels](../how-to/install/wheels.md), you list the extras that you want, as in\n"
+        "`dist/install DIRECTORY raft,arp,tcp`. Without any extra, kubevip can read a configuration, but its only\n"
+        "election is `single`, in which one node always holds the virtual IPs. If a configuration needs an extra that\n"
+        "is not installed, the error names that extra."
     )
     yield "The extra `all` lacks only `envoy` and `listen`. `listen` needs scapy, which is [under the GPL](licence.md)."
     rows = list[tuple[str, str, str]]()
@@ -307,8 +309,9 @@ def metrics_page() -> Iterator[str]:
     head = ("metric", "type", "labels", "meaning")
     yield "# Metrics"
     yield (
-        "The extra `metrics` serves these to Prometheus. [Monitoring](../how-to/operate/monitoring.md) says how\n"
-        "to enable it. It also serves the usual `process_` metrics of the control process, which are not listed here."
+        "This page lists the metrics that kubevip exports to Prometheus. They need the extra `metrics`, and\n"
+        "[Monitoring](../how-to/operate/monitoring.md) says how to enable them. kubevip also exports the usual\n"
+        "`process_` metrics for its control process, which are not listed here."
     )
     yield table(head, sorted(row for row in rows if row[0].startswith("`kubevip_")))
     yield "With `kubeVipNames` also these, which dashboards of kube-vip read:"

@@ -38,8 +38,9 @@ class LeaseConfig(ApiOptions):
     All nodes that name the same Lease take part. By default the node that holds the Lease holds every group of this
     election.
 
-    If the holder is lost, another node takes over after at most `leaseDuration` plus `retryPeriod`. If kubevip on the
-    holder is stopped, another node takes over at once.
+    If the holder fails without releasing the Lease, for example because it loses power, another node takes over after
+    at most `leaseDuration` plus `retryPeriod`. If you stop kubevip on the holder normally, another node takes over at
+    once.
     """
 
     lease: str = field(default=DEFAULT_LEASE, converter=moved_with_pod, validator=_check_lease)

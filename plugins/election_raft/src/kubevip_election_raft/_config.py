@@ -102,8 +102,9 @@ class RaftConfig:
     A node holds a virtual IP only while a quorum, a majority of the voting members, supports it. This prevents a split
     brain.
 
-    Say in one of three ways who belongs to the cluster: list the `members`, let the machines `join` at a virtual IP, or
-    name a `groupFile`. Use the same settings on all machines, except for `first`, `address` and `standFirst`.
+    Set one of three keys to define which machines belong to the cluster. `members` lists the machines. `join` names a
+    virtual IP at which new machines ask to be admitted. `groupFile` names a file in which another program lists the
+    machines. Use the same settings on all machines, except for `first`, `address` and `standFirst`.
     """
 
     members: tuple[MemberConfig, ...] = ()

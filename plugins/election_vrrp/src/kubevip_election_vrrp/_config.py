@@ -91,8 +91,9 @@ class VrrpConfig:
 
     VRRP has no quorum, so a network partition can cause a split brain, in which two nodes hold the same address.
 
-    An example is `vrrp: {id: 51, members: [{name: lb1, priority: 150}, {name: lb2}]}`. One ID elects the holder of one
-    group. For several groups or network segments, use `routers`.
+    A configuration for two machines is `vrrp: {id: 51, members: [{name: lb1, priority: 150}, {name: lb2}]}`. The key
+    `id` is the VRRP router ID, and each group of virtual IPs needs its own ID. For several groups or network segments,
+    list the IDs under `routers` instead.
 
     An edit of priorities or weights takes effect without downtime, and an edit of `startupDelay` takes effect at the
     next start. Any other edit restarts the election.

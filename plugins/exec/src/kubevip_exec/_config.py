@@ -79,9 +79,9 @@ class CheckConfig:
 class HookConfig:
     """The observer `exec` runs hooks: commands that start when the state of a group changes on this node.
 
-    Set at least one command. Each command is a list of the program and its arguments, such as
-    `[systemctl, start, dnsmasq]`, and no shell reads the command. The commands run one at a time, in the order of the
-    events. A failover never waits for a hook.
+    Set at least one command. Write each command as a list: first the program, then its arguments, as in
+    `[systemctl, start, dnsmasq]`. kubevip runs the program directly, without a shell. The commands run one at a time,
+    in the order of the events. A failover never waits for a hook.
 
     Error messages may repeat a command's arguments, so put a password into `environment` instead.
     """
@@ -167,12 +167,17 @@ class AnnouncerConfig:
     """The announcer `exec` runs one command before a node takes a group, and another after it gives the group up.
 
     Use this announcer to start a service or to mount a disk on the node that holds a virtual IP. A failover waits until
-    the announcer's commands have finished, whereas it never waits for the hooks of the observer `exec`. List `exec`
-    first in `announce`, for every virtual IP of the group. Each command runs once for the whole group.
+    the announcer's commands have finished, whereas it never waits for the hooks of the observer `exec`.
 
-    Set `before`, `after` or both. Each is a list of the program and its arguments, and no shell reads the command. Do
-    not rely on this announcer to keep two nodes from writing to a shared disk, because a holder that crashes or freezes
-    cannot run `after` in time.
+    Put `exec` first in the list `announce` of every virtual IP of the group. Announcers start in the order of that list
+    and stop in reverse order, so the command `before` then runs before the addresses are announced, and the command
+    `after` runs after they are withdrawn. Each command runs once for the whole group.
+
+    Set `before`, `after` or both. Write each command as a list: first the program, then its arguments. kubevip runs the
+    program directly, without a shell.
+
+    Do not rely on this announcer to keep two nodes from writing to a shared disk, because a holder that crashes or
+    freezes cannot run `after` in time.
 
     Error messages may repeat a command's arguments, so put a password into `environment` instead.
     """

@@ -71,8 +71,9 @@ class EgressRule:
 class EgressConfig:
     """The agent `egress` changes the source address of forwarded connections to a virtual IP (source NAT).
 
-    A source `k8s` that has `egress: true` configures this agent. If you configure the agent yourself, set its key
-    `group` to the group of the virtual IPs in `rules`, so that the agent runs on the node that holds these virtual IPs.
+    If you set `egress: true` in `sources.k8s`, kubevip configures this agent automatically for Kubernetes Services. If
+    you configure the agent yourself, set its key `group` to the group of the virtual IPs in `rules`, so that the agent
+    runs on the node that holds these virtual IPs.
     """
 
     rules: tuple[EgressRule, ...] = ()
@@ -87,8 +88,9 @@ class EgressConfig:
 class PortFilterConfig:
     """The agent `port-filter` closes all ports of a virtual IP except those that you list.
 
-    Without the filter, every server on the node that listens on all addresses is also reachable at the virtual IP. A
-    source `k8s` that has `onlyServicePorts` or `resetUnknown` configures this agent.
+    Without the filter, every server on the node that listens on all addresses is also reachable at the virtual IP. If
+    `onlyServicePorts` or `resetUnknown` is true in `sources.k8s`, kubevip configures this agent automatically for the
+    addresses of Kubernetes Services.
     """
 
     open: Mapping[IPAddress, tuple[str, ...]] = field(factory=dict[IPAddress, tuple[str, ...]], validator=_check_open)

@@ -46,7 +46,8 @@ class K8sGroupConfig(ApiOptions):
     """The agent `k8s-group` tells the election `raft` which nodes the Kubernetes cluster has.
 
     With this agent you do not have to list the members of the election `raft`. The agent runs on every node, and writes
-    the cluster's nodes into a file. Name that file in the election's key `groupFile`.
+    the list of Kubernetes nodes into the file that its key `file` names. Set the election's key `groupFile` to the same
+    path.
     """
 
     secret: str = field(default="kube-system/kubevip-services", converter=moved_with_pod, validator=_check_secret)

@@ -45,8 +45,8 @@ _NONE: Sections = MappingProxyType({})
 class NativeGroup:
     """A group is a set of virtual IPs that fail over together.
 
-    An election chooses one node to hold all virtual IPs of the group. A virtual IP joins a group by naming it in its
-    key `group`.
+    An election chooses one node to hold all virtual IPs of the group. To put a virtual IP into a group, set the virtual
+    IP's key `group` to the name of the group.
     """
 
     election: str = ""
@@ -101,8 +101,8 @@ class NativeHealthCheck:
     changes between fit and unfit only after several results in a row (`rise` and `fall`). The first result after
     kubevip starts takes effect at once.
 
-    The keys here are the same for every type of check. Write the keys of the type beside them, as in
-    `{type: http, port: 80, interval: 1s}`.
+    The keys below apply to every type of check. Each type also has its own keys, such as `port` for the type `http`.
+    Write both kinds of keys in the same mapping, as in `{type: http, port: 80, interval: 1s}`.
     """
 
     type: str = field(validator=object_name)
@@ -255,8 +255,9 @@ class NativeBackend:
 class NativeLoadBalancer:
     """A load balancer listens on a port, and distributes its clients over backends.
 
-    A proxy carries the traffic. To set options of the proxy for this load balancer, add a key with the proxy's name:
-    `tcp`, `http`, `nft` or `envoy`. An example is `http: {requestTimeout: 30s}`.
+    Each load balancer uses one proxy, the component that forwards its traffic: `tcp`, `http`, `nft` or `envoy`. To set
+    options of that proxy for one load balancer, write them in the load balancer under the proxy's name, as in
+    `http: {requestTimeout: 30s}`.
     """
 
     name: str = field(validator=free_text)
@@ -304,10 +305,10 @@ class NativeFile:
     """The top level of a configuration file in the native format.
 
     The sections `elections`, `announcers`, `proxies`, `sources`, `agents` and `observers` all have the same form. Each
-    maps a name to the settings of one provider, which is a feature that a plugin supplies. The name is normally that of
-    the provider, as in `elections: {raft: {...}}`. To choose your own name, or to use a provider twice, name the
-    provider with `type`, as in `elections: {rack1: {type: raft, ...}}`. An announcer or a proxy that uses only its
-    defaults needs no entry.
+    entry in such a section configures one provider, which is a feature that a plugin supplies, such as the election
+    `raft`. Normally the entry has the provider's name, as in `elections: {raft: {...}}`. To give an entry another name,
+    or to use a provider twice, write the provider's name in the entry's key `type`, as in
+    `elections: {rack1: {type: raft, ...}}`. An announcer or a proxy that uses only its defaults needs no entry.
     """
 
     api_version: Literal["kubevip/v1"]

@@ -94,7 +94,7 @@ class OriginalFile:
     """The top level of a configuration file in the format of kube-vip 0.1.
 
     Keys may be written in upper or lower case. kubevip refuses a file that sets `enablePacket`, `packetAPIKey` or
-    `packetProject`, because the Packet (Equinix Metal) service has ended.
+    `packetProject`, because these keys are for the cloud provider Packet (Equinix Metal), which has ended its service.
     """
 
     vip: IPAddress | None = field(default=None, validator=optional(virtual_address))
