@@ -202,11 +202,13 @@ def test_group_grows_from_its_first_member() -> None:
     assert group.leaders == group.holders != []
 
 
-def test_only_voter_passes_its_vote_on_when_it_stops() -> None:
+@pytest.mark.parametrize("joined_seconds", [3, 0.1])
+def test_only_voter_passes_its_vote_on_when_it_stops(joined_seconds) -> None:
+    """A rolling update stops the next Pod as soon as the one before has joined."""
     group = Group(1, max_voters=5)
     group.elect()
     group.invite("n2")
-    group.advance(3)
+    group.advance(joined_seconds)
     group.offer("n1", is_leaving=True)
     assert group["n1"].member_changes.passes_vote("n1", group.now)
     for _ in range(80):

@@ -34,7 +34,8 @@ class Delays:
 
     - `lost_seconds`: a voter is replaced after this much silence, which is longer than a restart of the daemon.
     - `down_seconds`: after this much silence, a voter is not relied on when another voter stops.
-    - `ready_seconds`: a non-voter can be promoted after it has been up for this long.
+    - `ready_seconds`: a non-voter can be promoted after it has been up for this long, or at once if a stopping voter
+      must transfer its vote.
     - `settled_seconds`: after this long it can also replace a working voter.
     - `review_seconds`: the interval at which the leader checks for necessary changes.
     """
@@ -83,10 +84,12 @@ def next_change(members: Sequence[Member], max_voters: int, delays: Delays = DEL
     deleted = {voter.name for voter in voters if voter.is_deleted}
     silent = {voter.name for voter in voters if voter.away_seconds >= delays.ready_seconds}
     lost = {voter.name for voter in voters if voter.away_seconds >= delays.lost_seconds} | (deleted & silent)
-    ready = [member for member in members if not member.votes and member.here_seconds >= delays.ready_seconds]
-    ready = [non_voter for non_voter in ready if not non_voter.is_stopping and not non_voter.is_deleted]
     passing = list_passing(voters, delays)
-    if passing:
+    ready = [member for member in members if not member.votes and member.here_seconds > 0]
+    ready = [non_voter for non_voter in ready if not non_voter.is_stopping and not non_voter.is_deleted]
+    if not passing:  # a stopping voter cannot wait: a rolling update stops it as soon as the non-voter has joined
+        ready = [non_voter for non_voter in ready if non_voter.here_seconds >= delays.ready_seconds]
+    else:
         lost |= {voter.name for voter in voters if voter.away_seconds >= delays.down_seconds}
     going = lost | deleted | passing
     size = _size(len(ready) + len(voters) - len(going), len(voters) - len(going if passing else deleted), max_voters)
