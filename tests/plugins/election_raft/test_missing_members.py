@@ -4,8 +4,14 @@ from __future__ import annotations
 
 import logging
 import math
+from types import SimpleNamespace
+
+import pytest
 
 from kubevip_election_raft._report.missing_members import MISSING_SECONDS, MissingMembers
+from kubevip_election_raft._report.status import silent_members
+
+from .group import Group
 
 
 def test_missing_member_is_told_of_once_and_its_return() -> None:
@@ -33,3 +39,13 @@ def test_removed_member_is_not_missing() -> None:
     roll = MissingMembers(0.0)
     list(roll.find_changes({"n2": 9.9, "n3": 0.0}, 10.0))
     assert list(roll.find_changes({"n2": 10.9}, 11.0)) == []
+
+
+@pytest.mark.parametrize(("fitness", "silent"), [(100, ["n1", "n3"]), (None, [])])
+def test_only_a_candidate_expects_more_than_pings_while_nobody_leads(fitness, silent) -> None:
+    """No node is a candidate while a database has no primary. That must not look like a lost quorum."""
+    group = Group(3)
+    group.offer("n2", fitness)
+    assert group["n2"].state.leader is None
+    pinged = SimpleNamespace(heard_at=lambda name: group.now - 0.9)
+    assert silent_members(group["n2"], pinged, group.now) == silent

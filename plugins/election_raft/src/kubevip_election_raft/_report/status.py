@@ -180,9 +180,12 @@ def _silence_limit(node: Node, name: str) -> float:
     """Return after how many seconds of silence a member counts as unreachable.
 
     A leader and its followers exchange messages with each heartbeat, and candidates with each round, so their limit is
-    based on the promise length. Two followers exchange only pings.
+    based on the promise length. Two followers exchange only pings. So does a member that offers to hold no group while
+    nobody leads, because such a member waits long before it asks for votes.
     """
-    own = node.process.name
     leader = node.state.leader
-    speaks = leader in (None, own, name) or node.state.role is Role.LEADER
-    return min(node.timing.promise_seconds * (2 if leader is None else 1), SILENT_SECONDS) if speaks else SILENT_SECONDS
+    if leader in (node.process.name, name) or node.state.role is Role.LEADER:
+        return min(node.timing.promise_seconds, SILENT_SECONDS)
+    if leader is None and node.raft.timer.is_candidate:
+        return min(2 * node.timing.promise_seconds, SILENT_SECONDS)
+    return SILENT_SECONDS
