@@ -46,6 +46,7 @@ def held_by_n1() -> Placer:
         ((0, 25, 100), "n3", "n1 is unfit"),
         ((0, 25, 0), "n2", "n1 is unfit"),
         ((25, 50, 0), "n2", "n1 cannot hold all of it"),
+        ((2, 100, 0), "n2", "n1 was drained"),  # Kubernetes has cordoned it
     ],
 )
 def test_group_goes_where_more_of_it_can_be_held(fitness: tuple[int, ...], to: str, why: str) -> None:

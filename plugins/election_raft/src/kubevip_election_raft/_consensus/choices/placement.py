@@ -56,6 +56,9 @@ UNFIT_MOVE_SECONDS = 10.0
 #: holder with 60 keeps its group although another member has 100, but a holder with 40 loses it.
 WHOLE_FITNESS = 50
 
+#: The fitness of a healthy member that should hold a group only if no other member can, such as a cordoned node.
+LAST_CHOICE_FITNESS = 2
+
 
 #: Returns the reason why a process is gone, for the operator; "" if the process may still be running.
 Gone = Callable[[Process], str]
@@ -356,10 +359,7 @@ class Placer:
                 self.review_at = min(self.review_at, due)
                 return None
             self._moved_unfit_at[group] = now
-            if holder_fitness:
-                why = "cannot hold all of it"
-            else:
-                why = "was drained" if holder.offers[group].is_drained else "is unfit"
+            why = _explain_low_fitness(holder.offers[group])
             return Placed(group=group, process=best.process, why=f"{holder.process.name} {why}")
         # No member is fitter. That leaves two reasons to move: a hung disk, and the return to a preferred member.
         # Skip overloaded members, because the holder serves as much as they could.
@@ -422,6 +422,13 @@ class Placer:
             if offer.fitness > 0
         }
         self._there_since = {key: self._there_since.get(key, now) for key in there}
+
+
+def _explain_low_fitness(offer: Offer) -> str:
+    """Return why the member that made `offer` loses the group to a fitter member."""
+    if offer.is_drained or offer.fitness == LAST_CHOICE_FITNESS:
+        return "was drained"
+    return "cannot hold all of it" if offer.fitness else "is unfit"
 
 
 def _offering(group: str, live: Iterable[LiveMember]) -> list[LiveMember]:
