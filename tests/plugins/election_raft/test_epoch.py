@@ -259,6 +259,15 @@ def test_recover_begins_an_epoch_and_keeps_the_old_state(
     assert "goes on with n1, n3; given up: n2" in capsys.readouterr().out
 
 
+@pytest.mark.parametrize(("keep", "is_warned"), [("n1", True), ("n1,n3", False)])
+def test_recover_warns_when_only_witnesses_are_kept(storage, tmp_path, capsys, keep, is_warned) -> None:
+    members = SetMembers(members=(evolve(THREE[0], is_witness=True), *THREE[1:]))
+    with storage.locked():
+        storage.replace(evolve(OLD, entries=(evolve(OLD.entries[0], command=members),)), "before")
+    assert recover(Stopped(tmp_path), "--keep", keep, "--yes") == 0
+    assert ("the addresses stay down until you add a member" in capsys.readouterr().out) == is_warned
+
+
 def test_recovery_never_overwrites_an_old_state(storage: Storage, tmp_path: Path) -> None:
     (tmp_path / "raft" / "state.epoch-0").write_text("older")
     assert recover(Stopped(tmp_path), "--keep", "n1", "--yes") == 0

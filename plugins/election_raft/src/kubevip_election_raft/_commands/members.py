@@ -101,6 +101,8 @@ def _recover(args: argparse.Namespace, client: Client) -> int:
         print(
             "Switch off those that are given up: while they run and reach each other, two nodes may hold one address."
         )
+        if all(record.is_witness for record in members_of(new)):
+            print("Only witnesses are kept, so the addresses stay down until you add a member with `kubevip raft add`.")
         if not args.yes and _answer(own) != own:
             raise ElectionError("not confirmed; nothing was changed")
         aside = storage.replace(new, f"state.epoch-{count_of(saved.hard_state.epoch)}")
