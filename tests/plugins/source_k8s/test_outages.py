@@ -58,6 +58,8 @@ async def test_each_outage_and_its_end_is_reported(cluster: FakeCluster) -> None
     outage = f"NoHolder: {VIP} has no known holder: no quorum"
     held = f"AddressHeld: {VIP} is held by node "
     assert events(cluster) == [outage, f"{held}n3", outage, f"{held}n2"]
+    described = sorted(cluster.list(EVENTS), key=lambda it: it["metadata"]["name"])  # as `kubectl describe` lists them
+    assert [f"{it['reason']}: {it['note']}" for it in described] == events(cluster)
 
 
 async def test_local_service_is_told_why_no_node_holds_it(cluster: FakeCluster) -> None:

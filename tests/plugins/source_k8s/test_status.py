@@ -100,6 +100,14 @@ def test_nodes_give_an_event_the_same_name() -> None:
     assert one["metadata"]["name"] == two["metadata"]["name"] != other["metadata"]["name"]
 
 
+def test_names_of_events_sort_by_time_and_stay_valid() -> None:
+    times = ("", *(f"{1_800_000_000 + it / 8:.3f}" for it in range(20)))
+    notices = [evolve(said(f"held by n{at}", "x" * 253), when=when) for at, when in enumerate(times)]
+    names = [event_of(it, controller="c", node="n1", now="")["metadata"]["name"] for it in notices]
+    assert names == sorted(names)
+    assert max(map(len, names)) <= 253
+
+
 def test_event_cuts_a_long_note() -> None:
     event: Any = event_of(said("x" * 5000), controller="c", node="n1", now="")
     assert len(event["note"]) == 1000

@@ -5,12 +5,16 @@ repetitions and applies a rate limit, and `EventWriter.run` creates the remainin
 
 All nodes see the same problem of an object. An Event's name is derived from its content, so the server refuses the
 copies of other nodes, and only one Event exists.
+
+`kubectl describe` sorts Events by a field that the API events.k8s.io/v1 refuses, and so lists these Events in the order
+of their names. A name therefore has the Event's time before the digest of its content.
 """
 
 from __future__ import annotations
 
 import logging
 import math
+import re
 import zlib
 from collections import OrderedDict, deque
 from datetime import UTC, datetime
@@ -103,7 +107,8 @@ class EventWriter:
 class Notice:
     """The content of an Event about an object: `reason` is one CamelCase word, `note` a sentence.
 
-    `when` distinguishes repetitions of the same notice, such as for an address that comes back to a node.
+    `when` distinguishes repetitions of the same notice, such as for an address that comes back to a node. If `when`
+    is the Unix time with three decimals, `kubectl describe` lists the Events in that order, after those without `when`.
     """
 
     about: JsonObject
@@ -122,12 +127,13 @@ def event_of(notice: Notice, *, controller: str, node: str, now: str) -> JsonObj
     """
     namespace, name, uid = identity_of(notice.about)
     digest = zlib.crc32(f"{uid} {notice.reason} {notice.note} {notice.when}".rstrip().encode())
+    order = re.sub(r"[^0-9]", "", notice.when)[:13] or "0"
     version = as_text(notice.about.get("apiVersion")) or "v1"
     regarding = {"apiVersion": version, "kind": notice.kind, "namespace": namespace, "name": name, "uid": uid}
     return {
         "apiVersion": "events.k8s.io/v1",
         "kind": "Event",
-        "metadata": {"name": f"{name[:220]}.kubevip-{digest:08x}", "namespace": namespace},
+        "metadata": {"name": f"{name[:220]}.kubevip-{order}-{digest:08x}", "namespace": namespace},
         "eventTime": now,
         "type": "Warning" if notice.is_warning else "Normal",
         "reason": notice.reason,

@@ -141,5 +141,7 @@ class OutageReports:
 
     def _send(self, key: Hashable, reason: str, note: str, *, is_warning: bool = True) -> bool:
         # Identical reports from several nodes in the same interval make one Event. The next outage makes a new Event.
-        when = str(int((current_time() + self._wall_clock_ahead) / OUTAGE_SECONDS))
-        return self._publication.try_to_send(key, reason, note, when=when, is_warning=is_warning)
+        at = (current_time() + self._wall_clock_ahead) // OUTAGE_SECONDS * OUTAGE_SECONDS
+        if not is_warning:  # the end of an outage is listed after its start, even in the same interval
+            at += 0.001
+        return self._publication.try_to_send(key, reason, note, when=f"{at:.3f}", is_warning=is_warning)
