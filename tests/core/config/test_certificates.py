@@ -132,6 +132,16 @@ def test_check_warns_of_a_host_without_a_certificate(tmp_path):
     assert "no certificate is valid for the host shop.example; add one" in check(BASE | keys, tmp_path)[1]
 
 
+def test_damaged_certificate_is_not_reported_as_a_missing_one(tmp_path):
+    (tmp_path / "good.pem").write_text(make() + KEY_PEM)
+    (tmp_path / "damaged.pem").write_text("junk")
+    files = [{"certFile": str(tmp_path / name)} for name in ("damaged.pem", "good.pem")]
+    routes = [{"host": "blog.example", "answer": {"status": 200}}]
+    output = check(BASE | balancer(http={"tls": {"certificates": files}, "routes": routes}), tmp_path)[1]
+    assert "damaged.pem" in output
+    assert "no certificate is valid" not in output
+
+
 def test_status_and_metrics_report_the_certificates():
     bad = [CertificateRow(f"/{number}.crt", "server", number, "it has expired") for number in range(1000)]
     status = Status(certificates=(CertificateRow("/good.crt", "ca", 9e9), *bad))

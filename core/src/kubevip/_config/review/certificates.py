@@ -66,10 +66,13 @@ def examine_certificates(resolved: Resolved) -> dict[CertificateRow, Place]:
 
 def _examine_section(section: object, places: Places, now: float) -> Iterator[tuple[CertificateRow, Place]]:
     """Yield the state and the place of each certificate file that one section of the configuration names."""
-    read = [(source, path, chain) for source, path in _find_sources(section) if (chain := _read(source))]
+    found = [(source, path, _read(source)) for source, path in _find_sources(section)]
+    read = [(source, path, chain) for source, path, chain in found if chain]
     names = [name for source, _, chain in read if source.use == "server" for name in chain[0].names]
     hosts = dict.fromkeys(it.value for it in find_marked(section) if it.role is Role.SERVED_NAME)
     uncovered = [host for host in hosts if host and names and not is_covered(host, names)]
+    if any(source.use == "server" and not chain for source, _, chain in found):
+        uncovered = []  # a file that cannot be read may be the one for these hosts
     for source, path, chain in read:
         expiring = find_expiring(chain, source.use)
         problem = describe_dates(expiring, now) or describe_misuse(chain, source.use)
