@@ -556,3 +556,9 @@ def test_reason_for_waiting_is_one_sentence() -> None:
 
 def test_digest_of_the_file_is_not_called_config() -> None:
     assert "  file 27c0a648" in render({"config": {"digest": "5f0c1a9e", "text_digest": "27c0a648"}})
+
+
+def test_former_holder_does_not_show_its_own_outage_as_the_last_one() -> None:
+    status = sample()
+    status["vips"][0] |= {"held_since": None, "why": ""}
+    assert "171 ms" not in render(status)

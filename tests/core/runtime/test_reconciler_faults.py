@@ -250,6 +250,20 @@ async def test_status_has_the_cause_and_outage_of_a_takeover(rig: Rig) -> None:
         assert vip.last_outage is not None
 
 
+async def test_failover_of_unknown_length_does_not_show_the_outage_before_it(rig: Rig) -> None:
+    async with rig.running(rig.resolved(API)):
+        now = current_time()
+        cause = Cause(why="n3 is silent", silent_since=now - 0.17)
+        rig.election.candidacies["api"].report(Leading(term=1, valid_until=now + 100, cause=cause))
+        await sleep(1)
+        rig.election.follow("api", "n2")
+        await sleep(1)
+        rig.election.candidacies["api"].report(Leading(term=3, valid_until=now + 100))
+        await sleep(1)
+        (vip,) = rig.store.snapshot().vips
+        assert (vip.is_held, vip.last_outage) == (True, None)
+
+
 async def test_address_that_is_new_had_no_outage(rig: Rig) -> None:
     api6 = VirtualIP(name="api6", address=IPv4Address("192.0.2.6"), group="api")
     async with rig.running(rig.resolved(API)):

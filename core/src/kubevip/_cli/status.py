@@ -161,7 +161,8 @@ def _vips(status: Status) -> Iterator[list[str]]:
         holder = it.holder
         if it.group in shared:
             holder = f"{it.holder} (of many)" if it.holder else "not this node"
-        outage = it.last_outage if it.holder and it.last_outage else OutageRow()  # without a holder it is not over
+        # A former holder still knows its own last failover, but a later failover has taken the address away.
+        outage = it.last_outage if it.held_since is not None and it.last_outage else OutageRow()
         how = "+".join(f"{part:.0f}" for part in outage.parts) or outage.how
         lasted = millis(outage.milliseconds) + (f" ({how})" if how else "")
         yield _cells(it.name, it.address, it.group, holder, date(it.held_since), it.why, lasted)

@@ -81,7 +81,7 @@ class AddressReports:
         if not self.is_retired:
             why = tenure.cause.why if tenure.cause is not None else ""
             row = self._store.vips[vip.name]
-            self._store.vips[vip.name] = evolve(row, why=why, last_outage=outage or row.last_outage)
+            self._store.vips[vip.name] = evolve(row, why=why, last_outage=outage if ends_outage else row.last_outage)
             self._fitness.note_up(self.part)
         self._last_announced_in = tenure
         self._campaign.flush_reports()
