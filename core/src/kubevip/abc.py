@@ -265,8 +265,8 @@ class SupportsStandby(Protocol):
         `listener.tenure` is None, because the core passes the tenure (the period in which this node holds the address)
         to `Standby.listen` later.
 
-        If the proxy could not serve the listener on this node, raise `ProxyError`. The core then lowers this node's
-        fitness for the group of the virtual IP.
+        If the proxy would be unable to serve the listener when this node becomes the holder, raise `ProxyError`. The
+        core then lowers this node's fitness for the group that contains the listener's address.
 
         The core may leave the context at any time, even while the proxy listens. The proxy then has to stop listening,
         and to reset or drain the open connections. As with `Proxy.serve`, leaving the context returns only when no
@@ -521,8 +521,12 @@ ServiceT_co = TypeVar("ServiceT_co", covariant=True)  #: The service that a prov
 class Provider(Generic[ConfigT, ServiceT_co]):
     """Describes one service that a plugin offers: its name, its configuration class, and how to open an instance.
 
-    An instance is the provider's service, opened with one section of the configuration. Define each `Provider` as a
-    module-level constant, because only then do type checkers verify that `open` accepts the class in `config`.
+    A *service* is the object that does the plugin's work, such as an election or a proxy. For each section of the
+    configuration that names this provider, the core calls `open` and gets one such object, which is called an
+    *instance* of the provider. For example, a configuration with two raft clusters has two instances of "raft".
+
+    Define each `Provider` as a module-level constant. Only then do type checkers verify that the first parameter of
+    `open` has the type that `config` names.
     """
 
     name: str

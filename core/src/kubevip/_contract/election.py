@@ -46,8 +46,9 @@ class Leading:
     needs_probes: bool = False
     """Whether the election cannot rule out that another node still holds the group.
 
-    If this is true, announcers probe the network before they assign an address, and wait while another machine answers
-    for the address. The core reads `needs_probes` only from the first report of a term.
+    If `needs_probes` is true, announcers probe the network before they assign an address, and wait while another
+    machine answers for the address. The election reports a `Leading` object for each renewal of its lease, but the core
+    reads `needs_probes` only from the first one with a new `term`.
     """
     vacant_until: float = field(default=-math.inf, eq=False)
     """The time until which announcers may skip the probes that `needs_probes` asks for.

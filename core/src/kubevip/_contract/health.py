@@ -133,8 +133,8 @@ class ListenerHealth:
     """Whether the listener refuses every client, for example because all its backends are down.
 
     `is_unusable` lowers this node's fitness, which elections compare between the nodes. Set it only for a fault that
-    the other nodes can detect in their own listeners while they are on standby. Otherwise a node with the same fault
-    would look healthier than this node, and the group would move for nothing.
+    a standby node can detect too. If a standby node had the same fault without noticing it, that node would report
+    itself as healthy, and the group would move there for nothing.
     """
     requests: RequestCounts | None = None
     """The answered HTTP requests, including those that the proxy answered itself; None if it does not read HTTP."""
