@@ -24,8 +24,9 @@ if TYPE_CHECKING:
     from kubevip_lab._network.lab import Lab
 
 _SETTLE_SECONDS = 3.0
-#: With Services, wait until each has its address and the threads that assigned the addresses have exited.
-_SERVICES_SETTLE_SECONDS = 15.0
+#: With Services, wait until each has its address, and the nodes have saved their copies of the cluster's objects. The
+#: last save comes up to a minute after the last change.
+_SERVICES_SETTLE_SECONDS = 65.0
 _EACH_SERVICE_SECONDS = 0.05
 _WIDTHS = (6, 9, 8, 7, 9, 9, 9, 11, 9)
 _HEADINGS = ("NODE", "ROLE", "PROCESS", "CPU", "RESIDENT", "SHARED/N", "PRIVATE", "SWITCHES/S", "WRITTEN")
