@@ -9,6 +9,7 @@ when it is asked for and keeps none. Each case runs in a process of its own. Nee
 from __future__ import annotations
 
 import argparse
+import gc
 import json
 import subprocess
 import sys
@@ -219,8 +220,7 @@ async def measure(part: str, count: int, rounds: int) -> list[Row]:
     arrivals = Arrivals()
     turns = Turns()
     source = ServicesSource(api, CONFIG, node="n1", rng=Random(1))
-    garbage = GarbageCollection()
-    garbage.collect_all()
+    GarbageCollection().collect_all()
     memory = resident_megabytes()
     cpu = time.process_time()
     began = time.perf_counter()
@@ -233,7 +233,7 @@ async def measure(part: str, count: int, rounds: int) -> list[Row]:
             used = time.process_time() - cpu
             await anyio.sleep(PAUSE_SECONDS)
             tg.cancel_scope.cancel()
-        garbage.collect_all()  # as a node does when it is ready
+        gc.freeze()  # as a node with many objects does; a full collection would take longer than the lease lasts
         memory = resident_megabytes() - memory
         changes: list[float] = []
         for number in range(rounds):
