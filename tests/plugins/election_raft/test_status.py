@@ -40,6 +40,7 @@ def described(monkeypatch: pytest.MonkeyPatch) -> Any:
             epoch=None,
             process=SimpleNamespace(name="n1"),
             state=SimpleNamespace(leader=leader, term=7, role=role),
+            raft=SimpleNamespace(timer=SimpleNamespace(is_candidate=True)),
             timing=timing,
             leases=SimpleNamespace(holding_timing=timing, holder=timing),
             non_voters=dict.fromkeys(guests),
