@@ -147,10 +147,7 @@ class Arrivals:
     @asynccontextmanager
     async def announce(self, vip: object, tenure: object, report: object) -> AsyncGenerator[None]:
         self.addresses.set(self.addresses.value + 1)
-        try:
-            yield
-        finally:  # after a lost lease, the address is announced again
-            self.addresses.set(self.addresses.value - 1)
+        yield
 
     @asynccontextmanager
     async def serve(self, listener: object, report: object) -> AsyncGenerator[Arrivals]:
