@@ -57,6 +57,7 @@ UNFIT_MOVE_SECONDS = 10.0
 WHOLE_FITNESS = 50
 
 #: The fitness of a healthy member that should hold a group only if no other member can, such as a cordoned node.
+#: A member that fails to serve thousands of a group's ports has this fitness too, and is then also reported as drained.
 LAST_CHOICE_FITNESS = 2
 
 

@@ -87,10 +87,10 @@ def next_change(members: Sequence[Member], max_voters: int, delays: Delays = DEL
     passing = list_passing(voters, delays)
     ready = [member for member in members if not member.votes and member.here_seconds > 0]
     ready = [non_voter for non_voter in ready if not non_voter.is_stopping and not non_voter.is_deleted]
-    if not passing:  # a stopping voter cannot wait: a rolling update stops it as soon as the non-voter has joined
-        ready = [non_voter for non_voter in ready if non_voter.here_seconds >= delays.ready_seconds]
-    else:
+    if passing:
         lost |= {voter.name for voter in voters if voter.away_seconds >= delays.down_seconds}
+    else:  # only a stopping voter cannot wait: a rolling update stops it as soon as the non-voter has joined
+        ready = [non_voter for non_voter in ready if non_voter.here_seconds >= delays.ready_seconds]
     going = lost | deleted | passing
     size = _size(len(ready) + len(voters) - len(going), len(voters) - len(going if passing else deleted), max_voters)
     if len(voters) > size:
