@@ -117,7 +117,7 @@ class ListenerHealth:
     """How many of the open connections are waiting until a backend has room for them."""
     backends: tuple[BackendHealth, ...] = ()
     problem: str = ""
-    """What is wrong with the listener; empty if nothing is wrong."""
+    """A description of the listener's problem; empty if the listener has no problem."""
     accepted: int = 0
     """The number of all connections since the listener began to listen."""
     connect_errors: int = 0

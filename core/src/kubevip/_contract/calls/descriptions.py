@@ -46,7 +46,7 @@ class Outlook:
     """The status of the running daemon, for `Provider.examine`; None if no daemon runs."""
     groups_with_many_holders: frozenset[str] = frozenset()
     asker: Literal["daemon", "node", "elsewhere"] = "node"
-    """Who is calling the provider.
+    """The kind of process that calls the provider.
 
     - "daemon": the daemon itself.
     - "node": a command that runs on this node.
@@ -114,7 +114,7 @@ class Opening:
     """Incoming packets that this machine's firewall has to allow. `kubevip doctor` and `plan` check that it does."""
 
     purpose: str
-    """Who receives the packets, such as "load balancer 'web'"."""
+    """The part of kubevip that receives the packets, such as "load balancer 'web'"."""
     protocol: str = "tcp"
     """The protocol of the packets: "tcp", "udp" or "vrrp". VRRP has no port."""
     port: int = 0
@@ -127,7 +127,7 @@ class Opening:
     is_translated: bool = False
     """Whether a NAT rule has changed the destination of the packets (DNAT)."""
     senders: str = ""
-    """Who sends the packets, in words for `kubevip plan`, such as "Prometheus". By default it shows the `sources`."""
+    """The name of the senders, such as "Prometheus". If the name is empty, `kubevip plan` shows the `sources`."""
 
     def describe(self) -> str:
         """Return the text that `kubevip plan` shows, such as "in 10000/tcp from 192.168.0.70"."""
