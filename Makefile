@@ -10,11 +10,12 @@ BIN := .venv/bin
 STAMP := .venv/.kubevip-setup
 PYTEST := $(BIN)/python -m pytest
 IN_PARALLEL := --numprocesses auto --dist worksteal --quiet
+IN_ORDER := --no-print-directory --jobs=1 --keep-going
 # The stages after `make test`. tests/stages.py says which tests each of them runs.
 STAGES := test-computing test-packaging test-realtime test-timed
 
 .DEFAULT_GOAL := help
-.PHONY: help apiserver armhf setup demo test test-all $(STAGES) lint check-style check-imports cluster test-cluster test-machines wheels deb packages image release reference charts site simulate judge constraints clean
+.PHONY: help apiserver armhf setup demo test test-ci test-long test-all $(STAGES) lint check-style check-imports cluster test-cluster test-machines wheels deb packages image release reference charts site simulate judge constraints clean
 
 help:            ## Show what there is to make
 	@sed -n 's/^\([a-z%-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 20
@@ -30,13 +31,19 @@ demo:            ## Three machines in network namespaces, their leader killed, f
 	@$(BIN)/kubevip lab demo $(ARGS)
 
 test: setup      ## Run the quick tests; ARGS="-k name" runs the tests of any stage that match, one after another
-	@$(PYTEST) $(or $(ARGS),--stage quick $(IN_PARALLEL))
+	@$(PYTEST) $(or $(ARGS),--stage=quick $(IN_PARALLEL))
 
-test-all:        ## Run make test, then test-computing, test-packaging, test-realtime and test-timed
-	@$(MAKE) --no-print-directory --jobs=1 --keep-going test $(STAGES)
+test-ci:         ## Run make test, then test-computing, test-packaging, test-realtime and test-timed
+	@$(MAKE) $(IN_ORDER) test $(STAGES)
+
+test-long:       ## Run the tests marked `long`, which CI leaves out; ARGS=DIRECTORY runs those of one part
+	@$(MAKE) $(IN_ORDER) $(STAGES) LONG=--long
+
+test-all:        ## Run make test-ci, then test-long
+	@$(MAKE) $(IN_ORDER) test-ci test-long
 
 $(STAGES): test-%: setup
-	$(PYTEST) --stage $* $(IN_PARALLEL) $(ARGS)
+	$(PYTEST) --stage=$* $(LONG) $(IN_PARALLEL) $(ARGS)
 
 apiserver:       ## Make the Kubernetes programs that tests use, outside this checkout; needs Go, minutes the first time
 	@tools/apiserver

@@ -2,6 +2,8 @@
 
 `--stage NAME` selects the tests of one stage. `make test` runs the stage `quick`, and `make test-all` runs all stages,
 one after another. The markers of a test decide its stage: see `find_stage`, and "Tests" in CONTRIBUTING.md.
+
+A stage leaves out its tests that are marked `long`. With `--long` it runs only those, as in `make test-long`.
 """
 
 import os
@@ -10,6 +12,7 @@ import sys
 import pytest
 from hypothesis import HealthCheck, is_hypothesis_test, settings
 from tests.admission import wait_for_idle_cpu
+from tests.durations import Durations
 
 CPUS = len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count() or 1
 
@@ -23,7 +26,7 @@ WORKERS = {
 """The stages in their order, and how many tests of each run at a time."""
 
 REAL_TIME_MARKERS = {"process", "slow", "netns", "apiserver", "etcd", "kubectl", "kubeproxy"}
-STAGE_MARKERS = {"quick", "timed", "packaging", "computing", *REAL_TIME_MARKERS}
+STAGE_MARKERS = {"quick", "timed", "packaging", "computing", "long", *REAL_TIME_MARKERS}
 
 #: The audit events by which Python starts a process.
 _STARTS = {"subprocess.Popen", "os.fork", "os.forkpty", "os.posix_spawn", "os.system"}
@@ -37,7 +40,7 @@ def find_stage(item):
     is_on_trio = hasattr(item, "callspec") and "trio" in item.callspec.params.values()
     if "timed" in markers:
         return "timed"
-    if "quick" in markers and not is_on_trio:
+    if "quick" in markers and "long" not in markers and not is_on_trio:
         return "quick"
     if "packaging" in markers:
         return "packaging"
@@ -45,11 +48,15 @@ def find_stage(item):
         return "realtime"
     if "computing" in markers or is_on_trio:
         return "computing"
+    if "long" in markers:
+        return "realtime"
     return "quick"
 
 
-def is_selected(item, stage):
+def is_selected(item, stage, *, long):
     """Return whether a stage runs a test. `computing` also repeats the quick Hypothesis tests, with random input."""
+    if long != ("long" in _markers(item)):
+        return False
     own = find_stage(item)
     return own == stage or (own == "quick" and stage == "computing" and is_hypothesis_test(item.obj))
 
@@ -68,6 +75,7 @@ def _markers(item):
 
 def pytest_addoption(parser):
     parser.addoption("--stage", choices=WORKERS, help="run only the tests of this stage")
+    parser.addoption("--long", action="store_true", help="run the tests of the stage that are marked `long`")
 
 
 @pytest.hookimpl(optionalhook=True)
@@ -86,14 +94,17 @@ def pytest_configure(config):
     )
     settings.load_profile("kubevip")
     sys.addaudithook(_guard.audit)
+    if stage := config.getoption("stage"):
+        config.pluginmanager.register(Durations(f"{stage} (long)" if config.getoption("long") else stage))
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config, items):
     if (stage := config.getoption("stage")) is None:
         return
-    others = [item for item in items if not is_selected(item, stage)]
-    items[:] = [item for item in items if is_selected(item, stage)]
+    long = config.getoption("long")
+    others = [item for item in items if not is_selected(item, stage, long=long)]
+    items[:] = [item for item in items if is_selected(item, stage, long=long)]
     config.hook.pytest_deselected(items=others)
     config.stash[_left_out] = len(others)
     if hasattr(config, "workeroutput"):
@@ -103,7 +114,7 @@ def pytest_collection_modifyitems(config, items):
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_runtest_protocol(item):
     """Let a long test wait for room, before its time limit begins."""
-    is_long = "slow" in _markers(item) or item.path.parent.name in ("integration", "lab", "judges")
+    is_long = _markers(item) & {"slow", "long"} or item.path.parent.name in ("integration", "lab", "judges")
     if is_long and item.config.getoption("stage") == "realtime" and hasattr(item.config, "workerinput"):
         wait_for_idle_cpu(CPUS)
     return (yield)
@@ -113,6 +124,12 @@ def pytest_runtest_protocol(item):
 def pytest_testnodedown(node):
     if "left_out" in getattr(node, "workeroutput", {}):
         node.config.stash[_left_out] = node.workeroutput["left_out"]
+
+
+def pytest_sessionfinish(session, exitstatus):
+    """Let `make test-long ARGS=DIRECTORY` pass the stages in which that directory has no long test."""
+    if session.config.getoption("long") and exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:
+        session.exitstatus = pytest.ExitCode.OK
 
 
 def pytest_unconfigure(config):

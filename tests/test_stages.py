@@ -1,7 +1,6 @@
 """`make test-all` runs every test once, and a test cannot slow down `make test` by starting a program."""
 
 import re
-import shlex
 import subprocess
 import sys
 from itertools import combinations
@@ -22,12 +21,11 @@ def run_pytest(folder, text, *arguments):
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False).stdout
 
 
-def list_stages_of_make():
-    """Return the stage of each pytest command of `make test-all`."""
-    command = ["make", "--dry-run", "test-all", "ARGS="]
+def list_stages_of_make(target):
+    """Return the options that select the tests, for each pytest command of a target."""
+    command = ["make", "--dry-run", target, "ARGS="]
     printed = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True).stdout
-    commands = [shlex.split(line) for line in printed.splitlines() if " -m pytest " in line]
-    return [words[words.index("--stage") + 1] for words in commands]
+    return [re.findall(r"--stage=\w+|--long", line) for line in printed.splitlines() if " -m pytest " in line]
 
 
 def test_stages_together_select_every_test_once(tmp_path):
@@ -36,12 +34,25 @@ def test_stages_together_select_every_test_once(tmp_path):
     for number, markers in enumerate(choices):
         text += "".join(f"@pytest.mark.{it}\n" for it in markers)
         text += f"@pytest.mark.parametrize('backend', ['asyncio', 'trio'])\ndef test_{number}(backend): pass\n"
-    stages = list_stages_of_make()
-    listings = [run_pytest(tmp_path, text, "--stage", stage, "--collect-only", "--quiet") for stage in stages]
+    stages = list_stages_of_make("test-all")
+    listings = [run_pytest(tmp_path, text, *options, "--collect-only", "--quiet") for options in stages]
     selected = re.findall(r"::(test_\S+)", "".join(listings))
 
-    assert stages == list(WORKERS)
     assert sorted(selected) == sorted(f"test_{n}[{it}]" for n in range(len(choices)) for it in ("asyncio", "trio"))
+
+
+def test_ci_runs_every_stage_without_its_long_tests():
+    assert list_stages_of_make("test-ci") == [[f"--stage={stage}"] for stage in WORKERS]
+
+
+def test_stage_prints_its_duration_and_its_slowest_tests(tmp_path):
+    text = "import time\ndef test_fast(): pass\n"
+    text += "def test_busy():\n    end = time.process_time() + 1\n    while time.process_time() < end: pass\n"
+    output = run_pytest(tmp_path, text, "--stage", "quick", "--numprocesses", "1")
+
+    assert re.search(r"slowest files =+\n.*\n +[\d.]+ +1\.\d +2  ", output)
+    assert re.search(r"slowest tests =+\n.*\n +[\d.]+ +1\.\d +1  .*::test_busy\n", output)
+    assert re.search(r"Stage quick took \d+ s\. Its 2 tests used 1 s of CPU\.", output)
 
 
 @pytest.mark.parametrize(("stage", "is_fixed"), [("quick", True), ("computing", False)])
