@@ -29,6 +29,7 @@ from kubevip_announce_arp._fence.tables import (
     DELETE_KEY,
     FAMILIES,
     GATES,
+    INPUT,
     JOIN_GATE,
     LEAVE_GATE,
     OPEN,
@@ -142,7 +143,11 @@ class Fence:
             self._netlink.adopt(described["tables"])
             self._secret = bytes.fromhex(described["secret"])
             self._orders.begin(self._secret)
-            return self._is_intact()
+            if not self._is_intact():
+                return False
+            if not self._netlink.rules(INET, self._tables.name, INPUT):
+                self._netlink.commit(self._tables.add_local_chains())
+            return True
         if not layouts.copy_keys(described["groups"], groups, self._tables, self._netlink, self._clock):
             return False
         self._write(layouts.clear_earlier_tables(self._tables.name))

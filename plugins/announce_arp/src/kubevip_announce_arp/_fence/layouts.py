@@ -24,7 +24,8 @@ if TYPE_CHECKING:
     from kubevip_netfilter.nftables_socket import NftablesSocket
 
 #: Layouts 1 and 2 are renewed by transactions, and layout 2 adds shared chains. Layout 3 is renewed by control packets
-#: (`orders.py`).
+#: (`orders.py`). A further base chain needs no new layout: a release that does not know it keeps it, and removes it
+#: with the tables.
 FIRST_LAYOUT = 1
 SHARING_LAYOUT = 2
 LAYOUT = 3

@@ -13,6 +13,12 @@ A fence consists of two tables with one name, `arp NAME` and `inet NAME`. They c
     chain g<N>, n<N>               pass while both keys of group N, or of a gate that opens it, are alive; else drop
     chain orders                   changes `open` and `led` when an order arrives; `done` counts the orders
 
+The `inet` table looks at a packet's destination both before and after destination NAT:
+
+    chain prerouting   a packet from the network, before it is translated and forwarded to a backend
+    chain local        a packet of a local client, before it is translated
+    chain input        a packet that was translated *to* the virtual IP, as by a forwarded port
+
 Transactions add and remove addresses and chains. Orders open, renew and close groups. An order is a control packet on
 `lo`, so it neither waits for other programs nor disturbs them (`kubevip_netfilter.nftables_orders`). A saved copy of
 the tables drops no packets (`kubevip_netfilter.nftables_writer`).
@@ -55,7 +61,8 @@ FAMILIES = (ARP, INET)
 GATES = (1 << 30, (1 << 30) + 1)
 #: The number of the shared chains that let nothing pass.
 CLOSED = (1 << 30) + 2
-PRIORITY = -400  # before raw, defragmentation, connection tracking and any destination NAT
+PRIORITY = -400  # in each hook, before raw, defragmentation, connection tracking, NAT and IPVS
+INPUT = "input"
 OPEN = "open"
 LED = "led"
 ORDERS = "orders"
@@ -120,6 +127,15 @@ def _goes_by_link(name: str, device: int, offset: int) -> bytes:
     return loads + nft.goes_by_device(name)
 
 
+def _rules_by_destination(device: int) -> tuple[bytes, ...]:
+    """Return the rules that send an IP packet to the chain of the group that has its destination."""
+    return (
+        nft.meta_is(nft.META_NFPROTO, IPV4) + nft.load(nft.NETWORK, _DESTINATION4, 4) + nft.goes_by("group4"),
+        nft.meta_is(nft.META_NFPROTO, IPV6) + nft.load(nft.NETWORK, _DESTINATION6, 16) + nft.goes_by("group6"),
+        nft.meta_is(nft.META_NFPROTO, IPV6) + _goes_by_link("link6", device, _DESTINATION6),
+    )
+
+
 _RULES_IN = {
     # A claim (its sender is a virtual IP) always passes. Otherwise a standby node that is also a client would never
     # learn the new holder.
@@ -130,11 +146,7 @@ _RULES_IN = {
         + nft.load(nft.NETWORK, ARP_TARGET, 4)
         + nft.goes_by("group4"),
     ),
-    INET: (
-        nft.meta_is(nft.META_NFPROTO, IPV4) + nft.load(nft.NETWORK, _DESTINATION4, 4) + nft.goes_by("group4"),
-        nft.meta_is(nft.META_NFPROTO, IPV6) + nft.load(nft.NETWORK, _DESTINATION6, 16) + nft.goes_by("group6"),
-        nft.meta_is(nft.META_NFPROTO, IPV6) + _goes_by_link("link6", nft.META_IIF, _DESTINATION6),
-    ),
+    INET: _rules_by_destination(nft.META_IIF),
 }
 # A host that still has the address would win back its neighbours with the packets that it sends by itself. These are
 # ARP requests whose sender is the virtual IP (one TCP retransmission can cause one), and neighbour solicitations and
@@ -158,6 +170,10 @@ _BASE_CHAINS = {
         ("output", uapi.NF_INET_LOCAL_OUT, _RULES_OUT[INET]),
     ),
 }
+_LOCAL_CHAINS = (
+    (INPUT, uapi.NF_INET_LOCAL_IN, _rules_by_destination(nft.META_IIF)),
+    ("local", uapi.NF_INET_LOCAL_OUT, _rules_by_destination(nft.META_OIF)),
+)
 #: The base chain whose first rule takes the orders.
 TAKES_ORDERS = {ARP: "input", INET: "output"}
 
@@ -288,7 +304,15 @@ class FenceTables:
                 if name == TAKES_ORDERS[family]:
                     first.append(is_order(family, secret) + nft.verdict(nft.GOTO, ORDERS))
                 changes += nft.add_chain(family, self.name, name, (*first, *rules), nft.hook("filter", hook, PRIORITY))
-        return changes
+        return changes + self.add_local_chains()
+
+    def add_local_chains(self) -> list[Change]:
+        """Add the base chains `input` and `local` of the `inet` table, which the tables of 0.3.0 lack."""
+        return [
+            change
+            for name, hook, rules in _LOCAL_CHAINS
+            for change in nft.add_chain(INET, self.name, name, rules, nft.hook("filter", hook, PRIORITY))
+        ]
 
     def add_keys(self, lifetimes_ms: Mapping[int, int]) -> list[Change]:
         """Create the set `open` if needed, and add both keys of some groups. Unsafe if a rule already uses the set."""
