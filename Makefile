@@ -9,7 +9,10 @@ unexport PYTHONDONTWRITEBYTECODE
 BIN := .venv/bin
 STAMP := .venv/.kubevip-setup
 PYTEST := $(BIN)/python -m pytest
-IN_PARALLEL := --numprocesses auto --dist worksteal --quiet
+IN_PARALLEL = --numprocesses auto --dist $(SCHEDULER) --quiet
+SCHEDULER := worksteal
+# Here tests share costly fixtures, which each worker would otherwise build for itself.
+test-packaging test-realtime: SCHEDULER := loadgroup
 IN_ORDER := --no-print-directory --jobs=1 --keep-going
 # The stages after `make test`. tests/stages.py says which tests each of them runs.
 STAGES := test-computing test-packaging test-realtime test-timed

@@ -37,7 +37,7 @@ _left_out = pytest.StashKey[int]()
 def find_stage(item):
     """Return the stage of a test. The first rule that applies decides."""
     markers = _markers(item)
-    is_on_trio = hasattr(item, "callspec") and "trio" in item.callspec.params.values()
+    is_on_trio = _is_on_trio(item)
     if "timed" in markers:
         return "timed"
     if "quick" in markers and "long" not in markers and not is_on_trio:
@@ -67,6 +67,15 @@ def two_quick(seeds):
         pytest.param(seed, marks=pytest.mark.quick if index < 2 else pytest.mark.computing)
         for index, seed in enumerate(seeds)
     ]
+
+
+def long_except(values, *in_ci):
+    """Return the values as parameters, of which CI runs only those in `in_ci`."""
+    return [pytest.param(value, marks=() if value in in_ci else pytest.mark.long) for value in values]
+
+
+def _is_on_trio(item):
+    return hasattr(item, "callspec") and "trio" in item.callspec.params.values()
 
 
 def _markers(item):
@@ -100,6 +109,8 @@ def pytest_configure(config):
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config, items):
+    for item in items:
+        _add_implied_markers(item)
     if (stage := config.getoption("stage")) is None:
         return
     long = config.getoption("long")
@@ -109,6 +120,15 @@ def pytest_collection_modifyitems(config, items):
     config.stash[_left_out] = len(others)
     if hasattr(config, "workeroutput"):
         config.workeroutput["left_out"] = len(others)
+
+
+def _add_implied_markers(item):
+    # The daemon runs on asyncio. CI tries trio in the conformance tests, and in all tests that wait for nothing.
+    if _is_on_trio(item) and find_stage(item) == "realtime" and item.path.parent.name != "conformance":
+        item.add_marker("long")
+    # `--dist loadgroup` gives these tests to one worker, so that only one builds the site or the release they share.
+    if any(fixtures[-1].scope == "module" for fixtures in item._fixtureinfo.name2fixturedefs.values()):
+        item.add_marker(pytest.mark.xdist_group(item.path.stem))
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)

@@ -126,6 +126,7 @@ def in_lab(body: Callable[[], dict[str, Any]]) -> dict[str, Any]:
     return sandbox.call(body)
 
 
+@pytest.mark.long
 def test_late_api_costs_neither_address_nor_restart(tmp_path: Path) -> None:
     """Scenario 122: each answer takes longer than the retry period (1 s), and less than the deadline (3 s)."""
 
@@ -167,6 +168,7 @@ def test_silent_api_costs_the_address_but_no_two_nodes_hold_it(tmp_path: Path) -
     assert in_lab(body) == {"first": True, "two": [], "after": 1, "starts": 2}
 
 
+@pytest.mark.long
 def test_silent_api_costs_nothing_with_raft(tmp_path: Path) -> None:
     """Scenario 121, by raft: what the API said last stays for as long as the nodes see one another.
 
@@ -198,6 +200,7 @@ def test_silent_api_costs_nothing_with_raft(tmp_path: Path) -> None:
     assert in_lab(body) == {"held": True, "another": True, "meanwhile": [], "still": True}
 
 
+@pytest.mark.long
 def test_expired_token_is_told_and_read_again(tmp_path: Path) -> None:
     """Scenario 126: 401 for a while, then another token in the same file; and 403, which names the rights."""
 
@@ -236,6 +239,7 @@ def test_expired_token_is_told_and_read_again(tmp_path: Path) -> None:
     }
 
 
+@pytest.mark.long
 def test_holder_renews_when_the_api_throttles(tmp_path: Path) -> None:
     """Scenario 125: everything but Leases is answered 429 with Retry-After; what came meanwhile is seen afterwards."""
 

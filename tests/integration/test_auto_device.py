@@ -5,7 +5,7 @@ import json
 import pytest
 from tests.plugins.announce_bgp.network import Node, ip, open_network, run
 
-pytestmark = [pytest.mark.netns, pytest.mark.slow]
+pytestmark = [pytest.mark.netns, pytest.mark.slow, pytest.mark.long]
 
 VIP = "10.89.0.100"
 

@@ -313,6 +313,7 @@ def test_check_of_smtp_passes():
         listening.shutdown(socket.SHUT_RDWR)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_check_of_postgresql_passes():
     port = free_port()
@@ -322,6 +323,7 @@ def test_check_of_postgresql_passes():
         until(lambda: check_from_haproxy("pgsql-check user postgres", port), "")
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_check_of_mysql_passes():
@@ -338,6 +340,7 @@ def test_check_of_mysql_passes():
         until(lambda: check_from_guide("MySQL", port), "")
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_check_of_mariadb_passes():

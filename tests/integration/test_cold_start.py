@@ -202,6 +202,7 @@ def test_raft_holds_the_address_before_any_api_server(tmp_path: Path) -> None:
     }
 
 
+@pytest.mark.long
 def test_lease_holds_the_address_after_the_api_server_starts(
     tmp_path: Path,
 ) -> None:

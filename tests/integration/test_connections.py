@@ -22,7 +22,9 @@ pytestmark = [pytest.mark.netns, pytest.mark.slow, pytest.mark.timeout(300)]
 PATIENT = {"type": "tcp", "timeout": "60s", "interval": "1s"}
 
 
-@pytest.mark.parametrize("more", [("--nat", "--fault", "move"), ("--ipv6",)], ids=["nat", "ipv6"])
+@pytest.mark.parametrize(
+    "more", [("--nat", "--fault", "move"), pytest.param(("--ipv6",), marks=pytest.mark.long)], ids=["nat", "ipv6"]
+)
 def test_no_client_hangs_and_direct_return_loses_none(more, tmp_path):
     options = ("--connections", "12", "--timing", "relaxed", "--timeout", "60s", "--json")
     done = run_lab("connections", *more, "--fault", "poweroff", *options, directory=tmp_path)
@@ -97,6 +99,7 @@ def direct(addresses):
     return balancer("direct", addresses, type="tcp", proxy="nft", bindTo=["web"], nft={"direct": True})
 
 
+@pytest.mark.long
 def test_anycast_breaks_no_connection_when_nodes_change(tmp_path):
     """The client stands for a router that spreads by a plain hash, so each change moves most connections."""
 
@@ -139,6 +142,7 @@ def uses_backends(lab, node, count):
     return len({number for _, number in listed.get("elem", ())}) == count
 
 
+@pytest.mark.long
 def test_nodes_share_the_work_of_one_address(tmp_path):
     """The nodes are the backends, each with `type: http`. A move ends nothing, a power cut one node's share."""
 

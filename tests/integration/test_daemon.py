@@ -176,6 +176,7 @@ def test_daemon_keeps_connections_when_its_file_changes(tmp_path: Path) -> None:
     }
 
 
+@pytest.mark.long
 def test_daemon_adds_a_new_address_before_it_removes_the_old(tmp_path: Path) -> None:
     """Scenario 115."""
 
@@ -255,6 +256,7 @@ def test_only_the_control_process_runs_in_real_time(tmp_path: Path) -> None:
     assert workers
 
 
+@pytest.mark.long
 def test_daemon_goes_on_when_nobody_reads_its_log(tmp_path: Path) -> None:
     """Its stderr is a pipe that was full before it began; neither keeper nor control process waits for room."""
 
@@ -317,6 +319,7 @@ def test_cleanup_removes_what_a_crash_left(tmp_path: Path) -> None:
     }
 
 
+@pytest.mark.long
 def test_two_instances_on_one_host_leave_each_other_alone(tmp_path: Path) -> None:
     """Promise 4: one stops, the other's address, tables and connections stay."""
 
@@ -392,6 +395,7 @@ def test_minority_gives_the_address_up_when_it_is_cut_off(tmp_path: Path) -> Non
     assert sandbox.call(body) == {"apart": True, "healed": True}
 
 
+@pytest.mark.long
 def test_group_replaces_dead_holders_while_it_has_a_majority(tmp_path: Path) -> None:
     """Scenarios 25, 27: five nodes, the holder killed again and again; with two left nobody holds."""
 

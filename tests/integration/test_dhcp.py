@@ -108,6 +108,7 @@ def test_address_of_a_file_outlives_holder_and_server(tmp_path):
     }
 
 
+@pytest.mark.long
 def test_service_gets_a_lease_and_gives_it_back(tmp_path):
     """With the manifest's rights. The Service is deleted while nobody holds its address: it has no Pod."""
 

@@ -27,6 +27,7 @@ from tests.integration.traffic import Clients, Connection, backend, try_once
 from tests.plugins.announce_bgp.network import Node, open_network, watching_routes
 from tests.plugins.announce_bgp.routers import ROUTER_AS, Bird, Neighbor, open_router
 from tests.plugins.proxy_http.authority import Authority
+from tests.stages import long_except
 from tests.waiting import wait_until
 
 from kubevip import BackendCheck, Kind
@@ -329,7 +330,7 @@ def walk(lab, other_lab, config, section):
 @pytest.mark.netns
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("part", PARTS)
+@pytest.mark.parametrize("part", long_except(PARTS, "core"))
 def test_only_the_listed_keys_interrupt(part, tmp_path):
     if why := Bird.why_missing() or (part == "envoy" and find_spec("envoy") is None and "there is no Envoy"):
         pytest.skip(why)

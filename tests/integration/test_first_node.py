@@ -99,6 +99,7 @@ class Rig:
         return [node for node in self.subject.daemons if VIP in looking.addresses(self.hosts[node])]
 
 
+@pytest.mark.long
 def test_group_survives_a_new_ca_but_not_a_new_cluster(tmp_path: Path) -> None:
     """No node is the first while the CA is replaced, so the group has to carry its state over."""
     rig, nodes = Rig(tmp_path), ["n1", "n2", "n3"]
@@ -173,6 +174,7 @@ def test_control_plane_grows_from_its_first_node(tmp_path: Path) -> None:
     }
 
 
+@pytest.mark.long
 def test_control_plane_finds_itself_when_all_addresses_change(tmp_path: Path) -> None:
     rig, nodes = Rig(tmp_path), ["n1", "n2", "n3"]
 

@@ -15,6 +15,7 @@ from tests.integration.fitness_site import BACKEND_PORT, CHECK_PORT, NODES, ROUT
 from tests.integration.looking import addresses
 from tests.plugins.announce_bgp.network import ip, run
 from tests.plugins.proxy_http.authority import Authority
+from tests.stages import long_except
 
 from kubevip import Kind
 from kubevip._plugins.registry import PluginRegistry
@@ -339,20 +340,31 @@ def test_table_has_a_fault_for_every_kind_of_problem():
     assert shown == {*ProblemKind, *declared}
 
 
-@pytest.fixture
-def site(tmp_path):
+@pytest.fixture(scope="module")
+def site(tmp_path_factory):
     with ExitStack() as stack:
-        yield Site(tmp_path, stack)
+        yield Site(tmp_path_factory.mktemp("site"), stack)
+
+
+@contextmanager
+def injected(fault, site, names):
+    """Repair the nodes after a failed assertion too, because the next test uses the same site."""
+    steps = fault(site, names)
+    next(steps)
+    try:
+        yield
+    finally:
+        next(steps, None)
 
 
 @pytest.mark.netns
 @pytest.mark.etcd
 @pytest.mark.slow
-@pytest.mark.parametrize("fault", UNFIT, ids=lambda fault: fault.__name__)
+@pytest.mark.parametrize("fault", long_except(UNFIT, fail_check), ids=lambda fault: fault.__name__)
 def test_group_moves_for_a_fault_of_one_node_not_of_all(site, fault):
     site.wait_until_well()
     before = site.tenures()
-    for _ in fault(site, NODES):
+    with injected(fault, site, NODES):
         site.wait_for(lambda: all(UNFIT[fault] <= site.kinds(it) for it in NODES), explain=lambda: site.kinds("n1"))
         time.sleep(FAULT_SECONDS)  # noqa: TID251
         assert site.tenures() == before
@@ -364,10 +376,11 @@ def test_group_moves_for_a_fault_of_one_node_not_of_all(site, fault):
     def left_behind():
         return [it for it in VIPS if site.ask(it, 30 if it == "anycast" else 1) & {"", "n1"}]
 
-    for _ in fault(site, ["n1"]):
+    with injected(fault, site, ["n1"]):
         site.wait_for(lambda: not left_behind(), explain=lambda: (left_behind(), site.tenures()))
 
 
+@pytest.mark.long
 @pytest.mark.netns
 @pytest.mark.etcd
 @pytest.mark.slow
@@ -388,18 +401,11 @@ def test_withdrawing_group_is_held_only_where_its_check_passes(tmp_path):
         site.wait_for(lambda: {it["holder"] for it in site.nodes["n1"].status()["vips"]} >= {"n3"})
 
 
-@pytest.fixture(scope="module")
-def shared_site(tmp_path_factory):
-    with ExitStack() as stack:
-        yield Site(tmp_path_factory.mktemp("site"), stack)
-
-
 @pytest.mark.netns
 @pytest.mark.etcd
 @pytest.mark.slow
-@pytest.mark.parametrize("fault", OF_THE_HOLDER, ids=lambda fault: fault.__name__)
-def test_holder_loses_only_the_groups_that_a_fault_hits(shared_site, fault, request):
-    site = shared_site
+@pytest.mark.parametrize("fault", long_except(OF_THE_HOLDER, cut_raft, cut_etcd), ids=lambda fault: fault.__name__)
+def test_holder_loses_only_the_groups_that_a_fault_hits(site, fault, request):
     kinds, leaving = OF_THE_HOLDER[fault]
     site.wait_until_well()
     site.wait_for(lambda: not kinds & site.kinds("n1"), explain=lambda: site.kinds("n1"))

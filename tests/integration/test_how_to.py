@@ -46,6 +46,7 @@ def test_tutorial_for_three_nodes_works():
     sandbox.call(body)
 
 
+@pytest.mark.long
 def test_guide_replaces_a_node():
     def body():
         with cluster_of_the_tutorial() as machines:
@@ -59,6 +60,7 @@ def test_guide_replaces_a_node():
     sandbox.call(body)
 
 
+@pytest.mark.long
 def test_guide_adds_and_removes_a_node():
     def body():
         with cluster_of_the_tutorial() as machines:
@@ -88,6 +90,7 @@ def test_guide_recovers_a_lost_quorum():
     sandbox.call(body)
 
 
+@pytest.mark.long
 def test_guide_finds_the_cause_of_a_failover():
     def body():
         with cluster_of_the_tutorial() as machines:
@@ -100,6 +103,7 @@ def test_guide_finds_the_cause_of_a_failover():
     sandbox.call(body)
 
 
+@pytest.mark.long
 def test_guide_serves_several_https_sites():
     def body():
         with cluster_of_the_tutorial() as machines:
@@ -116,6 +120,7 @@ def test_guide_serves_several_https_sites():
     sandbox.call(body)
 
 
+@pytest.mark.long
 def test_guide_follows_the_primary_of_postgresql():
     programs = Path(find_server("initdb")).parent
 
@@ -144,6 +149,7 @@ def start_postgresql(machines):
         machines.check(replica, "systemctl start postgresql")
 
 
+@pytest.mark.long
 def test_guide_chooses_an_election():
     page = "how-to/serve/choose-an-election.md"
 

@@ -99,6 +99,7 @@ def test_starboard_leads_past_kube_proxy(tmp_path: Path) -> None:
     assert sandbox.call(body) == {"iptables": ["b2"] * 3, "nftables": ["b2"] * 3}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("mode", "balance"), [("iptables", "kube-proxy"), ("nftables", "kubevip")])
 def test_service_answers_beside_kube_proxy(mode: str, balance: str, tmp_path: Path) -> None:
     """The whole way: the objects of the manifest, a Service, its address, answers from everywhere, and nothing left."""
@@ -126,6 +127,7 @@ def test_service_answers_beside_kube_proxy(mode: str, balance: str, tmp_path: Pa
     assert sandbox.call(body) == {"status": [{"ip": POOL[0], "ipMode": mode_of_address}]}
 
 
+@pytest.mark.long
 def test_service_has_one_holder_in_ipvs_mode(tmp_path: Path) -> None:
     """Every node has the address, as kube-proxy does it there, and serves it; also one on which kubevip has stopped."""
 

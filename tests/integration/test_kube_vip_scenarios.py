@@ -21,6 +21,7 @@ from kubevip_lab._network.host import DEVICE
 pytestmark = [
     *(pytest.mark.netns, pytest.mark.slow, pytest.mark.apiserver, pytest.mark.kubeproxy),
     pytest.mark.timeout(600),
+    pytest.mark.long,
 ]
 
 #: The DaemonSet and the rights of kube-vip's tests.

@@ -249,6 +249,7 @@ def make_pod(directory: Path) -> Callable[[Any, Any, Kubectl], Kubevip]:
     return make
 
 
+@pytest.mark.long
 def test_cluster_serves_the_entries_of_a_config_map(tmp_path: Path) -> None:
     """Scenario 78: the Deployment of the manifest, with its rights and without a file; nothing is left of what goes."""
 
@@ -465,6 +466,7 @@ def make_daemonset(directory: Path) -> Callable[[Any, Any, Kubectl], Kubevip]:
     return make
 
 
+@pytest.mark.long
 def test_local_service_follows_its_endpoints(tmp_path: Path) -> None:
     """The DaemonSet of the manifest, with its rights. Only a node with an endpoint goes on holding the address."""
 

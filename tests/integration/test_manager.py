@@ -171,6 +171,7 @@ table ip apiserver {{
 """
 
 
+@pytest.mark.long
 @pytest.mark.skipif(bool(Bird.why_missing()), reason=Bird.why_missing())
 @pytest.mark.parametrize(
     ("mode", "elected", "shared"), [("bgp", ROUTED_API, ROUTED_WEB), ("table", ROUTED_WEB, ROUTED_API)]

@@ -13,7 +13,12 @@ from kubevip_lab._rounds.faults import FAULTS
 from kubevip_lab._subjects.kubevip import prepare_kubevip
 from kubevip_lab._watch.pinger import open_pinger
 
-pytestmark = [pytest.mark.netns, pytest.mark.slow, pytest.mark.timeout(300)]  # of it, a quarter minute is needed
+pytestmark = [
+    pytest.mark.netns,
+    pytest.mark.slow,
+    pytest.mark.timeout(300),
+    pytest.mark.long,
+]
 
 
 def test_each_of_300_groups_moves_when_the_nodes_stop_in_turn(tmp_path) -> None:

@@ -10,6 +10,7 @@ from tests.integration.looking import eventually
 from tests.integration.test_kubernetes import bad, cluster_of, manifests, run_daemonset, service, status
 from tests.plugins.announce_bgp.routers import NODE_AS, ROUTER_AS, Bird, Neighbor, open_router
 from tests.plugins.cloud_provider.metallb import NAMESPACE, RESOURCES, make, pool, selecting
+from tests.stages import long_except
 
 from kubevip_k8s import NAMESPACES, NODES, SERVICES
 from kubevip_lab._network import sandbox
@@ -69,7 +70,7 @@ def ask_for(kubectl, name):
     return eventually(lambda: kubectl.ingress(name), f"an address of the pool {name}")[0]["ip"]
 
 
-@pytest.mark.parametrize("is_fake", [True, False], ids=["fake", "real"])
+@pytest.mark.parametrize("is_fake", long_except([True, False], True), ids=["fake", "real"])
 def test_services_keep_their_addresses_and_objects_count(tmp_path, is_fake):
     """One is shared by two namespaces, and one is of a pool without autoAssign. Then a pool is added for BGP."""
 

@@ -9,13 +9,14 @@ import re
 from contextlib import ExitStack
 from functools import partial
 
+import pytest
 from tests.integration.metallb_site import BOTH, MARKS, REQUIRE, SIX, asking, on, replay, run, scenario, serve
 from tests.plugins.announce_bgp.routers import Bird, open_router
 from tests.plugins.cloud_provider.metallb import NAMESPACE, selecting
 
 from kubevip_k8s import CONFIG_MAPS, SECRETS
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.long]
 
 A, B, A6, OUTER_AS, NODE_AS = "192.0.2.1", "192.0.2.2", "2001:db8::1", 65000, 65001
 ALL = {*BOTH}

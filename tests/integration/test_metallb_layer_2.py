@@ -2,10 +2,11 @@
 
 import socket
 
+import pytest
 from tests.integration.metallb_site import BOTH, MARKS, SIX, asking, on, replay, run, scenario, serve
 from tests.plugins.cloud_provider.metallb import selecting
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.long]
 
 A, B, A6, VLAN, VLAN6 = "10.77.1.1", "10.77.1.2", "fd77::1:1", "10.82.0.130", "fd82::130"
 EXCLUDED = "node.kubernetes.io/exclude-from-external-load-balancers"

@@ -1,10 +1,11 @@
 """Services get their addresses from MetalLB's pools. A scenario whose name begins with `unlike` is a "Difference"."""
 
+import pytest
 from tests.integration.metallb_site import MARKS, PREFER, REQUIRE, SIX, asking, replay, run, scenario
 
 from kubevip_k8s import SERVICES
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.long]
 
 A, B, C, A6, B6 = "10.77.1.1", "10.77.1.2", "10.77.1.3", "fd77::1:1", "fd77::1:2"
 SCENARIOS = []

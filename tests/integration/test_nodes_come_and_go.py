@@ -241,6 +241,7 @@ def test_address_outlives_the_loss_of_max_voters(tmp_path):
     play(tmp_path, 0, ["lose_power", "join", "renumber", "confine", "rename"])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(1, SEEDS + 2))
 def test_address_outlives_random_changes_of_the_nodes(tmp_path, seed):
     rng = Random(seed)

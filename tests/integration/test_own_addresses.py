@@ -24,6 +24,7 @@ def reached(port):
     return found
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_listener_takes_clients_at_its_address_alone_through_an_edit_and_an_upgrade(tmp_path):
     wanted = {"127.0.0.2": ["127.0.0.2"], "0.0.0.0": ["127.0.0.1", "127.0.0.2"], "::": ["::1"], "all": [*HOSTS]}

@@ -187,6 +187,7 @@ virtualIPs: [{{name: web, address: {VIP}}}]
 FIREWALL = "table ip f {{ chain f {{ type filter hook {} priority 0; ip protocol 112 drop; }}; }}"
 
 
+@pytest.mark.long
 def test_two_kubevip_have_two_holders_only_when_arp_is_cut(tmp_path: Path) -> None:
     """A firewall makes no second holder. Nor does a crash. Isolated ports do, and `listen` shows it."""
 

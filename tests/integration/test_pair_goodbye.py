@@ -44,6 +44,7 @@ def start_backup(pair, host: str, holder: str) -> None:
     pair.wait_until(lambda: next(rounds, None) is None)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("fault", "probes"), [("stop", 0), ("crash", 0), ("freeze", 1)])
 def test_backup_probes_only_after_silence(tmp_path: Path, fault: str, probes: int) -> None:
     def body() -> None:

@@ -107,6 +107,7 @@ def make_without_file(directory: Path) -> Callable[[Any, Any, Kubectl], Kubevip]
     return make
 
 
+@pytest.mark.long
 def test_service_has_an_address_without_any_file(tmp_path: Path) -> None:
     """KUBECONFIG and the names of the plugins are enough; both agents read the same pools."""
 

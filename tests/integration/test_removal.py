@@ -22,7 +22,7 @@ from kubevip_k8s import CONFIG_MAPS, LEASES, NAMESPACES, NODES, SECRETS, SERVICE
 from kubevip_k8s.testing import SERVICE_ACCOUNTS
 from kubevip_lab._network import sandbox
 
-pytestmark = [pytest.mark.netns, pytest.mark.slow, pytest.mark.apiserver, pytest.mark.kubectl]
+pytestmark = [pytest.mark.netns, pytest.mark.slow, pytest.mark.apiserver, pytest.mark.kubectl, pytest.mark.long]
 
 eventually = partial(looking.eventually, seconds=120.0)
 DAEMON_SETS = Resource(group="apps", plural="daemonsets", kind="DaemonSet")

@@ -68,6 +68,7 @@ def test_node_survives_a_typo_and_a_crash(tmp_path):
     assert [*map(tuple, sandbox.call(body))] == [(1, True), (1, True), (0, False)]
 
 
+@pytest.mark.long
 def test_standby_and_holder_notice_that_nobody_could_take_over(tmp_path):
     """The address is on a second device. One standby loses that; the other its state directory, and is drained."""
 
@@ -102,6 +103,7 @@ def test_standby_and_holder_notice_that_nobody_could_take_over(tmp_path):
     assert sandbox.call(body)
 
 
+@pytest.mark.long
 def test_commands_keep_their_order_through_a_move_and_an_upgrade(tmp_path):
     """`after` takes longer than a promise, and the next holder waits for it. The upgrade brings a new plugin."""
     log = tmp_path / "commands"

@@ -14,7 +14,7 @@ from tests.integration.test_pools import POOL, make_daemonset
 from kubevip_k8s import ENDPOINT_SLICES, NAMESPACES, SERVICES
 from kubevip_lab._network import sandbox
 
-pytestmark = [pytest.mark.netns, pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.netns, pytest.mark.slow, pytest.mark.timeout(300), pytest.mark.long]
 
 SEED, WRITES = 1, 40
 OWN = [f"10.77.0.{last}" for last in range(100, 104)]

@@ -204,6 +204,7 @@ def test_fence_of_9db9d400_stays_open_in_an_upgrade(tmp_path: Path, nodes: int, 
     }
 
 
+@pytest.mark.long
 def test_no_client_of_the_kernel_notices_an_upgrade(tmp_path: Path) -> None:
     """With `proxy: nft`. A version that could not go on with the table is refused, and a crash leaves no table."""
     for name in ("old", "new", "earlier"):

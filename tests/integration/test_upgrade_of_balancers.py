@@ -91,6 +91,7 @@ def test_upgrade_keeps_connections_checks_and_certificates(tmp_path):
         is_checked[0] = True
 
 
+@pytest.mark.long
 def test_old_workers_obey_close_connections(tmp_path):
     status = [200]
     with backend(0, host="127.0.0.1", answer=lambda head: (status[0] if b"/primary" in head else 200, b"")) as port:
@@ -106,6 +107,7 @@ def test_old_workers_obey_close_connections(tmp_path):
             wait_until(lambda: not is_open(kept))
 
 
+@pytest.mark.long
 def test_access_log_goes_to_the_standard_output(tmp_path):
     with backend(0, host="127.0.0.1") as port:
         place, backends = ("127.0.0.1", free_port()), [{"address": "127.0.0.1", "port": port}]

@@ -26,7 +26,8 @@ JUDGED_ELSEWHERE = {
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
-    ("peer", "judge"), [("haproxy", haproxy), pytest.param("keepalived", keepalived, marks=pytest.mark.timed)]
+    ("peer", "judge"),
+    [("haproxy", haproxy), pytest.param("keepalived", keepalived, marks=[pytest.mark.timed, pytest.mark.long])],
 )
 def test_clients_servers_and_scripts_see_the_same_as_with_the_peer(tmp_path, peer, judge):
     find_program(peer)

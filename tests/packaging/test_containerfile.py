@@ -117,6 +117,7 @@ def run(*command: str, seconds: float = 60) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, capture_output=True, text=True, timeout=seconds, check=False)
 
 
+@pytest.mark.long
 def test_image_holds_an_address_on_a_read_only_root(tmp_path: Path) -> None:
     """As a Pod runs it: root without other capabilities than ours, and one folder to write to."""
     tool = builder()
@@ -151,6 +152,7 @@ def test_image_holds_an_address_on_a_read_only_root(tmp_path: Path) -> None:
         run(tool, "rmi", "--force", name)
 
 
+@pytest.mark.long
 def test_steps_of_the_containerfile_build_a_working_kubevip(tmp_path: Path) -> None:
     source = tmp_path / "src"
     source.mkdir()

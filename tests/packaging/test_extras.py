@@ -19,7 +19,7 @@ from .conftest import ROOT, install_by_uv, run, third_party
 pytestmark = [pytest.mark.packaging, pytest.mark.slow, pytest.mark.netns, pytest.mark.timeout(700)]
 
 EXTRAS = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
-MARKS = {"etcd": pytest.mark.etcd, "lab": pytest.mark.timed}
+MARKS = {"etcd": pytest.mark.etcd, "lab": [pytest.mark.timed, pytest.mark.long]}
 JOBS = Path(__file__).with_name("extra_jobs.sh")
 
 #: These work only for a virtual IP, so they get `arp`. That brings no library.
@@ -70,6 +70,7 @@ def oldest(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("extras", "jobs"), [("keys,arp,tcp,http,metrics,dhcp", "all keys metrics dhcp"), ("k8s,arp", "k8s")]
 )

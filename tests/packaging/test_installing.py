@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
+from tests.stages import long_except
 
 from kubevip._version import CORE_VERSION
 
@@ -94,6 +95,7 @@ def by_pipx(source: list[str | Path], folder: Path, variables: Mapping[str, str]
     return folder / "bin" / "kubevip"
 
 
+@pytest.mark.long
 @pytest.mark.netns
 @pytest.mark.parametrize("install", [by_uv, by_uv_tool, by_pipx])
 def test_kubevip_serves_when_installed_from_git(install, clone: Path, offline, tmp_path: Path) -> None:
@@ -102,12 +104,13 @@ def test_kubevip_serves_when_installed_from_git(install, clone: Path, offline, t
 
 
 @pytest.mark.netns
-@pytest.mark.parametrize("install", [by_pip, by_uv])
+@pytest.mark.parametrize("install", long_except([by_pip, by_uv], by_pip))
 def test_kubevip_serves_when_installed_from_wheels(install, dist: Path, offline, tmp_path: Path) -> None:
     source = ["--find-links", dist, "kubevip[raft,arp,tcp]"]
     assert serve(install(source, tmp_path, offline), tmp_path) == "served"
 
 
+@pytest.mark.long
 @pytest.mark.netns
 def test_kubevip_serves_when_installed_editable(clone: Path, offline, tmp_path: Path) -> None:
     kubevip = by_pip(["-e", f"{clone}[raft,arp,tcp]"], tmp_path, offline)
@@ -116,6 +119,7 @@ def test_kubevip_serves_when_installed_editable(clone: Path, offline, tmp_path: 
     assert Path(found.strip()).is_relative_to(clone)
 
 
+@pytest.mark.long
 @pytest.mark.netns
 def test_kubevip_serves_when_pip_installs_its_commit_again(clone: Path, offline, tmp_path: Path) -> None:
     """pip keeps the wheel of a commit that was asked for by its hash, but not the folder in which it was built."""
@@ -128,11 +132,13 @@ def test_kubevip_serves_when_pip_installs_its_commit_again(clone: Path, offline,
     assert serve(by_pip([source], tmp_path, variables), tmp_path) == "served"
 
 
+@pytest.mark.long
 def test_plugin_installs_without_the_root_distribution(dist: Path, offline, tmp_path: Path) -> None:
     kubevip = by_pip(["--find-links", dist, "kubevip-proxy-tcp"], tmp_path, offline)
     assert "kubevip-proxy-tcp" in run(kubevip, "plugins").stdout
 
 
+@pytest.mark.long
 @pytest.mark.netns
 def test_guide_installs_from_its_archive_and_takes_no_strangers_wheel(dist: Path, offline, tmp_path: Path) -> None:
     """The commands of bare-metal.md, beside an index that has a later build of one of kubevip's names."""

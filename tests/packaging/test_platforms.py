@@ -15,7 +15,7 @@ from tests.checkout import PARTS
 
 ROOT = Path(__file__).parents[2]
 
-pytestmark = [pytest.mark.packaging, pytest.mark.slow, pytest.mark.timeout(200)]
+pytestmark = [pytest.mark.packaging, pytest.mark.slow, pytest.mark.timeout(200), pytest.mark.long]
 
 #: The C libraries for which wheels may have been made, up to that of the image's Debian.
 LIBRARIES = (5, 17, 24, 26, 27, 28, 31, 34, 35, 36, 38, 39, 41)

@@ -81,6 +81,7 @@ def plugins_of(checkout: Path) -> set[str]:
     return set(listed.stdout.split())
 
 
+@pytest.mark.long
 def test_setup_installs_every_plugin_of_the_checkout(small: Path, index: None) -> None:
     for purpose, plugins in (("build", set()), ("run", {"raft", "file", "commands"})):
         result = run(small / "tools" / "setup", purpose, env=environment())
@@ -92,6 +93,7 @@ def test_setup_installs_every_plugin_of_the_checkout(small: Path, index: None) -
     assert Path(found.strip()) == small / "core" / "src" / "kubevip" / "__init__.py"
 
 
+@pytest.mark.long
 def test_setup_without_ensurepip_runs_again_after_a_change(index: None, tmp_path: Path) -> None:
     small = copied(tmp_path, "commands", "netfilter", "source_file")
     env = without(tmp_path, "ensurepip")
@@ -131,6 +133,7 @@ def test_setup_refuses_an_old_python_by_name(small: Path, tmp_path: Path) -> Non
     assert not (small / ".venv").exists()
 
 
+@pytest.mark.long
 def test_pip_installs_the_checkout_part_by_part(checkout: Path) -> None:
     """pip finds that the parts named here are those that the root distribution requires; what it does then, it does
     for every package.
@@ -151,6 +154,7 @@ def test_pip_installs_the_checkout_part_by_part(checkout: Path) -> None:
     assert {name.rpartition("-")[0] for name in installed} >= {"kubevip", "kubevip-core", "kubevip-election-raft"}
 
 
+@pytest.mark.long
 def test_uv_sync_makes_the_same_environment(checkout: Path) -> None:
     uv = Path(sys.executable).with_name("uv")
     env = environment(UV_PYTHON=_python_outside_of_environments(), UV_PROJECT_ENVIRONMENT=str(checkout / ".venv"))

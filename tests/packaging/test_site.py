@@ -53,6 +53,7 @@ def test_site_holds_every_page_and_what_pages_link_to(checkout: Path) -> None:
     assert "--state-dir DIR" in (site / "docs/reference/cli.html").read_text()
 
 
+@pytest.mark.long
 def test_site_is_refused_for_a_broken_anchor(checkout: Path) -> None:
     with (checkout / "docs" / "reference/licence.md").open("a") as page:
         page.write("\n[keys](commands.md#no-such-heading)\n")

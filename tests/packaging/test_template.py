@@ -14,7 +14,7 @@ from .conftest import ROOT, run
 OLD = Path(__file__).with_name("plugin_of_0_1")
 """Made from the template of the first release. It stays as it is."""
 
-pytestmark = [pytest.mark.packaging, pytest.mark.timed, pytest.mark.slow, pytest.mark.timeout(700)]
+pytestmark = [pytest.mark.packaging, pytest.mark.slow, pytest.mark.timeout(700)]
 
 
 @pytest.fixture(scope="module")

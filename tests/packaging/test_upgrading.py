@@ -42,11 +42,13 @@ def test_pip_upgrades_every_part(installed: Path, later: Path, offline) -> None:
     assert versions_in(installed) == {LATER, LATER_CORE}
 
 
+@pytest.mark.long
 def test_install_replaces_the_parts_of_unnamed_extras_too(installed: Path, later: Path, offline) -> None:
     run(sys.executable, later / "install", installed.parent, "arp", env=offline)
     assert versions_in(installed) == {LATER, LATER_CORE}
 
 
+@pytest.mark.long
 def test_install_replaces_another_build_of_its_version(installed: Path, dist: Path, offline) -> None:
     (module,) = installed.parent.glob("lib/*/site-packages/kubevip_proxy_tcp/__init__.py")
     module.unlink()  # it may be a link into uv's cache
@@ -55,6 +57,7 @@ def test_install_replaces_another_build_of_its_version(installed: Path, dist: Pa
     assert "another build" not in module.read_text()
 
 
+@pytest.mark.long
 @pytest.mark.netns
 def test_daemon_names_parts_of_another_release(installed: Path, later: Path, offline, tmp_path: Path) -> None:
     """pip has forgotten the extras, so an upgrade without them leaves their parts. A stranger's plugin is no part."""

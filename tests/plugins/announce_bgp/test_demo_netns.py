@@ -8,7 +8,7 @@ import sys
 import pytest
 from tests.plugins.announce_bgp.routers import Bird
 
-pytestmark = [pytest.mark.netns, pytest.mark.slow]
+pytestmark = [pytest.mark.netns, pytest.mark.slow, pytest.mark.long]
 
 
 @pytest.mark.skipif(bool(Bird.why_missing()), reason="there is no bird")

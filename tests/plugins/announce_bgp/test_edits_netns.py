@@ -59,6 +59,7 @@ def test_options_of_an_address_change_in_place(steady):
     node.wait_for(lambda: "192.0.2.0/28" in router.routes())
 
 
+@pytest.mark.long
 def test_peer_changes_its_name_and_next_hop_in_place(steady):
     node, router = steady
     configure(node, options={"peers": ["main"]})
@@ -66,6 +67,7 @@ def test_peer_changes_its_name_and_next_hop_in_place(steady):
     node.wait_for(lambda: router.routes() == {ADDRESS: {"10.0.1.3"}} and node.peers()["rack"]["routes_sent"] == 1)
 
 
+@pytest.mark.long
 def test_bfd_comes_and_changes_in_place(steady):
     node, router = steady
     configure(node, peer={"bfd": BFD})
@@ -82,6 +84,7 @@ def test_peering_stays_when_an_edit_cannot_work(steady, tmp_path):
     node.wait_for(lambda: "cannot reach 10.0.1.1 from 10.0.1.99" in node.peers()["main"]["problem"])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("keys", "shown"),
     [

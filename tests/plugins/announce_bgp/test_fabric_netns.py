@@ -8,7 +8,7 @@ import pytest
 from tests.plugins.announce_bgp.network import Node, ip, make_host, open_network
 from tests.plugins.announce_bgp.routers import Bird, open_router
 
-pytestmark = [pytest.mark.netns, pytest.mark.slow]
+pytestmark = [pytest.mark.netns, pytest.mark.slow, pytest.mark.long]
 
 VIP, CHECK_PORT = "192.0.2.11", 8099
 LEAVES = {1: "10.0.1.2", 2: "10.0.2.2"}

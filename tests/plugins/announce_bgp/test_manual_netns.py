@@ -7,7 +7,7 @@ import pytest
 from tests.plugins.announce_bgp.network import Node, open_network
 from tests.plugins.announce_bgp.routers import Bird, Frr, Neighbor, open_router
 
-pytestmark = [pytest.mark.netns, pytest.mark.slow]
+pytestmark = [pytest.mark.netns, pytest.mark.slow, pytest.mark.long]
 
 GUIDES = Path(__file__).parents[3] / "docs/how-to/serve"
 TEXT = (GUIDES / "bgp.md").read_text() + (GUIDES / "routing-daemon.md").read_text()

@@ -16,6 +16,7 @@ from tests.plugins.announce_bgp.routers import (
     Neighbor,
     open_router,
 )
+from tests.stages import long_except
 
 from kubevip._cli.status import render
 from kubevip.control import HungUpError
@@ -71,7 +72,11 @@ def states(node):
     return {name: it["state"] for name, it in node.peers().items()}
 
 
-@pytest.fixture(scope="module", params=[Bird, Frr], ids=["bird", "frr"])
+#: CI runs these tests with FRR too, because they depend on how the router speaks BGP and BFD.
+on_both_routers = pytest.mark.parametrize("lab", [Bird, Frr], ids=["bird", "frr"], indirect=True)
+
+
+@pytest.fixture(scope="module", params=long_except([Bird, Frr], Bird), ids=["bird", "frr"])
 def lab(request, tmp_path_factory):
     with open_network(["n1"]) as hosts, open_router(request.param, hosts["router"], NEIGHBORS) as router:
         node = Node(hosts["n1"], tmp_path_factory.mktemp("node"))
@@ -81,6 +86,7 @@ def lab(request, tmp_path_factory):
             node.stop()
 
 
+@on_both_routers
 def test_router_gets_routes_by_every_kind_of_peering(lab, tmp_path):
     node, router = lab
     (tmp_path / "key").write_text("secret\n")
@@ -166,6 +172,7 @@ def test_bad_peers_fail_alone_and_say_why(lab, tmp_path):
     assert PASSWORD not in node.daemon.log.read_text() + str(node.status())
 
 
+@on_both_routers
 def test_router_with_ttl_security_peers_and_speaks_bfd(lab):
     node, router = lab
     hops = 2 if isinstance(router, Frr) else 1  # FRR speaks only multihop BFD beside TTL security
@@ -254,6 +261,7 @@ def frozen(*pids):
         send(pids, signal.SIGCONT)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("word", "number"),
     [
@@ -314,6 +322,7 @@ def test_routes_go_when_all_processes_hang_or_die(lab):
     assert "192.0.2.1" not in node.addresses()
 
 
+@pytest.mark.long
 def test_router_that_was_away_gets_only_the_newest_routes(lab):
     node, router = lab
     configure(node, [MAIN], [vip("192.0.2.1")])
@@ -336,6 +345,7 @@ def test_router_that_was_away_gets_only_the_newest_routes(lab):
     router.start()
 
 
+@pytest.mark.long
 def test_node_peers_again_with_a_router_that_forgot_it_in_silence(lab):
     node, router = lab
     configure(node, [peer("quiet", "10.0.1.8", holdTime="9s")], [vip("192.0.2.1")])
@@ -363,6 +373,7 @@ def test_node_stays_fit_when_one_of_two_peerings_fails(lab):
     node.wait_for(lambda: states(node)["main"] == "established")
 
 
+@pytest.mark.long
 @pytest.mark.timed
 def test_router_keeps_routes_for_a_graceful_restart(lab):
     node, router = lab

@@ -88,6 +88,7 @@ def site(tmp_path):
         yield Site(tmp_path, stack)
 
 
+@pytest.mark.long
 def test_holder_of_a_lease_outbids_the_one_before_also_after_the_lease_was_deleted(site):
     kubectl, kubeconfig = site.start_api()
     site.elect(k8s={"kubeconfig": kubeconfig, "lease": "shop/web"})
@@ -112,6 +113,7 @@ def test_holder_in_etcd_outbids_the_one_before(site, tmp_path):
         etcd.kill()
 
 
+@pytest.mark.long
 def test_routes_of_a_shared_address_follow_the_local_endpoints(site):
     kubectl, kubeconfig = site.start_api()
 

@@ -8,6 +8,7 @@ from contextlib import ExitStack
 import pytest
 from tests.plugins.announce_bgp.network import Node, cut_off, open_network
 from tests.plugins.announce_bgp.routers import NODE_AS, ROUTER_AS, Bird, Frr, Neighbor, open_router
+from tests.stages import long_except
 
 from kubevip_announce_bgp._protocol.session_state import GRACEFUL_SHUTDOWN, WORST_MED
 from kubevip_lab._network.daemon import send
@@ -94,7 +95,7 @@ class Site:
         assert resets <= 1
 
 
-@pytest.fixture(scope="module", params=[Bird, Frr], ids=["bird", "frr"])
+@pytest.fixture(scope="module", params=long_except([Bird, Frr], Bird), ids=["bird", "frr"])
 def site(request, tmp_path_factory):
     with ExitStack() as stack:
         hosts = stack.enter_context(open_network(ADDRESSES))

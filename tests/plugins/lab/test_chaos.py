@@ -59,6 +59,7 @@ def outcome(prepare_lock_subject, tmp_path):
     return run
 
 
+@pytest.mark.long
 @pytest.mark.timed
 @pytest.mark.netns
 def test_chaos_passes_when_every_death_is_cleaned_up(outcome) -> None:
@@ -87,6 +88,7 @@ def test_chaos_finds_a_dead_node_that_keeps_its_address(
     assert max(each["end"] - each["start"] for each in report["two_holders"]) > 0.2
 
 
+@pytest.mark.long
 @pytest.mark.netns
 def test_chaos_does_not_stop_a_node_that_is_still_stopping(outcome) -> None:
     frozen = Step(at=0.0, fault="freeze", node="n1", until=1.0)
@@ -96,6 +98,7 @@ def test_chaos_does_not_stop_a_node_that_is_still_stopping(outcome) -> None:
     assert outcome([frozen, first, second])["ended"] == []
 
 
+@pytest.mark.long
 @pytest.mark.netns
 def test_chaos_names_the_round_after_which_nobody_answers(outcome, tmp_path) -> None:
     never_restored = [Step(at=0.0, fault="cut", node=node) for node in NODES]
@@ -108,6 +111,7 @@ def test_chaos_names_the_round_after_which_nobody_answers(outcome, tmp_path) -> 
     assert f"FAILED: {failure}" in (tmp_path / "rounds.log").read_text()
 
 
+@pytest.mark.long
 @pytest.mark.netns
 def test_chaos_notices_a_page_that_no_backend_served(prepare_lock_subject, tmp_path) -> None:
     """The subject balances nothing: its nodes answer with their own names."""

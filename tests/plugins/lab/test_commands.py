@@ -75,6 +75,7 @@ def test_failover_exits_1_and_keeps_logs_after_a_failed_takeover(
     assert [path.name for path in temporary.glob("*/n?.log")] != []
 
 
+@pytest.mark.long
 @pytest.mark.netns
 def test_demo_fails_when_the_subject_does_not_survive_a_freeze(
     lab: Callable[..., int], capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
@@ -90,6 +91,7 @@ def test_demo_fails_when_the_subject_does_not_survive_a_freeze(
     assert report["is_good"] is False
 
 
+@pytest.mark.long
 @pytest.mark.netns
 def test_demo_ends_when_its_time_is_over(lab: Callable[..., int], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(demo, "LIMIT_SECONDS", 1.0)

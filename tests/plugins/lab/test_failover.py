@@ -69,6 +69,7 @@ def arena(prepare_lock_subject: Callable[[Network, Plan, Path], Subject], tmp_pa
     return Arena(prepare_lock_subject, tmp_path)
 
 
+@pytest.mark.long
 @pytest.mark.timed
 @pytest.mark.netns
 def test_lab_sees_each_hand_over_and_the_end_of_connections(arena: Arena) -> None:
@@ -86,6 +87,7 @@ def test_lab_sees_each_hand_over_and_the_end_of_connections(arena: Arena) -> Non
     assert (killed.kept_open, killed.ended) == (20, 0)  # its web server lives on, without the address
 
 
+@pytest.mark.long
 @pytest.mark.timed
 @pytest.mark.netns
 @pytest.mark.parametrize("interval", [0.001, 0.01])

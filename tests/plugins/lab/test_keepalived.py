@@ -34,6 +34,7 @@ def installed() -> None:
         pytest.skip(str(error))
 
 
+@pytest.mark.long
 @pytest.mark.netns
 @pytest.mark.usefixtures("installed")
 def test_lab_measures_keepalived_after_a_kill_and_a_cut(tmp_path: Path) -> None:

@@ -35,6 +35,7 @@ def lab(*arguments: str, directory: Path) -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.long
 def test_kubevip_survives_every_fault_of_the_demo(tmp_path: Path) -> None:
     done = lab("demo", "--json", directory=tmp_path)
 
@@ -59,6 +60,7 @@ def test_two_nodes_never_hold_an_address_under_random_faults(tmp_path: Path) -> 
     assert list(tmp_path.iterdir()) == [picture]
 
 
+@pytest.mark.long
 @pytest.mark.quick
 def test_address_fails_over_when_its_holder_loses_power(tmp_path: Path) -> None:
     """The timing is relaxed, because `make test` keeps all CPUs busy."""
@@ -80,6 +82,7 @@ def test_kubevip_moves_the_address_when_told_to(tmp_path: Path) -> None:
     assert [each["two_holders_ms"] for each in rounds] == [0, 0]
 
 
+@pytest.mark.long
 @pytest.mark.skipif(shutil.which("nginx") is None, reason="needs nginx")
 def test_address_leaves_a_node_whose_nginx_is_killed(tmp_path: Path) -> None:
     done = lab("failover", "--fault", "nginx", "--rounds", "1", "--interval", "5ms", "--json", directory=tmp_path)
@@ -90,6 +93,7 @@ def test_address_leaves_a_node_whose_nginx_is_killed(tmp_path: Path) -> None:
     assert killed["two_holders_ms"] == 0
 
 
+@pytest.mark.long
 def test_300_groups_are_held_and_move_when_a_node_crashes_or_stops(tmp_path: Path) -> None:
     arguments = ("--addresses", "300", "--groups", "own", "--rest", "0", "--timeout", "90s")
     done = lab("many", *arguments, "--fault", "crash", "--fault", "term", "--json", directory=tmp_path)
@@ -103,6 +107,7 @@ def test_300_groups_are_held_and_move_when_a_node_crashes_or_stops(tmp_path: Pat
         assert (move["missing"], move["two_holders_ms"]) == (0, 0)
 
 
+@pytest.mark.long
 def test_idle_lists_every_process_and_no_disk_writes(tmp_path: Path) -> None:
     """The timing is relaxed: a stall of the machine would cause an election, and that is written to the disk."""
     done = lab("idle", "--seconds", "2", "--timing", "relaxed", "--json", directory=tmp_path)
@@ -118,6 +123,7 @@ def test_idle_lists_every_process_and_no_disk_writes(tmp_path: Path) -> None:
     assert all(each["cpu_percent"] > 0 for each in processes if each["process"] == "control")
 
 
+@pytest.mark.long
 def test_idle_serves_services_of_a_cluster(tmp_path: Path) -> None:
     logs = tmp_path / "logs"
     arguments = ("idle", "--election", "k8s", "--services", "3", "--nodes", "2", "--seconds", "2", "--timeout", "60s")
@@ -129,6 +135,7 @@ def test_idle_serves_services_of_a_cluster(tmp_path: Path) -> None:
     assert [f"announced vip=10.78.0.{last} " in said for last in (1, 2, 3)] == [True, True, True]
 
 
+@pytest.mark.long
 @pytest.mark.timed
 def test_load_counts_requests_and_losses(tmp_path: Path) -> None:
     done = lab("load", "--seconds", "3", "--json", directory=tmp_path)
@@ -141,6 +148,7 @@ def test_load_counts_requests_and_losses(tmp_path: Path) -> None:
     assert report["processors"] == len(os.sched_getaffinity(0))
 
 
+@pytest.mark.long
 def test_ctrl_c_ends_the_demo_and_leaves_no_files(tmp_path: Path) -> None:
     with subprocess.Popen(
         [*KUBEVIP, "lab", "demo"],
@@ -180,6 +188,7 @@ def test_keeper_releases_what_a_killed_holder_held(election: str, will: str, tmp
     assert f"the process is dead: done function={will}" in said
 
 
+@pytest.mark.long
 def test_stress_reads_the_status_and_causes_no_fault(tmp_path: Path) -> None:
     arguments = ("--addresses", "5", "--stress", "1", "--rest", "0")
     done = lab("many", *arguments, "--json", directory=tmp_path)
