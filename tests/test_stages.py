@@ -45,6 +45,23 @@ def test_ci_runs_every_stage_without_its_long_tests():
     assert list_stages_of_make("test-ci") == [[f"--stage={stage}"] for stage in WORKERS]
 
 
+def test_only_realtime_tests_leave_ci_on_trio(tmp_path):
+    both = "@pytest.mark.parametrize('backend', ['asyncio', 'trio'])\n"
+    text = f"{both}def test_virtual(backend): pass\n{both}@pytest.mark.process\ndef test_real(backend): pass\n"
+    listing = run_pytest(tmp_path, text, "-m", "long", "--collect-only", "--quiet")
+
+    assert re.findall(r"::(test_\S+)", listing) == ["test_real[trio]"]
+
+
+def test_one_worker_builds_a_shared_fixture(tmp_path):
+    builds = tmp_path / "builds"
+    text = f"@pytest.fixture(scope='module')\ndef site():\n    with open('{builds}', 'a') as file: file.write('x')\n"
+    text += "@pytest.mark.parametrize('number', range(8))\ndef test_site(site, number): pass\n"
+
+    assert " 8 passed " in run_pytest(tmp_path, text, "--numprocesses", "2", "--dist", "loadgroup")
+    assert builds.read_text() == "x"
+
+
 def test_stage_prints_its_duration_and_its_slowest_tests(tmp_path):
     text = "import time\ndef test_fast(): pass\n"
     text += "def test_busy():\n    end = time.process_time() + 1\n    while time.process_time() < end: pass\n"

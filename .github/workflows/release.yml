@@ -5,10 +5,16 @@ on:
     tags: ["v*"]
 
 permissions:
-  contents: write
+  contents: read
 
 jobs:
+  test:
+    uses: ./.github/workflows/test.yml
+
   release:
+    needs: test
+    permissions:
+      contents: write
     runs-on: ubuntu-24.04
     # The packages bundle the Python of the system that builds them, which is to be Debian 12.
     container:

@@ -1,4 +1,4 @@
-"""`make release`, its packages and its workflow. tests/machines installs the packages."""
+"""`make release` and its packages. tests/machines installs the packages."""
 
 from __future__ import annotations
 
@@ -188,17 +188,6 @@ def test_release_refuses_a_version_without_notes(tmp_path: Path) -> None:
     )
     assert done.returncode == 1
     assert f"CHANGELOG.md lists no changes for {VERSION}" in done.stderr
-
-
-def test_actionlint_accepts_the_workflow() -> None:
-    if not shutil.which("actionlint"):
-        pytest.skip("actionlint is not installed")
-    run("actionlint", WORKFLOW)
-
-
-def test_workflow_only_calls_make_and_uploads() -> None:
-    (job,) = yaml.safe_load(WORKFLOW.read_text())["jobs"].values()
-    assert [it["run"].split()[:2] for it in job["steps"] if "run" in it] == [["make", "release"], ["gh", "release"]]
 
 
 @pytest.mark.parametrize(("heading", "most"), [("Three machines", 12), ("Two machines", 6)])

@@ -90,9 +90,18 @@ def test_goodbye_raises_when_a_lease_is_not_released(text: bytes) -> None:
 
 
 def test_goodbye_reads_an_answer_in_chunks() -> None:
-    chunked = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\n{}\r\n0\r\n\r\n"
-    with answering(chunked, answer(200)) as (port, _):
-        list(goodbye.say(will(port, 2)))
+    """Without permission to patch, the goodbye sends back the Lease that it has read."""
+    lease = b'{"metadata": {"resourceVersion": "7"}, "spec": {"holderIdentity": "n1_1", "leaseTransitions": 3}}'
+    chunks = b"".join(b"%x\r\n%s\r\n" % (len(chunk), chunk) for chunk in (lease[:20], lease[20:], b""))
+    chunked = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n" + chunks
+    with answering(chunked, answer(200)) as (port, served):
+        access = {"host": "127.0.0.1", "port": port}
+        list(goodbye.say(goodbye.make(access, [(PATH, goodbye.patch("n1_1", 3))], may_patch=False)))
+        asked = served.result()
+    assert json.loads(asked.rpartition(b"\r\n\r\n")[2]) == {
+        "metadata": {"resourceVersion": "7"},
+        "spec": {"holderIdentity": "", "leaseTransitions": 3, "leaseDurationSeconds": 1},
+    }
 
 
 def test_goodbye_uses_mutual_tls(tmp_path: Path) -> None:

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from contextlib import AsyncExitStack
-from functools import partial
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from anyio import create_task_group, fail_after, sleep
+from anyio import Event, create_task_group, fail_after, sleep
 from attrs import evolve
 from tests.event_loops import on_asyncio
 from tests.waiting import until
@@ -139,10 +138,19 @@ async def test_member_learns_from_peers_that_its_removal_is_done() -> None:
     node = SimpleNamespace(process=SimpleNamespace(name="n3"), roster=SimpleNamespace(membership=Membership.MEMBER))
     state = Latest(SimpleNamespace(leader=None))
     requests = LeaderRequests(SimpleNamespace(node=node), state, clock=Clock(), rng=Random(1))
+    returned = Event()
+
+    async def remove() -> None:
+        await requests.change(MemberRecord(name="n3"), is_removal=True)
+        returned.set()
+
     async with create_task_group() as tg:
-        tg.start_soon(partial(requests.change, MemberRecord(name="n3"), is_removal=True))
-        await sleep(0.05)
+        tg.start_soon(remove)
+        await sleep(2 * _leader_requests.LEADERLESS_SECONDS)
+        assert not returned.is_set()
         node.roster.membership = Membership.REMOVED
+        with fail_after(_leader_requests.CHANGE_SECONDS / 2):
+            await returned.wait()
 
 
 @pytest.mark.process
