@@ -1,11 +1,15 @@
 """In Kubernetes the nodes replace a lost quorum by themselves, and no group ever has two holders."""
 
+from contextlib import ExitStack, closing
+
 import pytest
 from attrs import evolve
 from tests.stages import two_quick
 
 from kubevip_election_raft._consensus.values.epoch import count_of
+from kubevip_election_raft._group_file.content import GroupFile
 from kubevip_election_raft._report.remedies import describe_lost_quorum
+from kubevip_source_k8s._group.agent import CLOSE_SECONDS
 from kubevip_source_k8s._objects.quorum.epoch import EPOCH_STEP, EpochRules
 from kubevip_source_k8s._objects.quorum.group_file import describe_silence
 
@@ -13,22 +17,35 @@ from .cluster import ViolationError
 from .epochs import InKubernetes
 from .weather import Weather
 
+pytestmark = pytest.mark.computing
+
 CALM = Weather(loss=0.0, slow=0.0, duplication=0.0, groups=1)
 
 
-@pytest.mark.computing
 @pytest.mark.parametrize("seed", two_quick(range(16)))
 def test_cluster_recovers_and_never_has_two_holders(seed):
     InKubernetes(seed).run()  # raises ViolationError
 
 
-def settled(members, *, needs_record=True):
-    world = InKubernetes(1, weather=evolve(CALM, members=members, seconds=1000.0))
-    world.needs_record = needs_record
-    for machine in world.machines.values():
-        world.start(machine)
-    world.play(14.0)
-    return world
+def test_schedule_is_the_same_each_time():
+    worlds = [InKubernetes(3, trace=True) for _ in range(2)]
+    for world in worlds:
+        world.run()
+    assert worlds[0].trace == worlds[1].trace
+
+
+@pytest.fixture
+def settled():
+    """Return a function that makes a cluster of some machines, of which the first `joined` have a Node."""
+    with ExitStack() as stack:
+
+        def make(members, *, joined=None):
+            world = stack.enter_context(closing(InKubernetes(1, weather=evolve(CALM, members=members, seconds=1000.0))))
+            world.join(*list(world.machines)[:joined])
+            world.play(14.0)
+            return world
+
+        yield make
 
 
 def wait(world, seconds):
@@ -42,10 +59,11 @@ def holders(world):
 def stop(world, name):
     world.do(world.machines[name], lambda node, now: node.offer((), now, is_leaving=True))
     wait(world, 2)
-    world._record_stop(world.machines[name], world.pods[name].rules)
+    world.pods[name].stop(close_seconds=0.0)
+    wait(world, 1)
 
 
-def test_silence_is_no_evidence_but_a_deleted_node_is():
+def test_silence_is_no_evidence_but_a_deleted_node_is(settled):
     world = settled(3)
     world.crash(world.machines["n1"])
     world.crash(world.machines["n2"])
@@ -56,14 +74,14 @@ def test_silence_is_no_evidence_but_a_deleted_node_is():
     assert (holders(world), world.record.epoch // EPOCH_STEP) == (["n3"], 1)
 
 
-def test_nodes_that_reach_only_the_api_choose_one_holder():
+def test_nodes_that_reach_only_the_api_choose_one_holder(settled):
     world = settled(3)
     world._blocked |= {(one, two) for one in world.machines for two in world.machines}
     wait(world, 10)
     assert len(holders(world)) == 1
 
 
-def test_cut_off_voter_can_vote_again_without_the_api():
+def test_cut_off_voter_can_vote_again_without_the_api(settled):
     world = settled(3)
     world.leave_alone_with_api(world.machines["n3"])
     wait(world, 15)
@@ -74,7 +92,62 @@ def test_cut_off_voter_can_vote_again_without_the_api():
     assert (len(holders(world)), world.record.epoch) == (1, 0)
 
 
-def test_only_voter_passes_its_vote_on_without_the_api():
+def test_voters_that_a_lagging_watch_misses_are_not_deleted(settled):
+    world = settled(3, joined=1)
+    world.lagging_watches.add("n1")
+    world.join("n2", "n3")
+    wait(world, 20)
+    assert world.record.voters == {"n1", "n2", "n3"}
+    world.leave_alone_with_api(world.machines["n1"])
+    wait(world, 15)
+    assert (len(holders(world)), world.record.epoch) == (1, 0)
+
+
+def test_stopped_voters_let_the_last_one_start_an_epoch(settled):
+    world = settled(3)
+    for name in ("n1", "n2"):
+        world.pods[name].stop(close_seconds=0.5)
+    wait(world, 10)
+    assert (holders(world), world.record.epoch // EPOCH_STEP) == (["n3"], 1)
+
+
+def test_voter_is_not_recorded_as_stopped_while_it_runs(settled):
+    world = settled(3)
+    world.pods["n3"].stop(close_seconds=2 * CLOSE_SECONDS)
+    wait(world, 3 * CLOSE_SECONDS)
+    assert world.record.stopped == set()
+
+
+def test_stopped_voter_votes_again_only_after_a_write(settled):
+    world = settled(3)
+    world.pods["n3"].stop(close_seconds=0.0)
+    wait(world, 2)
+    assert world.record.stopped == {"n3"}
+    world.without_api.add("n3")
+    world.start(world.machines["n3"])
+    wait(world, 15)
+    assert world.machines["n3"].node is None
+    world.without_api.clear()
+    wait(world, 5)
+    assert world.record.stopped == set()
+    assert world.machines["n3"].node.state.leader
+
+
+def test_late_write_cannot_declare_a_running_voter_stopped(settled):
+    """The Pod's last write is still on its way when the next Pod has started."""
+    world = settled(3)
+    delays = [10.0]
+    world.draw_write_delay = lambda machine: delays.pop() if delays else 0.0
+    world.pods["n3"].stop(close_seconds=0.0)
+    wait(world, 2)
+    assert not delays
+    world.start(world.machines["n3"])
+    wait(world, 10)
+    assert world.record.stopped == set()
+    assert world.machines["n3"].node.state.leader
+
+
+def test_only_voter_passes_its_vote_on_without_the_api(settled):
     world = settled(2)
     world.without_api = set(world.machines)
     stop(world, "n1")
@@ -82,15 +155,12 @@ def test_only_voter_passes_its_vote_on_without_the_api():
     assert (world.machines["n2"].node.members, holders(world)) == (("n2",), ["n2"])
 
 
-def test_pair_is_recorded_again_when_its_second_node_is_replaced():
-    world = InKubernetes(1, weather=evolve(CALM, members=3, seconds=1000.0))
-    for name in ("n1", "n2"):
-        world.start(world.machines[name])
-    world.play(14.0)
+def test_pair_is_recorded_again_when_its_second_node_is_replaced(settled):
+    world = settled(3, joined=2)
     world._delete(world.machines["n2"])
     leader = world.machines["n1"].node
     world.do(world.machines["n1"], lambda node, now: _remove(node, leader.non_voters["n2"], now))
-    world.start(world.machines["n3"])
+    world.join("n3")
     wait(world, 10)
     assert world.record.voters == {"n1", "n3"}
 
@@ -109,18 +179,20 @@ def shrink_behind_a_partition(world):
     wait(world, 15)
 
 
-def test_voters_stay_within_one_change_of_the_record():
+def test_voters_stay_within_one_change_of_the_record(settled):
     world = settled(3)
     shrink_behind_a_partition(world)
     assert holders(world) == ["n3"]
 
 
-def test_simulator_finds_voters_that_run_ahead_of_the_record():
+def test_simulator_finds_voters_that_run_ahead_of_the_record(settled, monkeypatch):
+    view_for = GroupFile.view_for
+    monkeypatch.setattr(GroupFile, "view_for", lambda file, epoch: evolve(view_for(file, epoch), recorded=None))
     with pytest.raises(ViolationError, match="before the lease of"):
-        shrink_behind_a_partition(settled(3, needs_record=False))
+        shrink_behind_a_partition(settled(3))
 
 
-def test_simulator_finds_an_epoch_that_starts_without_a_majority(monkeypatch):
+def test_simulator_finds_an_epoch_that_starts_without_a_majority(settled, monkeypatch):
     world = settled(3)
     monkeypatch.setattr(EpochRules, "_blocks_quorum", staticmethod(lambda record, stopped, nodes: bool(stopped)))
     world.leave_alone_with_api(world.machines["n3"])
@@ -132,7 +204,7 @@ def test_election_and_agent_count_epochs_alike():
     assert [count_of(epoch) for epoch in (EPOCH_STEP - 1, EPOCH_STEP)] == [0, 1]
 
 
-def test_election_and_agent_name_the_same_taint_command():
+def test_election_and_agent_name_the_same_taint_command(settled):
     """Each builds the command itself, because plugins do not import each other."""
     world = settled(3)
     world.crash(world.machines["n1"])
