@@ -10,6 +10,7 @@ import os
 import shutil
 import signal
 import subprocess
+from contextlib import contextmanager
 from ipaddress import ip_address
 from random import Random
 from time import monotonic
@@ -22,10 +23,12 @@ from tests.integration.test_kubernetes import VIP, addresses, cluster_of, manife
 
 from kubevip._cli.status import unready
 from kubevip.errors import KubevipError
-from kubevip_k8s import NODES, SERVICES
+from kubevip_k8s import NODES, SECRETS, SERVICES
 from kubevip_lab._network import sandbox
 from kubevip_lab._network.lab import other_address
 from kubevip_lab._watch.pinger import open_pinger
+from kubevip_source_k8s._objects.quorum.epoch import EPOCH_STEP, EpochRecord
+from kubevip_source_k8s._objects.quorum.group import record_of
 
 SEEDS = int(os.environ.get("KUBEVIP_SEEDS", "0"))
 STEPS = int(os.environ.get("KUBEVIP_STEPS", "12"))
@@ -88,6 +91,10 @@ class Nodes:
     def holders(self):
         return [machine for machine in self.lab.nodes if VIP in addresses(self.lab.network.hosts[machine])]
 
+    def find_answering(self):
+        """Return the machine that answers the client's pings; None during an outage."""
+        return None if self.pinger.unanswered() else self.lab.node_of(self.pinger.holders[0].hex())
+
     def is_ready(self, machine):
         try:
             return not unready(status(self.subject, machine))
@@ -98,6 +105,9 @@ class Nodes:
         members = status(self.subject, min(self.running))["elections"][0].get("members") or ()
         voters = [row for row in members if row["state"] in ("leader", "follower")]
         return len(voters) >= (3 if len(self.running) >= 3 else 1)
+
+    def read_record(self):
+        return record_of(self.kubectl.get(SECRETS, "kube-system", "kubevip-services")) or EpochRecord()
 
     def choose_most(self):
         """Return all running machines but one or two."""
@@ -217,26 +227,59 @@ class Nodes:
         self.start(*machines)
 
 
-def play(directory, seed, actions):
+@contextmanager
+def open_nodes(directory, seed, *, is_fake=False):
+    """Run a cluster that has chosen its voters, and in which one node has the address of a Service."""
     printed = manifests("daemonset", "--services", "--timing", "relaxed")
 
     def prepare(network, plan, kubectl):
         return run_daemonset(network, plan, directory, kubectl, printed)
 
+    with (
+        cluster_of(3 + seed % 3, directory, prepare, is_fake=is_fake) as parts,
+        open_pinger(parts[0].client, [ip_address(VIP)]) as pinger,
+    ):
+        nodes = Nodes(directory, *parts, pinger, seed)
+        web = service("web", ("http", 80), type="LoadBalancer", loadBalancerIP=VIP)
+        nodes.kubectl.create(SERVICES, "shop", web)
+        nodes.settle()
+        yield nodes
+
+
+def play(directory, seed, actions):
     def body():
-        with (
-            cluster_of(3 + seed % 3, directory, prepare) as parts,
-            open_pinger(parts[0].client, [ip_address(VIP)]) as pinger,
-        ):
-            nodes = Nodes(directory, *parts, pinger, seed)
-            web = service("web", ("http", 80), type="LoadBalancer", loadBalancerIP=VIP)
-            nodes.kubectl.create(SERVICES, "shop", web)
-            nodes.settle()
+        with open_nodes(directory, seed) as nodes:
             return [[action, nodes.play(action)] for action in actions]
 
     print("seconds until one node had the address:", sandbox.call(body))
 
 
+def test_last_node_starts_an_epoch_when_two_are_deleted(tmp_path):
+    """The deleted machines then come back with their old disks, and join the new epoch."""
+
+    def body():
+        with open_nodes(tmp_path, 0, is_fake=True) as nodes:
+            (holder,) = nodes.holders()
+            last, other = sorted(nodes.running - {holder})
+            nodes.wait_for(lambda: len(nodes.read_record().voters) == 3, "three recorded voters")
+            nodes.power_off(holder, other)
+            for machine in (holder, other):
+                nodes.unregister(machine)
+            nodes.wait_for(lambda: nodes.find_answering() == last, "an answer from the last node")
+            assert nodes.read_record().voters == {last}
+            nodes.wait_for(lambda: nodes.kubectl.told("EpochStarted", f"node {last} starts epoch 1"), "an Event")
+
+            for machine in (holder, other):
+                nodes.register(machine, machine)
+                nodes.start(machine)
+            nodes.settle()
+            assert nodes.read_record().epoch // EPOCH_STEP == 1
+            assert not nodes.pinger.doubles
+
+    sandbox.call(body)
+
+
+@pytest.mark.long
 def test_address_outlives_the_loss_of_max_voters(tmp_path):
     play(tmp_path, 0, ["lose_power", "join", "renumber", "confine", "rename"])
 

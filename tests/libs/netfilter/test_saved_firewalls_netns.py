@@ -19,6 +19,7 @@ from anyio.to_thread import run_sync
 from attrs import evolve
 from tests.checkout import PARTS
 from tests.plugins.proxy_nft.kernels import KINDS, PORT, VIPS, Scene, ignore, listener, run, say, scene
+from tests.stages import long_except
 from tests.waiting import until
 
 from kubevip import BackendCheck, Duration, Section, structure
@@ -274,7 +275,7 @@ async def disturb(has_effect, form: Form) -> str:
 
 @pytest.mark.netns
 @pytest.mark.slow
-@pytest.mark.parametrize("form", FORMS, ids=lambda form: "-".join(map(str, form)))
+@pytest.mark.parametrize("form", long_except(FORMS, FORMS[0], FORMS[-1]), ids=lambda form: "-".join(map(str, form)))
 @pytest.mark.parametrize("row", [row for rows in ROWS.values() for row in rows], ids=lambda row: row.__name__)
 def test_writer_works_as_before_after_a_firewall_is_loaded(row, form: Form, tmp_path: Path) -> None:
     """At rest it makes no transaction. When it is gone, a saved copy of its table has no effect."""
