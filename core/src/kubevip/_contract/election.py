@@ -9,6 +9,7 @@ fence is the set of firewall rules that silences an address when its lease expir
 from __future__ import annotations
 
 import math
+from collections.abc import Collection
 from typing import TYPE_CHECKING
 
 from attrs import field, frozen
@@ -16,7 +17,7 @@ from attrs import field, frozen
 from kubevip._contract.toolbox.latest import Latest
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Collection
+    from collections.abc import Awaitable, Callable
 
     from kubevip._contract.desired import Placement, VirtualIP
     from kubevip._contract.tenure import Cause, Lease
@@ -155,3 +156,15 @@ class Candidacy:
     """
     has_all_up: Callable[[], bool] = lambda: False
     """`has_all_up()` returns whether every address of the group is up on this node."""
+    addresses: Latest[Collection[str]] = field(factory=lambda: Latest[Collection[str]](()))
+    """The group's addresses on this node, as text, for an election that keeps two groups from sharing an address.
+
+    Each node has its own configuration, so two nodes may have the same address in different groups. An address stays in
+    `addresses` until this node has withdrawn it. The collection changes in place, so copy it if you keep it.
+    """
+    permit_addresses: Callable[[Collection[str]], None] = lambda addresses: None
+    """`permit_addresses(addresses)` lets this node assign only those of the group's addresses while it leads.
+
+    An election that never calls it permits all addresses. Any other election calls it before it reports `Leading`, and
+    again for each change. To take back an address that is still in `addresses`, the election must end the tenure.
+    """

@@ -77,6 +77,8 @@ class ReadyAddress:
     """A virtual IP whose announcers are open and prepared, and its listeners."""
 
     vip: VirtualIP
+    text: str
+    """The address as the election knows it."""
     announcers: tuple[SupportsBatches, ...]
     listeners: BoundListeners
     tenure: Slot[Tenure] = field(factory=Slot["Tenure"])
@@ -110,6 +112,7 @@ class AddressMover:
         self._report = report
         self._ready: defaultdict[str, dict[ReadyAddress, None]] = defaultdict(dict)  # by group
         self._tenures: dict[str, Tenure] = {}  # by group
+        self._permitted: dict[str, Collection[str]] = {}  # by group, if its election limits the addresses
         self._to_assign: dict[ReadyAddress, Tenure] = {}  # the next batch to assign
         self._to_silence: list[Tenure] = []  # the next batch to silence
         self._silencing: dict[str, dict[Tenure, Event]] = {}  # by group: ended tenures whose addresses may still answer
@@ -157,6 +160,20 @@ class AddressMover:
             if not self._ready[group]:
                 del self._ready[group]
 
+    def permit(self, group: str, addresses: Collection[str] | None) -> None:
+        """Assign only these addresses of a group from now on; None permits all. See `Candidacy.permit_addresses`."""
+        before = self._permitted.pop(group, None)
+        if addresses is not None:
+            self._permitted[group] = addresses
+        if before is not None and group in self._tenures:
+            self._queue_for_assignment(
+                group, [ready for ready in self._ready.get(group, ()) if ready.text not in before]
+            )
+
+    def is_permitted(self, group: str, address: str) -> bool:
+        """Return whether this node may assign an address while it leads `group`."""
+        return group not in self._permitted or address in self._permitted[group]
+
     def begin(self, tenure: Tenure) -> None:
         """Assign the addresses of a group that this node leads from now on."""
         self._tenures[tenure.group] = tenure
@@ -187,8 +204,13 @@ class AddressMover:
     # Assigning
 
     def _queue_for_assignment(self, group: str, addresses: Collection[ReadyAddress]) -> None:
-        """Add addresses to the next batch, if this node leads their group and the previous tenure is silenced."""
-        if addresses and group in self._tenures and group not in self._silencing:
+        """Add permitted addresses to the next batch, if this node leads their group and has silenced it before."""
+        if group not in self._tenures or group in self._silencing:
+            return
+        permitted = self._permitted.get(group)
+        if permitted is not None:
+            addresses = [address for address in addresses if address.text in permitted]
+        if addresses:
             self._to_assign |= dict.fromkeys(addresses, self._tenures[group])
             self._assignment_queued.set()
             if not self._is_assigning:

@@ -174,6 +174,13 @@ def find_renamed(wanted: Mapping[Key, Unit], running: Mapping[Key, Unit]) -> dic
     return {gone[endpoint]: new[endpoint] for endpoint in gone.keys() & new.keys()}
 
 
+def find_regrouped(wanted: Mapping[Key, Unit], running: Mapping[Key, Unit]) -> set[str]:
+    """Return the groups that lose a running address to another group."""
+    new_groups = {unit.vip.address: unit.vip.group for unit in wanted.values() if isinstance(unit, VipUnit)}
+    vips = [unit.vip for unit in running.values() if isinstance(unit, VipUnit)]
+    return {vip.group for vip in vips if new_groups.get(vip.address, vip.group) != vip.group}
+
+
 def type_of(key: Key) -> str:
     """Return the type of a unit, such as "service" or "vip"."""
     return key[0]

@@ -23,7 +23,7 @@ from kubevip._contract.toolbox.sizes import CHEAP_PER_TURN, MANY, PER_TURN, REST
 from kubevip._contract.toolbox.turns import in_turns
 from kubevip._plugins.abilities import supports
 from kubevip._runtime.leadership.fitness import DRAIN
-from kubevip._runtime.plan import find_renamed, item_of, plan, start_stage, type_of
+from kubevip._runtime.plan import find_regrouped, find_renamed, item_of, plan, start_stage, type_of
 from kubevip._runtime.unit_tasks import SharedState, make_task
 from kubevip.abc import SupportsMarks, SupportsReasons, SupportsRelief
 
@@ -43,6 +43,10 @@ logger = logging.getLogger("kubevip.reconcile")
 
 #: When a virtual IP's address changes, the old address stays at most this long while the new address comes up.
 REPLACE_SECONDS = 3.0
+
+#: A held group whose addresses go to another group stays this long, empty. The addresses then reach their new group
+#: first. Otherwise a node without the edit would take them with the old group, and give them up again at its own edit.
+REGROUP_SECONDS = 1.0
 
 #: A stopping node waits this long for other nodes to take over, and then withdraws its addresses anyway. Many groups
 #: are moved in several steps, so the limit grows with their number.
@@ -78,6 +82,7 @@ class Reconciler:
         self._shared = SharedState(host, context, inside)
         self._released = released
         self._running: dict[Key, UnitTask[Any]] = {}
+        self._emptied: set[Key] = set()  # the groups that are no longer wanted, but stay for REGROUP_SECONDS
         self._draining: dict[UnitTask[Any], Key] = {}  # tasks that were stopped, and have not ended yet
 
     async def run(self, wanted: Latest[Resolved | None]) -> None:
@@ -106,6 +111,10 @@ class Reconciler:
                 assert units is not None  # that scope is never cancelled
                 resolved: Resolved | None = None
                 while True:
+                    if self._emptied:
+                        with move_on_after(REGROUP_SECONDS):
+                            await wanted.wait_for_change(resolved)
+                        await self._stop_emptied()
                     resolved = await wanted.wait_for_change(resolved)
                     if resolved is not None:
                         before = self.applied.value
@@ -132,7 +141,11 @@ class Reconciler:
             after = item_of(wanted[renamed.get(key, key)])
             if before is not None and after is not None:
                 self.interruptions.note_restart(before, after)
+        held = {("group", group) for group in find_regrouped(wanted, running) if self._leads(group)}
+        self._emptied = {key for key in todo.stop if key in held}
         for key in todo.stop:
+            if key in self._emptied:
+                continue
             task = await self._stop(key)
             task.forget()
         for key in todo.restart:
@@ -142,6 +155,15 @@ class Reconciler:
             self._running[key].update(wanted[key])
         for key in todo.replace:
             await self._replace(tg, key, wanted[key])
+
+    async def _stop_emptied(self) -> None:
+        while self._emptied:
+            task = await self._stop(self._emptied.pop())
+            task.forget()
+
+    def _leads(self, group: str) -> bool:
+        state = self._shared.group_states.get(group)
+        return state is not None and state.campaign.tenure.value is not None
 
     def _rename_in_place(self, wanted: dict[Key, Unit], running: dict[Key, Unit]) -> dict[Key, Key]:
         """Let each renamed unit keep its task if it can, and remove that unit from `wanted` and `running`.
@@ -281,7 +303,7 @@ class Reconciler:
     @property
     def leads(self) -> bool:
         """Whether this node leads any group."""
-        return any(state.campaign.tenure.value is not None for state in self._shared.group_states.values())
+        return any(map(self._leads, self._shared.group_states))
 
 
 async def _transfer_groups_of(what: str, service: SupportsRelief) -> None:

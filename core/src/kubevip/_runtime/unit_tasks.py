@@ -213,6 +213,7 @@ class _Candidacy(UnitTask[GroupUnit]):
 
     def forget(self) -> None:
         del self._shared.group_states[self.unit.group.name]
+        self._shared.mover.permit(self.unit.group.name, None)
 
 
 class _Check(UnitTask[CheckUnit]):

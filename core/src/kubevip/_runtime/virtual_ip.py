@@ -90,6 +90,7 @@ class VirtualIPTask:
         self.prepared = Event()
         self.settled = Event()
         self._vip = vip
+        self._text = str(vip.address)
         self._campaign = campaign
         self._announcers = tuple(announcers)  # each slot holds an announcer while that plugin is open
         self._context = context
@@ -105,6 +106,10 @@ class VirtualIPTask:
 
     async def run(self) -> None:
         """Hold the address whenever this node leads, until cancelled; the address is withdrawn afterwards."""
+        with self._campaign.listing(self._text):
+            await self._supervise()
+
+    async def _supervise(self) -> None:
         listening = CancelScope(shield=True)  # listeners close before the announcers withdraw, see `_hold`
 
         async def listen() -> None:
@@ -174,6 +179,8 @@ class VirtualIPTask:
         tenure = self._campaign.tenure.value
         if tenure is None or self._reports.is_retired:
             return None
+        if not self._campaign.mover.is_permitted(self._vip.group, self._text):
+            return None  # another node may hold it, in another group
         ready = self._ready
         if ready is not None and ready.assigned_in is tenure and ready.tenure.content.value is not tenure:
             return None  # a batch has assigned the address, and this task is still in the work queue
@@ -219,7 +226,7 @@ class VirtualIPTask:
         self._facts.failure = None
         self.prepared.set()
         self._publish_health()
-        ready = ReadyAddress(vip=self._vip, announcers=as_batches(opened), listeners=self._bound)
+        ready = ReadyAddress(vip=self._vip, text=self._text, announcers=as_batches(opened), listeners=self._bound)
         self._ready = ready
         with self._campaign.mover.ready(ready):
             try:

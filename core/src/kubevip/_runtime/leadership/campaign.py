@@ -21,6 +21,9 @@ addresses have been announced.
 from __future__ import annotations
 
 import math
+from collections import Counter
+from contextlib import contextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from anyio import CancelScope, create_task_group, current_time, sleep_forever
@@ -35,7 +38,7 @@ from kubevip._runtime.work_queue import WorkQueue
 from kubevip.errors import ElectionError
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Collection, Generator
 
     from anyio.abc import TaskGroup
 
@@ -59,6 +62,8 @@ class Campaign:
         self._tenures: Slot[Tenure] = Slot()
         self._stop_timer: Callable[[], None] | None = None
         self._tasks: TaskGroup | None = None  # while this node is a candidate
+        self._address_tasks = Counter[str]()  # by address; two tasks have it while a virtual IP is replaced
+        self._addresses: Latest[Collection[str]] = Latest(self._address_tasks.keys())
         self.leadership: Latest[Leadership] = Latest(Following())
 
     @property
@@ -70,6 +75,19 @@ class Campaign:
     def is_candidate(self) -> bool:
         """Whether `run` is active, and has not begun to stop."""
         return self._tasks is not None
+
+    @contextmanager
+    def listing(self, address: str) -> Generator[None]:
+        """Keep an address in `Candidacy.addresses` while the body runs. The body must withdraw it before it ends."""
+        self._address_tasks[address] += 1
+        self._addresses.set(self._address_tasks.keys())
+        try:
+            yield
+        finally:
+            self._address_tasks[address] -= 1
+            if not self._address_tasks[address]:
+                del self._address_tasks[address]
+            self._addresses.set(self._address_tasks.keys())
 
     async def run(
         self,
@@ -107,8 +125,12 @@ class Campaign:
             grace_seconds=grace_seconds,
             withdrawn=self._wait_until_silent,
             shares_lease=True,
+            addresses=self._addresses,
+            permit_addresses=partial(self.mover.permit, self._group),
             **further,
         )
+
+        self.mover.permit(self._group, None)  # the previous election may have limited the addresses
 
         async def campaign() -> None:
             with scope:
