@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
-from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -347,31 +346,4 @@ async def test_all_candidacies_get_their_reports_when_they_are_more_than_fit_int
             return len(holders) == 1 and followed == [[Following(leader=holders[0])]] * 2
 
         await until(lambda: all(map(has_known_holder, groups)))
-        tg.cancel_scope.cancel()
-
-
-async def test_holder_of_a_parent_leads_its_subgroups(tmp_path: Path) -> None:
-    """n1 splits the group, and the others do not. It withdraws all subgroups before another member holds."""
-    rig = Rig(tmp_path)
-    async with rig.running(), create_task_group() as tg:
-        await rig.holder()
-        election = rig.elections["n1"]
-        parts = [Stand("api+1"), Stand("api+2")]
-        rig.stands["n1"].scope.cancel()
-        await rig.stands["n1"].ended.wait()
-        for part in parts:
-            tg.start_soon(part.run, election)
-        await until(lambda: all(part.reports and getattr(part.last, "leader", None) in ("n2", "n3") for part in parts))
-        await election.move("api", "n1")
-        await until(lambda: all(part.holds for part in parts))
-        await election.move("api", "n2")
-        assert [(part.holds, part.withdrawals) for part in parts] == [(False, 1), (False, 1)]
-        await until(lambda: rig.holders == ["n2"])
-        assert "no running member" in election.why_nobody_leads("other")
-        for name in ("n2", "n3"):
-            rig.stands[name].scope.cancel()
-        await until(lambda: {*election._driver.node.state.holdings} == {"api+1", "api+2"}, seconds=20)
-        await until(lambda: all(part.holds for part in parts))
-        changes = [(one, two) for part in parts for one, two in pairwise(part.reports) if isinstance(two, Leading)]
-        assert all(one.term == two.term for one, two in changes if isinstance(one, Leading))  # else it looks lost
         tg.cancel_scope.cancel()

@@ -1,8 +1,7 @@
-"""A parent and its subgroups never have different holders, while members begin or cease to split the parent."""
+"""A parent and its subgroups never have different holders while members of 0.3.0, which list no addresses, run."""
 
 from __future__ import annotations
 
-from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -10,13 +9,12 @@ import pytest
 from attrs import evolve
 from tests.stages import two_quick
 
-from kubevip_election_raft._consensus.choices.subgroups import add_parents
 from kubevip_election_raft._consensus.promise.voter_side import Promises
-from kubevip_election_raft._consensus.state.introductions import Introductions
-from kubevip_election_raft._consensus.values.messages import Offer, PromiseRequest, PromiseResponse
-from kubevip_election_raft._consensus.values.subgroups import parent_of
+from kubevip_election_raft._consensus.values.messages import PromiseRequest, PromiseResponse
+from kubevip_election_raft._consensus.values.ready import UsableAddresses
 
 from .cluster import ViolationError
+from .edits import EditedWorld
 from .faults import World
 from .weather import Machine, Weather
 
@@ -25,19 +23,22 @@ if TYPE_CHECKING:
 
 PARENT = "services"
 SUBGROUPS = tuple(f"{PARENT}+{number}" for number in range(6))
-#: A process runs a release without subgroups, or this release with the parent alone, or with the subgroups.
-OLD = "old"
+#: A process runs 0.3.0 or this release, each with the parent alone or with the subgroups.
+OLD_WHOLE = "old and whole"
+OLD_SPLIT = "old and split"
 WHOLE = "whole"
 SPLIT = "split"
+KINDS = (OLD_WHOLE, OLD_SPLIT, WHOLE, SPLIT)
 
 CALM = Weather(loss=0.0, duplication=0.0, slow=0.0, skew=0.0, disk=(0.001,))
 
 
-class Fleet(World):
+class Fleet(EditedWorld):
     """Each machine starts as `kinds` says; without an entry it draws its kind at each start."""
 
     def __init__(self, seed: int, weather: Weather, kind: str = "") -> None:
         super().__init__(seed, weather=weather, prepare=self._choose_kind)
+        self.weather = weather  # without edits
         self.groups = (PARENT, *SUBGROUPS)
         self.kinds = dict.fromkeys(self.machines, kind) if kind else {}
         self._running: dict[str, str] = {}
@@ -45,44 +46,28 @@ class Fleet(World):
 
     def _choose_kind(self, node: Node) -> None:
         name = node.process.name
-        self._running[name] = self.kinds.get(name) or self.rng.choice((OLD, WHOLE, SPLIT, SPLIT))
-        if self._running[name] == OLD:
-            introduce_to = node.roster.introduce_to
-            node.roster.introduce_to = lambda peer="": evolve(introduce_to(peer), knows_subgroups=False)
-            node.voter.promises._find_overlaps = lambda *_: {}
-
-    def offers_of(self, machine: Machine) -> Any:
-        groups = SUBGROUPS if self._running[machine.name] == SPLIT else (PARENT,)
-        offers = [Offer(group=group, fitness=machine.fitness) for group in groups if not machine.is_bystander]
-        return lambda node, now: node.offer(offers, now)
-
-    def _introduce(self, machine: Machine, other: Machine) -> None:
-        super()._introduce(machine, other)
-        self.at(self.now + 0.01, lambda: self.do(other, self.offers_of(other)))
+        kind = self._running[name] = self.kinds.get(name) or self.rng.choice(KINDS)
+        is_split = kind in (OLD_SPLIT, SPLIT)
+        self.files[name] = {group: [group] for group in SUBGROUPS} if is_split else {PARENT: SUBGROUPS}
+        if kind in (OLD_WHOLE, OLD_SPLIT):
+            set_offers = node._set_offers
+            node._set_offers = lambda offers: set_offers(evolve(offers, lists_addresses=False))
+            node.leases.list_addresses = lambda *_: False
+        if kind == OLD_SPLIT:  # it offers the parent too
+            self.files[name][PARENT] = SUBGROUPS
 
     def _deliver(self, sender: Any, to: str, message: Any) -> None:
         if self.without_log not in (sender.name, to) or isinstance(message, PromiseRequest | PromiseResponse):
             super()._deliver(sender, to, message)
 
-    def _check_only_holder(self, machine: Machine, group: str, until: float) -> None:
-        for relative in (PARENT,) if parent_of(group) else SUBGROUPS:
-            for other in self.machines.values():
-                if other is not machine and self.holds(other, relative):
-                    self.fail(f"{machine.name} holds {group} while {other.name} holds {relative}")
-        super()._check_only_holder(machine, group, until)
+    def _check_holders(self, machine: Machine, state: Any) -> None:
+        if self._running[machine.name] in (OLD_WHOLE, OLD_SPLIT):  # it uses all addresses of its groups
+            by_group = {group: frozenset(addresses) for group, addresses in self.files[machine.name].items()}
+            state = evolve(state, addresses=UsableAddresses(by_group=by_group))
+        super()._check_holders(machine, state)
 
-    def heal(self) -> None:
-        super().heal()
-        self.groups = ()  # not all of them are to be held; see `holder_of`
-
-    def holder_of(self, subgroup: str) -> str:
-        running = [it for it in self.machines.values() if it.node is not None]
-        return next((it.name for it in running if self.holds(it, subgroup) or self.holds(it, PARENT)), "")
-
-    def promised(self) -> list[bool]:
-        """Return whether a voter sees a holder of the parent, of a subgroup, and of another group."""
-        voter = self.machines["n1"]
-        return [voter.node.voter.promises.is_promised(it, voter.local(self.now)) for it in (PARENT, SUBGROUPS[0], "a")]
+    def holder_of(self, address: str) -> str:
+        return next((name for name in self.list_holders(address) if self.machines[name].node is not None), "")
 
     def watch(self, seconds: float) -> float:
         """Let time pass; return the longest time for which any address had no holder."""
@@ -107,25 +92,21 @@ class Fleet(World):
 
 @pytest.mark.computing
 @pytest.mark.parametrize("bystanders", [0, 2], ids=["all hold", "most voters hold nothing"])
-@pytest.mark.parametrize("before", [OLD, WHOLE])
+@pytest.mark.parametrize("before", [OLD_WHOLE, OLD_SPLIT, WHOLE])
 def test_rolling_update_costs_no_more_than_a_failover(before: str, bystanders: int) -> None:
     fleet = Fleet(1, evolve(CALM, members=3 + bystanders, bystanders=bystanders), before)
     for machine in fleet.machines.values():
         fleet.start(machine)
     fleet.play(2.0)
     assert fleet.roll(SPLIT) < 0.3
-    assert not any(fleet.holds(it, PARENT) for it in fleet.machines.values())
-    assert len(Counter(map(fleet.holder_of, SUBGROUPS))) > 1
-    assert fleet.promised() == [True, True, False]
+    assert not any(fleet.holds(machine, PARENT) for machine in fleet.machines.values())
     assert fleet.roll(before) < 0.3
-    assert fleet.promised() == [True, True, False]
-    assert sum(fleet.holds(it, PARENT) for it in fleet.machines.values()) == 1
 
 
 def play(seed: int) -> None:
     """Play faults with processes of all kinds; afterwards each address has a holder."""
     fleet = Fleet(seed, Weather(members=3 + seed % 3, splits=0.1))
-    fleet.play_faults()
+    World._play_all(fleet, fleet.weather.seconds + 16.0)
     assert all(map(fleet.holder_of, SUBGROUPS))
 
 
@@ -136,7 +117,7 @@ def test_members_of_all_kinds_never_have_two_holders(seed: int) -> None:
 
 def replace_all_but_one(kind: str) -> Fleet:
     """Replace two of three processes at once. The third never learns that its subgroups were removed."""
-    fleet = Fleet(1, CALM, SPLIT)
+    fleet = Fleet(1, CALM, OLD_SPLIT)
     for machine in fleet.machines.values():
         fleet.start(machine)
     fleet.play(2.0)
@@ -150,24 +131,8 @@ def replace_all_but_one(kind: str) -> Fleet:
 
 
 @pytest.mark.computing
-@pytest.mark.parametrize(
-    ("kind", "broken"),
-    [
-        (WHOLE, (Promises, "_find_overlaps", lambda *_: {})),
-        (OLD, (Introductions, "knows_subgroups", lambda *_: True)),
-    ],
-    ids=["the voter's rule", "the holder's rule"],
-)
-def test_each_rule_prevents_two_holders(kind: str, broken: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert replace_all_but_one(kind).holder_of(SUBGROUPS[0])
-    monkeypatch.setattr(*broken)
-    with pytest.raises(ViolationError, match=r"holds services\S* while"):
-        replace_all_but_one(kind)
-
-
-def test_parent_is_offered_with_the_mean_fitness() -> None:
-    local = Offer(group="local")
-    parts = [Offer(group="a+1", fitness=0), Offer(group="a+2", fitness=25)]
-    parent = Offer(group="a", fitness=13)
-    assert add_parents([local, *parts], may_split=True) == [local, *parts, parent]
-    assert add_parents([local, *parts, evolve(parent, fitness=1)], may_split=False) == [local, parent]
+def test_names_keep_an_old_member_from_sharing_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert replace_all_but_one(WHOLE).holder_of(SUBGROUPS[0])
+    monkeypatch.setattr(Promises, "_find_overlaps", lambda *_: {})
+    with pytest.raises(ViolationError, match="both have the address"):
+        replace_all_but_one(WHOLE)

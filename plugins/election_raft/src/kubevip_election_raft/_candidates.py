@@ -6,9 +6,6 @@ group, and `Following` means that it does not. Neither says anything about who t
 
 A *tenure* is one uninterrupted period of holding a group. Most groups share one `Lease` object, so a renewal updates
 that object and needs no report for each group.
-
-A *subgroup* such as `services+96` has some of the addresses of its *parent* `services`. The candidacy for a subgroup
-leads while this node holds either of the two.
 """
 
 from __future__ import annotations
@@ -16,7 +13,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Collection, Generator, Iterable, Sequence
 from contextlib import contextmanager
-from functools import cached_property, lru_cache, partial
+from functools import lru_cache, partial
 from itertools import islice
 
 from anyio import Event, current_time, move_on_after, sleep
@@ -27,7 +24,6 @@ from kubevip import Candidacy, Cause, Following, Latest, Leading, Lease
 from kubevip_election_raft._consensus.values.messages import Offer
 from kubevip_election_raft._consensus.values.ready import Failover, Holding, SoftState
 from kubevip_election_raft._consensus.values.sizes import REPORTS_PER_ITERATION
-from kubevip_election_raft._consensus.values.subgroups import parent_of
 from kubevip_netfilter.clock import Clock
 
 #: Without a raft leader, a member still reports the last known holders for the longer of these two times, because an
@@ -40,7 +36,7 @@ LEADERLESS_PROMISES = 3.0
 #: phrases must not change. Only `_decode_cause` compares them, and its result is used only in reports.
 _PHRASES = {
     "first": ("first",),
-    "moved": ("moved",),
+    "moved": ("moved", "the configurations differ"),
     "upgraded": ("upgraded",),
     "preferred": ("preferred",),
     "balanced": ("held less than others",),
@@ -67,18 +63,12 @@ class Candidate:
     term: int
     own: str
     _tenure: int = 0  # the number of the tenure that was last reported; 0 while this node does not hold the group
-    _held_group: str = ""  # which of `groups` this node held last
+    _permitted: frozenset[str] | None = None  # the addresses that were last permitted
     _until: float = -math.inf  # the end that was last reported; infinity while the shared lease decides the end
     _cause: Cause | None = None
     _following: Following | None = None
     _offer: Offer | None = None
     _needs_probes: bool = False
-
-    @cached_property
-    def groups(self) -> tuple[str, ...]:
-        """The groups by which this candidacy can lead: its own, and the parent of a subgroup."""
-        group = self.candidacy.group
-        return (group, parent_of(group)) if parent_of(group) else (group,)
 
     @property
     def is_leading(self) -> bool:
@@ -103,13 +93,18 @@ class Candidate:
         :param is_in_touch: whether a leader is heard; if not, the last known holder may no longer hold.
         :param needs_probes: whether a tenure that begins now has to probe its addresses.
         """
-        if holding is not None:
+        group = self.candidacy.group
+        usable = state.addresses.of(group)
+        if usable is not self._permitted:
+            self._permitted = usable
+            self.candidacy.permit_addresses(usable)
+        # A group does not start without any of its addresses, or its hooks would run beside those of their holder.
+        if holding is not None and (holding.tenure == self._tenure or not state.addresses.lacks_all(group)):
             self._needs_probes = needs_probes
             self._report_leading(holding, offset, lease if self.candidacy.shares_lease else None)
             return
-        leaving = next((state.leaving[it] for it in self.groups if it in state.leaving), None)
-        placements = state.agreed.placements
-        placement = next((placements[it] for it in self.groups if it in placements), None)
+        leaving = state.leaving.get(group)
+        placement = state.agreed.placements.get(state.addresses.served_as.get(group, group))
         is_elsewhere = placement is not None and placement.process.name != self.own
         following = Following(
             leader=placement.process.name if placement is not None and is_elsewhere and is_in_touch else None,
@@ -120,16 +115,6 @@ class Candidate:
             self._tenure = 0
             self._following = following
             self.candidacy.report(following)
-
-    def note_held_group(self, group: str, valid_until: float) -> None:
-        """Record which of `groups` is held.
-
-        A switch between parent and subgroup ends the tenure, but loses no lease.
-        """
-        if self.is_leading and group != self._held_group:
-            self._tenure = 0
-            self.candidacy.report(Following(valid_until=valid_until))
-        self._held_group = group
 
     def _report_leading(self, holding: Holding, offset: float, lease: Lease | None) -> None:
         """Report `Leading` when a tenure begins, and when it gets an end that differs from the shared lease."""
@@ -216,7 +201,6 @@ class Candidates:
         self._clock = clock
         self._claim = claim
         self.by_group: dict[str, Candidate] = {}
-        self._by_held_group: dict[str, dict[Candidate, None]] = {}
         self._renewed_by_report: dict[str, Candidate] = {}  # the candidacies that do not share the lease
         self._lease = Lease(-math.inf)  # of all groups that are held here
         self._queue: dict[Candidate, None] = {}  # candidacies whose reports wait for a later loop iteration
@@ -245,26 +229,16 @@ class Candidates:
             candidacy=candidacy, term=self._last_terms.get(group, 0), own=self._own
         )
         candidate.offer()  # create it now, to avoid creating thousands in one loop iteration
-        for held in candidate.groups:
-            self._by_held_group.setdefault(held, {})[candidate] = None
         if not candidacy.shares_lease:
             self._renewed_by_report[group] = candidate
         try:
             self._report_now((candidate,))
             yield
         finally:
-            for held in candidate.groups:
-                del self._by_held_group[held][candidate]
-                if not self._by_held_group[held]:
-                    del self._by_held_group[held]
             if self.by_group.get(group) is candidate:
                 del self.by_group[group]
                 self._renewed_by_report.pop(group, None)
                 self._last_terms[group] = candidate.term
-
-    def leading_by(self, group: str) -> Collection[Candidate]:
-        """Return the candidacies that lead while this member holds `group`."""
-        return self._by_held_group.get(group, ())
 
     def report_renewal(self, state: SoftState) -> None:
         """Pass on a state in which only the end of the lease has changed."""
@@ -291,12 +265,14 @@ class Candidates:
             (before.holdings, state.holdings),
             (before.leaving, state.leaving),
             (before.agreed.placements, state.agreed.placements),
+            (before.addresses.by_group, state.addresses.by_group),
         )
         changed: set[str] = set()
         for old, new in pairs:
             if old is not new:
                 changed.update(old.keys() - new.keys(), [group for group in new if old.get(group) is not new[group]])
-        return [candidate for candidate in self.by_group.values() if not changed.isdisjoint(candidate.groups)]
+        changed.update([group for group, other in state.addresses.served_as.items() if other in changed])
+        return [candidate for group, candidate in self.by_group.items() if group in changed]
 
     def _renew(self, state: SoftState) -> None:
         """Move the end of the shared lease to that of `state`; replace a lease that has run out."""
@@ -310,7 +286,7 @@ class Candidates:
         self._report(self._candidates_of(state.holdings), state)
 
     def _candidates_of(self, groups: Iterable[str]) -> Sequence[Candidate]:
-        return [*dict.fromkeys([candidate for group in groups for candidate in self.leading_by(group)])]
+        return [self.by_group[group] for group in groups if group in self.by_group]
 
     def _report(self, candidates: Collection[Candidate], state: SoftState) -> None:
         """Report to candidacies. Many reports are spread over several loop iterations, locally held groups first.
@@ -321,7 +297,7 @@ class Candidates:
             self._report_now(candidates)
             return
         later = dict.fromkeys(candidate for candidate in candidates if not candidate.is_leading)
-        held = dict.fromkeys(candidate for candidate in later if not state.holdings.keys().isdisjoint(candidate.groups))
+        held = dict.fromkeys(candidate for candidate in later if candidate.candidacy.group in state.holdings)
         self._queue = held | self._queue | later
         self._has_queue.set()
         self._report_now([candidate for candidate in candidates if candidate.is_leading])
@@ -332,16 +308,14 @@ class Candidates:
         anyio_now = current_time()
         now = self._clock.now()
         for candidate in candidates:
-            if self.by_group.get(candidate.candidacy.group) is not candidate:  # it ended while it waited
+            group = candidate.candidacy.group
+            if self.by_group.get(group) is not candidate:  # it ended while it waited
                 continue
-            holding = None
-            for group in candidate.groups:
-                found = state.holdings.get(group)
-                if found is not None and found.until > now:
-                    self._claim(group)
-                    if holding is None:
-                        holding = found
-                        candidate.note_held_group(group, found.until + anyio_now - now)
+            holding = state.holdings.get(group)
+            if holding is not None and holding.until <= now:
+                holding = None
+            if holding is not None:
+                self._claim(group)
             candidate.report_leadership(
                 state,
                 holding,

@@ -31,7 +31,6 @@ from kubevip_election_raft._consensus.values.entries import MemberRecord
 from kubevip_election_raft._consensus.values.messages import Introduction, Message, OffersResponse, Process
 from kubevip_election_raft._consensus.values.ready import Ready, Role, SoftState
 from kubevip_election_raft._consensus.values.sizes import FAILOVER_SECONDS, GATHER_SECONDS, MANY_GROUPS, MAX_GROUPS
-from kubevip_election_raft._consensus.values.subgroups import parent_of
 from kubevip_election_raft._handover import PreviousHoldings, PreviousMember, handing_over, refuse_if_needed
 from kubevip_election_raft._leader_requests import LeaderRequests, LeaderResponse
 from kubevip_election_raft._machine.driver import Driver
@@ -153,7 +152,7 @@ class RaftElection:
         node = self._driver.node
         if self._explanation or is_candidate or not node.roster.is_member:
             return self._explanation
-        if node.voter.promises.is_promised(group, self._clock.now()):
+        if node.promised_to(group, self._clock.now()) is not None:
             return ""
         return "no running member is a candidate for it"
 
@@ -173,7 +172,7 @@ class RaftElection:
                 follow_contact, self._state, lambda: node.timing.promise_seconds, self._candidates.set_contact
             )
             await self._previous.run()
-            self._offering.send_soon()
+            self._offering.send_addresses_soon()
 
     def hand_over(self, seconds: float) -> AbstractAsyncContextManager[Callable[[], Handover]]:
         """Get promises of `seconds` for the groups that are held here; see `kubevip.abc.SupportsHandover`."""
@@ -197,7 +196,7 @@ class RaftElection:
             )
         try:
             with self._candidates.registered(candidacy):
-                await self._offering.follow_fitness(candidacy)
+                await self._offering.follow_candidacy(candidacy)
         except get_cancelled_exc_class():
             with move_on_after(candidacy.grace_seconds, shield=True):
                 await self._release(candidacy.group)
@@ -311,14 +310,13 @@ class RaftElection:
     def changed(self, state: SoftState) -> None:
         """Pass on the node's new state to candidacies and releases."""
         before = self._state.value
-        self._offering.follow_subgroup_support()
         if state.until > before.until:
             asked_at = self._driver.node.leases.holder.find_request_time(state.until)
             if asked_at is not None:
                 self._renewals.add(self._clock.now() - asked_at)
         if (state.role, state.term, state.leader) != (before.role, before.term, before.leader):
             self._log(state)
-        elif state.holdings is before.holdings and state.leaving is before.leaving and state.agreed is before.agreed:
+        elif state.has_groups_of(before):
             if state.until != before.until:
                 self._state.set(state)
                 self._candidates.report_renewal(state)
@@ -360,7 +358,8 @@ class RaftElection:
         if self._previous.may_be_up(group):
             await self._previous.wait_until_down(group)
             return
-        for candidate in tuple(self._candidates.leading_by(group)):
+        candidate = self._candidates.by_group.get(group)
+        if candidate is not None:
             await candidate.withdrawn(self._driver.node.leases.holder.promise_seconds)  # a lease is shorter
 
     async def _release(self, group: str) -> None:
@@ -368,9 +367,6 @@ class RaftElection:
         if self._previous.may_be_up(group):  # the promises must expire instead
             return
         await self._releases.release(group)
-        parent = parent_of(group)
-        if parent and not self._candidates.leading_by(parent) and not self._previous.may_be_up(parent):
-            await self._releases.release(parent)
         if self._candidates.by_group:
             self._offering.send_soon()
             return

@@ -21,6 +21,7 @@ from attrs import evolve, frozen
 from kubevip import Handover, Latest
 from kubevip.errors import ElectionError
 from kubevip_election_raft._consensus.node import Node
+from kubevip_election_raft._consensus.values.addresses import AddressMap
 from kubevip_election_raft._consensus.values.continuation import Continuation
 from kubevip_election_raft._consensus.values.messages import Offer
 from kubevip_election_raft._consensus.values.ready import SoftState
@@ -126,6 +127,7 @@ class PreviousHoldings:
         self._clock = clock
         self._until = 0.0 if before is None else before.held_until
         self._offers: Mapping[str, Offer] = {} if before is None else before.offers.by_group
+        self._addresses = AddressMap(() if before is None else before.usable)
         self._unclaimed = {*self._offers}
         self._promise_seconds = 0.0 if before is None else before.promise_seconds
 
@@ -143,6 +145,10 @@ class PreviousHoldings:
         fitness = {group: offer.fitness for group, offer in self._offers.items()}
         ready = (evolve(it, fitness=max(it.fitness, fitness.get(it.group, 0))) for it in offers)
         return (*ready, *(offer for group, offer in self._offers.items() if group not in known))
+
+    def complete_addresses(self, by_group: Mapping[str, Collection[str]]) -> Mapping[str, Collection[str]]:
+        """Return `by_group`, plus the previous addresses of the groups that have not started yet."""
+        return {**self._addresses.by_group, **by_group} if self._is_valid else by_group
 
     def claim(self, group: str) -> None:
         """Record that the core supervises `group` from now on, and will report when it is withdrawn."""

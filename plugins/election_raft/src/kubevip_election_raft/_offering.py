@@ -2,7 +2,7 @@
 
 An offer names one group of virtual IPs and this member's fitness, which is how well it could serve the group. The
 leader places groups by these offers. With the offers goes the minimum length of promises, which are the voters' leases
-on the groups that this member holds. `RaftElection` owns one `Offering`.
+on the groups that this member holds, and the addresses of each group. `RaftElection` owns one `Offering`.
 """
 
 from __future__ import annotations
@@ -12,7 +12,12 @@ from anyio import Event, sleep, sleep_forever
 from kubevip import Candidacy
 from kubevip_election_raft._candidates import Candidates
 from kubevip_election_raft._consensus.values.messages import Offer
-from kubevip_election_raft._consensus.values.sizes import FEW_STARTING_GROUPS, GATHER_SECONDS, OFFER_SECONDS_PER_GROUP
+from kubevip_election_raft._consensus.values.sizes import (
+    FEW_STARTING_GROUPS,
+    GATHER_SECONDS,
+    OFFER_SECONDS_PER_ADDRESS,
+    OFFER_SECONDS_PER_GROUP,
+)
 from kubevip_election_raft._handover import PreviousHoldings
 from kubevip_election_raft._machine.driver import Driver
 
@@ -28,7 +33,8 @@ class Offering:
         self._candidates = candidates
         self._previous = previous
         self._changed = Event()
-        self._may_split = True  # `Roster.may_split`, as it was last seen
+        self._has_other_addresses = True  # than the node knows
+        self._address_count = 0
         self.is_leaving = False  # this member keeps only the groups that no other member takes
         self.handover_seconds = 0.0  # the length of promises that an upgrade in progress needs
 
@@ -43,10 +49,13 @@ class Offering:
             known = len(self._candidates.by_group)
             self._changed = Event()
             self.send()
-            await sleep(OFFER_SECONDS_PER_GROUP * len(self._candidates.by_group))
+            await sleep(OFFER_SECONDS_PER_GROUP * known + OFFER_SECONDS_PER_ADDRESS * self._address_count)
 
     def send(self) -> None:
-        """Give the node this member's offers now."""
+        """Give the node this member's addresses and offers now."""
+        self._address_count = 0
+        if self._has_other_addresses:
+            self._send_addresses()
         offers = self.list_offers()
         is_leaving = self.is_leaving
         seconds = self.promise_seconds
@@ -56,21 +65,29 @@ class Offering:
         """Let `run` send the offers."""
         self._changed.set()
 
-    async def follow_fitness(self, candidacy: Candidacy) -> None:
-        """Send the offers now and whenever the fitness of a candidacy changes, until cancelled."""
-        self.send_soon()
-        stop_following = candidacy.fitness.follow(lambda _: self.send_soon())
+    def send_addresses_soon(self) -> None:
+        """Let `run` send the offers, and the addresses too."""
+        self._has_other_addresses = True
+        self._changed.set()
+
+    def _send_addresses(self) -> None:
+        self._has_other_addresses = False
+        own = {group: candidate.candidacy.addresses.value for group, candidate in self._candidates.by_group.items()}
+        by_group = self._previous.complete_addresses(own)
+        self._address_count = sum(map(len, by_group.values()))
+        self._driver.do(lambda node, now: node.list_addresses(by_group, now))
+
+    async def follow_candidacy(self, candidacy: Candidacy) -> None:
+        """Send the offers now, and whenever the fitness or the addresses of a candidacy change, until cancelled."""
+        self.send_addresses_soon()
+        stop_following_fitness = candidacy.fitness.follow(lambda _: self.send_soon())
+        stop_following_addresses = candidacy.addresses.follow(lambda _: self.send_addresses_soon())
         try:
             await sleep_forever()
         finally:
-            stop_following()
-
-    def follow_subgroup_support(self) -> None:
-        """Send the offers again if the voters have begun or ceased to support subgroups, the parts of a split group."""
-        may_split = self._driver.node.roster.may_split
-        if may_split != self._may_split:
-            self._may_split = may_split
-            self.send_soon()
+            stop_following_fitness()
+            stop_following_addresses()
+            self._has_other_addresses = True  # sent after the group's release
 
     def list_offers(self) -> tuple[Offer, ...]:
         """Return this member's offers. A witness, which only votes, has none."""

@@ -25,6 +25,8 @@ import attrs
 from cattrs import Converter
 from cattrs.gen import make_dict_structure_fn, override
 
+from kubevip_election_raft._consensus.values.addresses import LONGEST_LINE, Line
+
 _LONGEST_NAME = 253
 LONGEST_LIST = 8192
 #: This many recent items of a list or mapping are kept, so that equal ones are parsed once.
@@ -175,6 +177,12 @@ def parse_name(value: Any) -> str:
     raise ShapeError("expected a short string")
 
 
+def _parse_line(value: Any, _: Any) -> str:
+    if isinstance(value, str) and len(value) <= LONGEST_LINE:
+        return value
+    raise ShapeError("expected a line of addresses")
+
+
 def parse_dict(value: Any, what: str) -> dict[str, Any]:
     """Return a JSON object; `what` names it in the error.
 
@@ -292,6 +300,7 @@ def _left_out_when_empty(cls: type[Any]) -> tuple[str, ...]:
 
 _converter = Converter(detailed_validation=False)
 _converter.register_structure_hook(str, lambda value, _: parse_name(value))
+_converter.register_structure_hook(Line, _parse_line)
 for _scalar in (int, float, bool):
     _converter.register_structure_hook(_scalar, _parse_scalar)
 _converter.register_structure_hook_factory(attrs.has, _class_hook)

@@ -21,6 +21,7 @@ from kubevip_election_raft._consensus.state.log import Log
 from kubevip_election_raft._consensus.state.outbox import Outbox
 from kubevip_election_raft._consensus.state.roster import Roster
 from kubevip_election_raft._consensus.state.voter import Voter
+from kubevip_election_raft._consensus.values.addresses import Line
 from kubevip_election_raft._consensus.values.entries import Entry, Grant, GroupState, Placement, Process
 from kubevip_election_raft._consensus.values.messages import Claim, PromiseRequest, PromiseResponse, Release
 from kubevip_election_raft._consensus.values.ready import Failover
@@ -142,6 +143,7 @@ class Leases:
         roster = self._roster
         agreed = self._log.agreed
         self._promises.members_index = self._log.members()[0]
+        self._promises.coverage.keep_listings({self._process.name, *roster.peers})
         has_company = roster.members != (self._process.name,) or bool(roster.non_voters)
         if has_company:
             self._voter.end_being_alone()
@@ -170,6 +172,19 @@ class Leases:
             self.count_on_agreed_voters(now)
         self.follow_members()
         self._apply_placements(groups, before.placements, now)
+
+    def list_addresses(self, by_group: Mapping[str, Collection[str]], now: float) -> bool:
+        """Set this member's addresses, and send them to the voters at once. Return whether they have changed."""
+        is_changed = self.holder.addresses.set_listed(by_group)
+        if is_changed:
+            self.holder.update_addresses(now)
+            self.probe_voters()
+        return is_changed
+
+    def follow_disputes(self, decided: tuple[Line, ...], now: float) -> None:
+        """Request a disputed address only for the group that the leader has chosen."""
+        if self.holder.addresses.set_decided(decided):
+            self.holder.update_addresses(now)
 
     def claim_proposed(self, entry: Entry, now: float) -> None:
         """Ask for the groups that this leader has just placed on itself; it holds them only after the commit."""
@@ -229,16 +244,12 @@ class Leases:
         self._send_answers(self._promises.release(self._process, claims, self._log.agreed.placements, now), now)
 
     def on_response(self, sender: Process, response: PromiseResponse, now: float) -> None:
-        """Count a voter's answer, unless the committed list has another disk under that name.
-
-        A voter that knows no subgroups may promise their parent to another process, so it never counts for them.
-        """
+        """Count a voter's answer, unless the committed list has another disk under that name."""
         if self._disk_ids.get(sender.name, 0) not in (0, sender.disk_id):
             return
         if response.is_for(self._process):
             self.readiness.record_answer(sender.name, now)
-        if self._roster.introductions.knows_subgroups(sender) or not self.holder.claims_subgroups:
-            self.holder.answer(sender.name, response, now)
+        self.holder.answer(sender.name, response, now)
 
     def probe_voters(self) -> None:
         """Send the voters a request without claims, unless this member asks them for promises anyway."""
@@ -247,8 +258,10 @@ class Leases:
 
     # Promising
 
-    def on_request(self, sender: Process, request: PromiseRequest, now: float) -> None:
-        """Give or refuse the promises that a peer asks for."""
+    def on_request(self, sender: Process, request: PromiseRequest, now: float) -> bool:
+        """Give or refuse the promises that a peer asks for. Return whether it lists other addresses than before."""
+        listings = self._promises.coverage.listings
+        before = listings.get(sender.name)
         peer = self._roster.peers[sender.name]
         peer.unheld = request.unheld
         if request.claims:
@@ -256,6 +269,7 @@ class Leases:
         response = self._voter.promise(sender, request, self._log.agreed.placements, now)
         if response is not None:
             self._give_promise(sender, response, request.seconds, now)
+        return listings.get(sender.name) is not before
 
     def on_release(self, sender: Process, message: Release, now: float) -> None:
         """End the promises that a peer gives back, and answer the requests that waited for that."""

@@ -16,7 +16,8 @@ caller must do the following:
 2. Carry out each `Ready`. `Ready.early` may be sent at once. Write the data to stable storage, then send
    `Ready.messages`, then call `saved` if there was any data. Continue with step 1 meanwhile: no other Ready needs the
    disk before `saved` is called. Messages may be reordered or lost, but must be sent at most once.
-3. Read `state` after each Ready. The member holds each group in `holdings` until the holding's `until`.
+3. Read `state` after each Ready. The member holds each group in `holdings` until the holding's `until`, with the
+   addresses that `addresses` has for the group.
 4. Withdraw the groups in `leaving`, and call `release` only when their addresses are gone.
 
 A node passes events between these parts, each of which has its own state:
@@ -36,7 +37,6 @@ from typing import assert_never
 from attrs import evolve
 
 from kubevip_election_raft._consensus.choices.quorum import DELAYS
-from kubevip_election_raft._consensus.choices.subgroups import add_parents
 from kubevip_election_raft._consensus.leases import Leases
 from kubevip_election_raft._consensus.member_changes import MemberChanges, refuse
 from kubevip_election_raft._consensus.placing import Placing
@@ -50,6 +50,7 @@ from kubevip_election_raft._consensus.state.overload import Overload
 from kubevip_election_raft._consensus.state.roster import Roster
 from kubevip_election_raft._consensus.state.voter import Voter
 from kubevip_election_raft._consensus.values import messages as wire
+from kubevip_election_raft._consensus.values.addresses import AddressMap, write_sorted_lines
 from kubevip_election_raft._consensus.values.continuation import Continuation
 from kubevip_election_raft._consensus.values.entries import (
     Command,
@@ -125,12 +126,16 @@ class Node:
             offers=self.roster.offers,
             released=holder.released,
             promised=self.voter.promises.describe(now),
+            usable=write_sorted_lines(holder.addresses.usable.by_group),
+            covered=write_sorted_lines(self.voter.promises.coverage.by_group),
         )
 
     def resume(self, before: Continuation, now: float) -> None:
         """Continue as the member that the previous version was. Call this before any other method."""
         self.voter.resume(before.promised, before.silent_until)
+        self.voter.promises.coverage.resume(AddressMap(before.covered).by_group)
         self.leases.holder.resume(before.round, before.released, before.promise_seconds)
+        self.leases.list_addresses(AddressMap(before.usable).by_group, now)
         self.raft.timer.form(max(before.silent_until, now) + self.timing.promise_seconds, stands_first=False)
         self.roster.offers = before.offers
         self.raft.timer.fitness = self.roster.own_fitness
@@ -149,6 +154,7 @@ class Node:
         if (
             shown is None
             or not (shown.holdings is holder.holdings and shown.leaving is holder.leaving)
+            or shown.addresses is not holder.addresses.usable
             or not (
                 shown.agreed is raft.log.agreed
                 and shown.members is roster.records
@@ -163,6 +169,7 @@ class Node:
                 leader=raft.leader_name,
                 holdings=holder.holdings,
                 leaving=holder.leaving,
+                addresses=holder.addresses.usable,
                 until=holder.until,
                 agreed=raft.log.agreed,
                 members=roster.records,
@@ -229,7 +236,7 @@ class Node:
             self._try_bootstrap(now)
             self.raft.tick(now)
             return self._finish_step(now)
-        placing.find_unserved(self.leases.holder, now)
+        placing.find_unserved(now)
         placing.tick(now)
         if now >= leader.beat_at:
             member_changes.record_disks(now)
@@ -284,6 +291,13 @@ class Node:
 
     # Requests from the code that runs this node
 
+    def list_addresses(self, by_group: Mapping[str, Collection[str]], now: float) -> Ready:
+        """Set the addresses of this member's groups. An address must stay listed until it is withdrawn."""
+        self._begin_step(now)
+        if self.leases.list_addresses(by_group, now) and self.placing is not None:
+            self.placing.place_and_send(now)
+        return self._finish_step(now)
+
     def offer(
         self,
         offers: Iterable[wire.Offer],
@@ -295,9 +309,6 @@ class Node:
     ) -> Ready:
         """Set the groups that this member is willing to hold, and its fitness for each.
 
-        A member that splits a group into parts (subgroups) may offer the parts only if all voters support that. Such a
-        member must therefore call this again after an introduction, and when the voters have changed.
-
         :param is_leaving: the member wants to keep only the groups that no other member takes.
         :param promise_seconds: the minimum length of promises to this member. Raising it ends the current holdings.
         :param request: if not 0, the leader replies with an OffersResponse that repeats this number.
@@ -308,7 +319,6 @@ class Node:
         roster = self.roster
         # A released group cannot be held again under the same log entry. `spent` tells the leader to write a new one.
         spent = self.leases.find_spent(self.leases.holder.released)
-        offers = add_parents(offers, may_split=roster.may_split)
         marked = tuple(
             [it if it.spent == spent.get(it.group) else evolve(it, spent=spent.get(it.group)) for it in offers]
         )
@@ -316,7 +326,7 @@ class Node:
             self.overload.forget()
             self._note_lateness(0.0, now)
         self.leases.holder.ask_for_at_least(promise_seconds, now)
-        self._set_offers(evolve(roster.offers, offers=marked, is_leaving=is_leaving))
+        self._set_offers(evolve(roster.offers, offers=marked, is_leaving=is_leaving, lists_addresses=bool(marked)))
         was_candidate = raft.timer.is_candidate
         raft.timer.fitness = roster.own_fitness
         if self.placing is not None:
@@ -426,7 +436,9 @@ class Node:
     def on_elected(self, leader: Leader, now: float) -> None:
         """Begin to place groups and to keep the list of members."""
         self.leases.stood_at = self.raft.stood_at
-        self.placing = placing = Placing(leader, self.roster, self._append, self.voter.promises, now)
+        self.placing = placing = Placing(
+            leader, self.roster, self._append, self.voter.promises, self.leases.holder, now
+        )
         self.member_changes = MemberChanges(leader, self.roster, placing, self.voter, self.delays, self.raft.resign)
         self.member_changes.propose_first_entry(now)
         placing.place(now)
@@ -476,11 +488,14 @@ class Node:
             case wire.AppendEntries() | wire.InstallSnapshot():
                 if raft.on_append(sender, message, now):
                     leases.renew_with_heartbeat(now, is_own=False)
+                if isinstance(message, wire.AppendEntries) and sender.name == raft.leader_name:
+                    leases.follow_disputes(message.disputed, now)
             case wire.AppendResponse():
                 if raft.on_append_response(sender, message, now) and self.placing is not None:
                     self.placing.place_soon(now)
             case wire.PromiseRequest():
-                leases.on_request(sender, message, now)
+                if leases.on_request(sender, message, now) and self.placing is not None:
+                    self.placing.place_soon(now)
             case wire.PromiseResponse():
                 leases.on_response(sender, message, now)
             case wire.Release():
@@ -555,6 +570,8 @@ class Node:
 
     def _finish_step(self, now: float) -> Ready:
         """Queue the requests and responses that have become due, and return the caller's work."""
+        if self.raft.leader is not None:
+            self.leases.follow_disputes(self.raft.leader.disputed, now)
         self.leases.send_due(now)
         self._deadline = None
         return self.outbox.take_ready(self.voter.hard_state, now)

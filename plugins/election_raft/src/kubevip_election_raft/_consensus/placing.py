@@ -20,6 +20,7 @@ from itertools import groupby
 
 from attrs import evolve
 
+from kubevip_election_raft._consensus.choices.disputes import Contender, Gatherer, choose_groups, find_disputed
 from kubevip_election_raft._consensus.choices.placement import LiveMember, Placer, split
 from kubevip_election_raft._consensus.choices.spreading import Spreader
 from kubevip_election_raft._consensus.choices.subgroups import select_offers
@@ -29,6 +30,7 @@ from kubevip_election_raft._consensus.promise.voter_side import Promises
 from kubevip_election_raft._consensus.state.leader import NON_VOTER_SILENCE_SECONDS, Leader
 from kubevip_election_raft._consensus.state.peers import Peer
 from kubevip_election_raft._consensus.state.roster import Roster
+from kubevip_election_raft._consensus.values.addresses import NO_ADDRESSES, AddressMap, write_sorted_lines
 from kubevip_election_raft._consensus.values.entries import (
     OPENINGS_PER_PROCESS,
     Command,
@@ -59,6 +61,7 @@ class Placing:
     :param append: appends a command to the log, at the given time.
     :param promises: the promises of the leader's own voter. They show which processes are dead, and which request their
         groups.
+    :param holder: has the leases and the addresses of the leader itself.
     """
 
     def __init__(
@@ -67,12 +70,17 @@ class Placing:
         roster: Roster,
         append: Callable[[Command, float], Entry],
         promises: Promises,
+        holder: Holder,
         now: float,
     ) -> None:
         self._leader = leader
         self._roster = roster
         self._append = append
         self._promises = promises
+        self._holder = holder
+        self._compared: Mapping[str, AddressMap] = {}  # by member name, the addresses from which `_disputed` results
+        self._disputed: Mapping[str, set[str]] = {}
+        self._gatherer = Gatherer()
         self.watchdog = Watchdog(now)
         self._spreader = Spreader()
         heartbeat_seconds = leader.timing.heartbeat_seconds
@@ -82,6 +90,7 @@ class Placing:
             settle_seconds=heartbeat_seconds,
             prefer_seconds=PREFER_HEARTBEATS * heartbeat_seconds,
         )
+        self.placer.pinned = self._gatherer.moved_at
         self.leaving_members: dict[str, float] = {}  # members to remove once their groups have moved; when last asked
         self._excused_until = now  # until then, the leader's own delays have been credited to the followers
         self._silence_at: float | None = None  # when the first holder will count as silent; None: must be recomputed
@@ -135,7 +144,8 @@ class Placing:
         self._propose_all(split(decided), now)
         if decided and any(member.split.parents for member in live.values()):  # `select_offers` may choose others now
             placer.review_at = min(placer.review_at, now + self._leader.timing.heartbeat_seconds)
-        return bool(decided)
+        has_news = self._settle_disputes(live, now)
+        return bool(decided) or has_news
 
     def place_and_send(self, now: float) -> None:
         """Decide where groups go, and send any decision to the followers at once."""
@@ -156,6 +166,7 @@ class Placing:
         refusal = self.placer.refusal(group, to, live)
         if not refusal and ((wanted := self.placer.wanted.get(group)) is None or wanted.process != live[to].process):
             self._propose_all([(Placed(group=group, process=live[to].process, why="moved"),)], now)
+            self._settle_disputes(live, now)
             self._leader.beat(now)
         return refusal
 
@@ -172,13 +183,67 @@ class Placing:
         for part in parts:
             self.propose(Place(placed=part), now)
 
+    # Addresses that the members have in different groups
+
+    def _settle_disputes(self, live: Mapping[str, LiveMember], now: float) -> bool:
+        """Choose a group for each disputed address; return whether the followers have anything new to learn."""
+        maps = self._find_listed_addresses(now)
+        if maps != self._compared:
+            self._compared = maps
+            self._disputed = find_disputed(maps.values())
+        if not self._disputed:
+            if self._gatherer.moved_at:  # these groups may return to their preferred members now
+                self.place_soon(now)
+            self._gatherer.reset()
+            return self._leader.set_disputed(())
+
+        contenders = self._list_contenders(live, now)
+        served = NO_ADDRESSES.union(*[contender.addresses for contender in contenders])
+        # A group that has no holder yet gets one anyway, and so do its addresses.
+        holderless = self._disputed.keys() - {contender.group for contender in contenders}
+        awaited = NO_ADDRESSES.union(*[self._disputed[group] for group in holderless])
+        unserved = NO_ADDRESSES.union(*self._disputed.values()) - served - awaited
+        moves = self._gatherer.decide(unserved, contenders, live, maps, now)
+        self.placer.review_at = min(self.placer.review_at, self._gatherer.review_at)
+        if moves:
+            self._propose_all(split(moves), now)
+            contenders = self._list_contenders(live, now)
+        return self._leader.set_disputed(write_sorted_lines(choose_groups(contenders))) or bool(moves)
+
+    def _find_listed_addresses(self, now: float) -> dict[str, AddressMap]:
+        """Return the addresses that each running member lists."""
+        maps = {
+            name: listing.addresses
+            for name, listing in self._promises.coverage.listings.items()
+            if listing.addresses.lines and not self._explain_absence(listing.process, now)
+        }
+        return maps | {self._roster.process.name: self._holder.addresses.listed}
+
+    def _list_contenders(self, live: Mapping[str, LiveMember], now: float) -> list[Contender]:
+        """Return the groups with disputed addresses that are placed on a running process."""
+        contenders = list[Contender]()
+        for group, disputed in self._disputed.items():
+            placement = self.placer.wanted.get(group)
+            if placement is None or self._explain_absence(placement.process, now):
+                continue
+            member = live.get(placement.process.name)
+            listed = self._compared.get(placement.process.name)
+            # A holder that has not listed its addresses yet, or whose release cannot, may have any of them up.
+            is_known = listed is not None or (member is not None and member.lists_addresses)
+            contender = Contender(
+                group=group,
+                placement=placement,
+                addresses=disputed & (listed or AddressMap())[group] if is_known else disputed,
+                promised=self._promises.list_promised_addresses(group, placement.process),
+                member=member,
+            )
+            contenders.append(contender)
+        return contenders
+
     # Groups without a lease
 
-    def find_unserved(self, holder: Holder, now: float) -> None:
-        """Report to the watchdog which groups are assigned to a live member but have no lease, if a review is due.
-
-        :param holder: has the leases of the leader itself.
-        """
+    def find_unserved(self, now: float) -> None:
+        """Report to the watchdog which groups are assigned to a live member but have no lease, if a review is due."""
         if now < self.watchdog.review_at:
             return
         unserved: dict[str, Placement] = {}
@@ -189,7 +254,7 @@ class Placing:
             if self._explain_absence(process, now):
                 continue  # its groups move anyway
             is_own = process == self._roster.process
-            unheld = frozenset(holder.list_unheld(now) if is_own else self._roster.peers[process.name].unheld)
+            unheld = frozenset(self._holder.list_unheld(now) if is_own else self._roster.peers[process.name].unheld)
             unserved |= {group: placement for group in groups if self._lacks_lease(group, process, unheld, now)}
         if self.watchdog.review(unserved, self._leader.timing.promise_seconds, now):
             self.place_soon(now)

@@ -15,6 +15,7 @@ from kubevip_election_raft._machine.calibration import Calibration
 from kubevip_election_raft._membership.gossip import Gossip
 from kubevip_election_raft._membership.key_rotation import KeyRotation
 from kubevip_election_raft._report import status
+from kubevip_election_raft._report.disputes import describe_disputes
 from kubevip_election_raft._report.remedies import describe_lost_quorum
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
 from kubevip_election_raft._wire.transport import Transport
@@ -104,8 +105,6 @@ class ClusterReporter:
         warnings = [*self.calibration.warnings]
         if self._rotation is not None:
             warnings += self._rotation.warnings
-        advice = self.advise()
-        if advice:
-            warnings.append(advice)
+        warnings += filter(None, (self.advise(), describe_disputes(self._node)))
         own = self._endpoints[self._node.process.name]
         return warnings + status.list_warnings(self._node, self._transport, own, now, finds_itself=self._finds_itself)

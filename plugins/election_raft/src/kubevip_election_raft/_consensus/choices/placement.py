@@ -29,7 +29,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from itertools import groupby, islice
 
 from attrs import define, field, frozen
@@ -108,6 +108,7 @@ class LiveMember:
     offers: Mapping[str, Offer] = field(factory=dict[str, Offer])
     preferring: Sequence[Offer] = ()  # the offers whose groups prefer certain members
     split: SplitOffers = field(factory=SplitOffers)  # used by `subgroups`, for groups that are split into parts
+    lists_addresses: bool = True  # false for the releases up to 0.3.0
     is_leaving: bool = False  # the member is stopping, and keeps only the groups that no other member takes
     is_being_removed: bool = False  # an operator asked for that; such a member counts as leaving, too
     is_overloaded: bool = False
@@ -130,6 +131,7 @@ class LiveMember:
             offers=offers.by_group,
             preferring=offers.preferring,
             split=offers.split,
+            lists_addresses=offers.lists_addresses or not offers.offers,
             is_leaving=offers.is_leaving,
             is_overloaded=offers.is_overloaded,
             failed_at=math.inf if offers.lacks_quorum else -math.inf,
@@ -159,6 +161,8 @@ class Placer:
     gone: frozenset[str] = frozenset()
     #: by group, a placement whose member does not get the lease
     unserved: Mapping[str, Placement] = field(factory=dict[str, Placement])
+    #: the groups that must not move for a preference or for balance, because an address would lose its holder
+    pinned: Container[str] = ()
     #: when to decide again even without an event
     review_at: float = math.inf
     #: when the next batch of postponed groups moves; afterwards, when the last batch moved
@@ -371,7 +375,7 @@ class Placer:
             best = _choose(group, as_fit, load)
             if best is not None:
                 return Placed(group=group, process=best.process, why=f"{holder.process.name} cannot write to its disk")
-        if not held_offer.prefer or held_offer.fail_back_seconds is None:
+        if not held_offer.prefer or held_offer.fail_back_seconds is None or group in self.pinned:
             return None
         ranked = [
             member

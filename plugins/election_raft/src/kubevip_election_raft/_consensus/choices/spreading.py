@@ -107,7 +107,7 @@ def _add_share(
     name = member.process.name
     for group, offer in member.offers.items():
         placement = placer.wanted.get(group)
-        if placement is None or group in moves or offer.prefer or not offer.fitness:
+        if placement is None or group in moves or group in placer.pinned or offer.prefer or not offer.fitness:
             continue
         holder = placement.process.name
         if load[holder] - offer.weight < math.floor(average) or load[name] + offer.weight > math.ceil(average):

@@ -18,6 +18,9 @@ refusal therefore share one lease, and renewing thousands of groups costs as muc
 state form a `ClaimSet`. A set that is new, or that a voter refuses, is *separate*: its lease is computed individually
 until it can share the common lease.
 
+A promise also covers the group's addresses, except those that the voter withholds. The lease of a group is a lease of
+all its usable addresses (`own_addresses`), because a response that withholds one of them counts as a refusal.
+
 The list of voters can change, and two holders must never count majorities that have no voter in common. So the holder
 counts only the voters of the newest list that it knows to be *committed*. If a voter's log has a newer list, that
 voter's promise does not count until the holder knows that the newer list is committed. Any two holders therefore use
@@ -36,12 +39,13 @@ from itertools import groupby
 from attrs import evolve
 
 from kubevip_election_raft._consensus.promise.claimed import ClaimSet, ClaimSets, describe_holdings
+from kubevip_election_raft._consensus.promise.own_addresses import OwnAddresses
 from kubevip_election_raft._consensus.promise.replies import Replies, VoterReply
+from kubevip_election_raft._consensus.values.addresses import NO_ADDRESSES, AddressMap, Line
 from kubevip_election_raft._consensus.values.entries import Grant, Process
 from kubevip_election_raft._consensus.values.messages import Claim, PromiseRequest, PromiseResponse
 from kubevip_election_raft._consensus.values.ready import Failover, Holding, Lease
 from kubevip_election_raft._consensus.values.sizes import FEW_REFUSALS
-from kubevip_election_raft._consensus.values.subgroups import SEPARATOR
 from kubevip_election_raft._consensus.values.timing import CLOCK_RATIO, LONGEST_PROMISE_SECONDS, Timing
 
 #: A request reports the groups that have had no lease for this long.
@@ -58,6 +62,7 @@ class Holder:
         self._claim_sets = ClaimSets()
         self._claims: tuple[Claim, ...] | None = None  # cache of `claims`; None: must be recomputed
         self._replies = Replies()
+        self.addresses = OwnAddresses()
         self.round = 0  # of the newest request
         self._tenures = 0  # how many periods of holding have begun; it numbers them
         self.released: dict[str, Grant] = {}
@@ -249,6 +254,55 @@ class Holder:
             if claim_set.tenure == 0:
                 claim_set.failover = evolve(claim_set.failover, silent_since=now)
 
+    # Addresses
+
+    def update_addresses(self, now: float) -> None:
+        """Apply a change of the listed addresses, or of the leader's decisions about them."""
+        losing = self.addresses.update_requested(self._claim_sets.by_group, self.round + 1)
+        # A lease can only end for a whole group. The leader places the group again once it is released.
+        self.withdraw([group for group in losing if self._may_be_up(group)], now)
+        if self.claims:
+            self.beat_at = now
+
+    def _may_be_up(self, group: str) -> bool:
+        claim_set = self._claim_sets.by_group.get(group)
+        return claim_set is not None and claim_set.was_held
+
+    def _apply_withheld(self, lines: tuple[Line, ...], round_: int) -> tuple[frozenset[str], frozenset[str]]:
+        """Return the addresses that a response withholds, and the groups for which that counts as a refusal."""
+        withheld = AddressMap(lines).by_group
+        refused = set[str]()
+        for group, addresses in withheld.items():
+            usable = addresses & self.addresses.usable.of(group)
+            if usable and self._may_be_up(group):
+                refused.add(group)
+            elif usable and group in self._claim_sets.by_group:  # the group can start without them
+                self.addresses.postpone(group, usable, round_)
+        return NO_ADDRESSES.union(*withheld.values()), frozenset(refused)
+
+    def _accept_waiting_addresses(self, now: float) -> None:
+        """Make the waiting addresses usable that a quorum has promised, and that no voter withholds."""
+        replies = self._replies
+        common_round = replies.find_common_round()
+        withheld = replies.find_withheld(now)
+        accepted = dict[str, list[str]]()
+        for group, waiting in self.addresses.waiting.items():
+            ready = [address for address, first in waiting.items() if first <= common_round and address not in withheld]
+            if not ready:
+                continue
+            [claim_set] = self._claim_sets.select([group])
+            # Older promises do not cover the new addresses, so the lease must rest on the newest round alone. It must
+            # not get shorter by that, because the kernel already enforces its end.
+            renewed = evolve(claim_set, first_round=max(claim_set.first_round, common_round), promised={})
+            renewed.kept_until = -math.inf
+            if replies.find_lease_end(renewed) >= replies.find_lease_end(claim_set):
+                claim_set.first_round = renewed.first_round
+                claim_set.promised = {}
+                claim_set.kept_until = -math.inf
+                accepted[group] = ready
+        if accepted:
+            self.addresses.accept(accepted)
+
     # Asking
 
     @property
@@ -260,11 +314,6 @@ class Holder:
                 [claim_set.claims[group] for group, claim_set in claim_sets.items() if not claim_set.is_leaving]
             )
         return self._claims
-
-    @property
-    def claims_subgroups(self) -> bool:
-        """Whether any of `claims` is for a subgroup."""
-        return any(SEPARATOR in claim.group for claim in self.claims)
 
     def ask(self, now: float) -> PromiseRequest | None:
         """Start a round, and return its request; None if there is no group to ask for.
@@ -279,13 +328,19 @@ class Holder:
         self.beat_at = due + self._timing.heartbeat_seconds
         self.round += 1
         self._replies.start_round(self.round, self._lease_seconds, now)
-        unheld = self.list_unheld(now)
-        return PromiseRequest(round=self.round, seconds=self.promise_seconds, claims=claims, unheld=unheld)
+        return PromiseRequest(
+            round=self.round,
+            seconds=self.promise_seconds,
+            claims=claims,
+            unheld=self.list_unheld(now),
+            addresses=self.addresses.listed.lines,
+            omitted=self.addresses.omitted,
+        )
 
     def make_probe_request(self) -> PromiseRequest:
         """Return a request that only tests the voters. Its answers count for no lease, and shorten no promise."""
         self.round += 1
-        return PromiseRequest(round=self.round, seconds=0.0, claims=())
+        return PromiseRequest(round=self.round, seconds=0.0, claims=(), addresses=self.addresses.listed.lines)
 
     def list_unheld(self, now: float) -> tuple[str, ...]:
         """Return the groups that have waited for a lease for longer than a failover takes."""
@@ -314,6 +369,10 @@ class Holder:
         if refuses_many and voter != self._process.name and replies.has_quorum_without(voter, response.round):
             return  # ignore it, or each refused group would need its own lease at every heartbeat
         refused = frozenset([refusal.group for refusal in response.refused]) if response.refused else frozenset[str]()
+        withheld = NO_ADDRESSES
+        if response.withheld:
+            withheld, uncovered = self._apply_withheld(response.withheld, response.round)
+            refused |= uncovered
         # A response that arrives after a newer one matters only for the groups that the newer response refused.
         if newest is not None and response.round < newest.round:
             self._count_late(voter, response.round, until, newest.refused - refused)
@@ -321,7 +380,9 @@ class Holder:
             if refused or (newest is not None and newest.refused):
                 self._keep_promises(voter, refused)
                 self._keep_promises(voter, newest.refused if newest is not None else ())
-            replies.newest[voter] = VoterReply(response.round, until, refused)
+            replies.newest[voter] = VoterReply(response.round, until, refused, withheld)
+        if self.addresses.waiting:
+            self._accept_waiting_addresses(now)
         self._update_holdings(now)
 
     def _keep_promises(self, voter: str, groups: Iterable[str]) -> None:
@@ -445,6 +506,9 @@ class Holder:
         self._claim_sets.remove(claim_set)
         self._claims = None
         self._dropped += claim_set.claims
+        waiting = self.addresses.waiting
+        if waiting:  # no earlier round counts for a later claim, so its lease covers all addresses
+            self.addresses.accept({group: waiting[group] for group in waiting.keys() & claim_set.claims.keys()})
 
 
 def _claim_all(groups: Iterable[str], grant: Grant) -> dict[str, Claim]:

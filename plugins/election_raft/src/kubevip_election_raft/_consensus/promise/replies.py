@@ -13,16 +13,18 @@ from collections.abc import Collection
 from attrs import evolve, frozen
 
 from kubevip_election_raft._consensus.promise.claimed import ClaimSet
+from kubevip_election_raft._consensus.values.addresses import NO_ADDRESSES
 from kubevip_election_raft._consensus.values.messages import PromiseResponse
 
 
 @frozen
 class VoterReply:
-    """The newest response of a voter: its round, the end of its promise, and the groups that it refused."""
+    """The newest response of a voter: its round, the end of its promise, and what it refused and withheld."""
 
     round: int
     until: float
     refused: frozenset[str]
+    withheld: frozenset[str] = NO_ADDRESSES
 
 
 class Replies:
@@ -97,6 +99,10 @@ class Replies:
         """Return the groups that any voter refuses in a reply that is still valid."""
         valid = [reply for voter, reply in self.newest.items() if voter in self.voters and reply.until > now]
         return frozenset[str]().union(*[reply.refused for reply in valid])
+
+    def find_withheld(self, now: float) -> frozenset[str]:
+        """Return the addresses that a valid reply withholds. Its sender may become a voter, so every reply counts."""
+        return NO_ADDRESSES.union(*[reply.withheld for reply in self.newest.values() if reply.until > now])
 
     def has_quorum_without(self, voter: str, round_: int) -> bool:
         """Return whether a quorum without `voter` has promised all groups, in this round or the previous one."""

@@ -17,8 +17,7 @@ A promise ends when it expires on the voter's clock, or when the process reports
 a crash, its parent process (the *keeper*) sends that report, which is called a goodbye. Promises are not saved to disk.
 Instead, a voter that starts gives no promise until the longest promise that it may have given has expired.
 
-A *subgroup* such as `services+96` has some of the addresses of its *parent* `services`. So a promise for the parent
-blocks all its subgroups for other processes, and a promise for a subgroup blocks the parent.
+The same rule applies to each address, because two members may have it in different groups; see `coverage`.
 
 A process repeats all its claims with each heartbeat. The voter extends one `Period` for all claims that it has already
 promised, and evaluates only the other claims. So thousands of groups cost as much as one.
@@ -27,11 +26,13 @@ promised, and evaluates only the other claims. So thousands of groups cost as mu
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Container, Iterable, Mapping, Sequence, Set
 from itertools import groupby
 
 from attrs import define, evolve, field, frozen
 
+from kubevip_election_raft._consensus.promise.coverage import Coverage, Listing
+from kubevip_election_raft._consensus.values.addresses import NO_ADDRESSES, Line
 from kubevip_election_raft._consensus.values.continuation import Promised
 from kubevip_election_raft._consensus.values.entries import Grant, Member, Placement, Process
 from kubevip_election_raft._consensus.values.messages import Claim, PromiseRequest, PromiseResponse, Refusal
@@ -65,13 +66,15 @@ class Promise:
 class _Granted:
     """The promises to one process that share a period.
 
-    `claims` are the claims of the last request if all of them are in `covered`, and None otherwise.
+    `claims` are the claims of the last request if all of them are in `covered` with all addresses of `listing`, and
+    None otherwise.
     """
 
     process: Process
     period: Period
     covered: dict[str, Claim] = field(factory=dict[str, Claim])  # by group
     claims: tuple[Claim, ...] | None = None
+    listing: Listing | None = None
 
 
 @frozen(kw_only=True)
@@ -100,6 +103,7 @@ class Promises:
         self._reserved_until = -math.inf
         self.members_index = 0  # of the entry that set the members, as this voter knows them
         self._given: dict[str, Promise] = {}  # by group, the newest promise, which may have ended
+        self.coverage = Coverage()
         self._max_records = FEW_RECORDS  # ended promises are discarded when `_given` grows beyond this size
         self._granted: dict[str, _Granted] = {}  # by member name, the promises that its next request extends
         self._newest: dict[Member, tuple[int, int]] = {}  # the newest request: (run of the process, request number)
@@ -151,11 +155,11 @@ class Promises:
         promise = self._given.get(group)
         return promise.to if promise is not None and promise.until > now else None
 
-    def is_promised(self, group: str, now: float) -> bool:
-        """Return whether any process has a promise for `group`, for its parent, or for one of its subgroups."""
-        if self.holder(group, now) or self.holder(parent_of(group), now):
-            return True
-        return not parent_of(group) and any(self.holder(it, now) for it in self._given if parent_of(it) == group)
+    def list_promised_addresses(self, group: str, process: Process) -> Set[str]:
+        """Return the addresses of the last promise for `group` if `process` got it, even if it has ended."""
+        promise = self._given.get(group)
+        is_its = promise is not None and promise.to == process
+        return self.coverage.by_group.get(group, NO_ADDRESSES) if is_its else NO_ADDRESSES
 
     def is_dead(self, process: Process) -> bool:
         """Return whether a keeper has sent a goodbye for `process`, or for a later run of the same member."""
@@ -173,11 +177,13 @@ class Promises:
         if position < self._newest.get(process.member, (0, 0)) or self.is_dead(process):
             return None
         self._newest[process.member] = position
-        if self._renew(process, request, now):
-            return self._answer_to(process, request, ())
+        listing = self.coverage.read_listing(process, request)
+        if self._renew(listing, request, now):
+            return self._answer_to(process, request)
         if len(self._given) > self._max_records:
             self._forget_old(now)
-        refused = self._evaluate_request(process, request, agreed, now)
+        refused = self._evaluate_request(listing, request, agreed, now)
+        withheld = self._cover_addresses(listing, request, refused, now)
         self._waiting.pop(process.name, None)
         waits = {*refused.values()} - {0.0}  # 0 means an outdated grant, for which waiting does not help
         if waits:
@@ -190,22 +196,23 @@ class Promises:
         if len(refused) == len(request.claims) > FEW_RECORDS:
             return None
         refusals = [Refusal(group=group, wait_seconds=seconds) for group, seconds in refused.items()]
-        return self._answer_to(process, request, tuple(refusals))
+        return self._answer_to(process, request, tuple(refusals), withheld)
 
-    def _renew(self, process: Process, request: PromiseRequest, now: float) -> bool:
-        """Extend the promises if the claims are unchanged and all are still promised. Return whether that was so."""
-        granted = self._granted.get(process.name)
+    def _renew(self, listing: Listing, request: PromiseRequest, now: float) -> bool:
+        """Extend the promises if the request is unchanged and all of it is promised. Return whether that was so."""
+        granted = self._granted.get(listing.process.name)
         if granted is None or granted.claims is not request.claims or granted.period.until <= now:
             return False
-        if granted.process is not process and granted.process != process:
+        if granted.listing is not listing:  # other addresses, or another process
             return False
         granted.period.until = max(granted.period.until, now + request.seconds)
         return True
 
     def _evaluate_request(
-        self, process: Process, request: PromiseRequest, agreed: Mapping[str, Placement], now: float
+        self, listing: Listing, request: PromiseRequest, agreed: Mapping[str, Placement], now: float
     ) -> dict[str, float]:
         """Extend the claims that are already promised, and evaluate the rest. Return the refused groups."""
+        process = listing.process
         granted = self._granted.get(process.name)
         claims = request.claims
         until = now + request.seconds
@@ -217,9 +224,22 @@ class Promises:
             same = {claim.group for claim in claims if covered.get(claim.group) is claim}
             self._stop_extending(granted, [group for group in covered if group not in same])
         granted.period.until = until
+        granted.listing = listing
         refused = self._evaluate_claims(granted, new, agreed, now)
         granted.claims = claims if not refused and len(covered) == len(claims) else None
         return refused
+
+    def _cover_addresses(
+        self, listing: Listing, request: PromiseRequest, refused: Container[str], now: float
+    ) -> tuple[Line, ...]:
+        """Let the promises that were just given cover their addresses. Return the addresses that are withheld."""
+        promised = [claim.group for claim in request.claims if claim.group not in refused]
+        withheld = self.coverage.cover(
+            promised, listing, is_taken=lambda group: self.holder(group, now) not in (None, listing.process)
+        )
+        if withheld:  # evaluate the next request too, because the addresses may be free by then
+            self._granted[listing.process.name].claims = None
+        return withheld
 
     def require_evaluation(self, groups: Collection[str]) -> None:
         """Evaluate the next claims to `groups` instead of extending them, because they moved or were released."""
@@ -236,13 +256,20 @@ class Promises:
                     self._given[group] = ending
             granted.claims = None
 
-    def _answer_to(self, process: Process, request: PromiseRequest, refused: tuple[Refusal, ...]) -> PromiseResponse:
+    def _answer_to(
+        self,
+        process: Process,
+        request: PromiseRequest,
+        refused: tuple[Refusal, ...] = (),
+        withheld: tuple[Line, ...] = (),
+    ) -> PromiseResponse:
         return PromiseResponse(
             round=request.round,
             incarnation=process.incarnation,
             refused=refused,
             members_index=self.members_index,
             disk_id=process.disk_id,
+            withheld=withheld,
         )
 
     def release(
@@ -316,14 +343,21 @@ class Promises:
         return refused
 
     def _find_overlaps(self, process: Process, claims: Sequence[Claim], now: float) -> dict[str, float]:
-        """Return the groups whose parent or subgroup is promised to another process, each with the seconds left."""
+        """Return the groups whose parent or subgroup is promised to another process, each with the seconds left.
+
+        This rule is for members of 0.3.0, which list no addresses. It applies only if one of the two processes is such
+        a member.
+        """
         if not claims:
             return {}
+        listed = self.coverage.listings[process.name].addresses.by_group
         pairs = [(parent_of(group), group) for group in self._given if SEPARATOR in group]
         pairs += [(claim.group, parent_of(claim.group)) for claim in claims if SEPARATOR in claim.group]
         overlaps: dict[str, float] = {}
         for group, relative in pairs:
             promise = self._given.get(relative)
+            if group in listed and relative in self.coverage.by_group:
+                continue
             if promise is not None and promise.until > now and promise.to != process:
                 overlaps[group] = max(overlaps.get(group, 0.0), promise.until - now)
         return overlaps
@@ -371,4 +405,6 @@ class Promises:
         over = {promise for promise in {*self._given.values()} if promise.until <= now}
         if over:
             self._given = {group: promise for group, promise in self._given.items() if promise not in over}
+            for group in self.coverage.by_group.keys() - self._given.keys():
+                self.coverage.forget_group(group)
         self._max_records = len(self._given) + FEW_RECORDS

@@ -138,11 +138,6 @@ class Introductions:
         received = self._received.get(name)
         return received.introduction.guests is not None if received is not None else None
 
-    def knows_subgroups(self, process: Process) -> bool:
-        """Return whether this very process has said that it knows subgroups."""
-        received = self._received.get(process.name)
-        return received is not None and received.introduction.knows_subgroups and received.process == process
-
     def find(self, name: str) -> ReceivedIntroduction | None:
         """Return the newest introduction under `name`; None if no such machine came."""
         return self._received.get(name)

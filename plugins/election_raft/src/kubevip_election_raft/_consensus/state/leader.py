@@ -23,6 +23,7 @@ from kubevip_election_raft._consensus.state.disk_lag import DiskLag
 from kubevip_election_raft._consensus.state.log import Log
 from kubevip_election_raft._consensus.state.outbox import Outbox
 from kubevip_election_raft._consensus.state.roster import Roster
+from kubevip_election_raft._consensus.values.addresses import Line
 from kubevip_election_raft._consensus.values.entries import Entry, Place, Process
 from kubevip_election_raft._consensus.values.messages import AppendEntries, AppendResponse, InstallSnapshot
 from kubevip_election_raft._consensus.values.sizes import (
@@ -89,6 +90,7 @@ class Leader:
         self._records = roster.records  # the voters at the last update
         self._began_at = self.beat_at = now
         self.members_since = math.inf
+        self.disputed: tuple[Line, ...] = ()  # sent with each heartbeat
         self._long_promises: dict[
             float, float
         ] = {}  # for each promise length that a voter has reported, the time by which such promises have expired
@@ -222,6 +224,15 @@ class Leader:
         else:
             self.beat_at = now + self.timing.ask_seconds
 
+    def set_disputed(self, lines: tuple[Line, ...]) -> bool:
+        """Send `lines` as `AppendEntries.disputed` from the next round on. Return whether they have changed."""
+        if lines == self.disputed:
+            return False
+        self.disputed = lines
+        for follower in self._non_voters.values():
+            follower.beat_at = -math.inf
+        return True
+
     def send_more(self, name: str, now: float) -> None:
         """Send one follower the entries that it lacks, without waiting for the next heartbeat."""
         if self.followers[name].next_index <= self._last_for(name):
@@ -266,6 +277,7 @@ class Leader:
                     entries=_first_of(log.between(previous, min(previous + ENTRIES_PER_MESSAGE, last))),
                     successors=successors,
                     unknown=unknown,
+                    disputed=self.disputed,
                 )
             self._outbox.send((name,), message)
             follower.next_index += len(message.entries)

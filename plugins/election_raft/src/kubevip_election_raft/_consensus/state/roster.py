@@ -187,12 +187,6 @@ class Roster:
         """Whether another voter would lead, by its last offers."""
         return bool(self.peers.order_successors(self.possible_successors, -math.inf, for_others=self.leads_for_others))
 
-    @property
-    def may_split(self) -> bool:
-        """Whether this member may offer to hold parts of a group (subgroups): no voter is known to lack support."""
-        received = map(self.introductions.find, self.other_voters)
-        return all(it is None or it.introduction.knows_subgroups for it in received)
-
     def position_of(self, name: str) -> int:
         """Return the index of `name` among the voters; any other name comes last."""
         return self.members.index(name) if name in self.members else len(self.members)

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 
 from attrs import field, frozen
 
+from kubevip_election_raft._consensus.values.addresses import Line
 from kubevip_election_raft._consensus.values.entries import COUNT, Grant, Process
 from kubevip_election_raft._consensus.values.messages import Offers
 
@@ -34,6 +35,8 @@ class Continuation:
     - `held_until`: when its leases end, unless they are renewed.
     - `promise_seconds`: the length of the promises that it requests, so that it does not count as dead meanwhile.
     - `released`: for each group, the newest grant that it has released.
+    - `usable`: the addresses that it may have up, with their groups.
+    - `covered`: the addresses that its promises cover.
     """
 
     process: Process
@@ -45,3 +48,5 @@ class Continuation:
     offers: Offers
     released: Mapping[str, Grant]
     promised: tuple[Promised, ...]
+    usable: tuple[Line, ...] = ()
+    covered: tuple[Line, ...] = ()

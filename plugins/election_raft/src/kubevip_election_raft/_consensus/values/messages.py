@@ -10,8 +10,7 @@ holder need not be the leader. For example, the group `web` reaches the member n
    *promises* to give `web` to no other process for a short time. n2 holds `web` while a majority has promised it.
 4. When `web` moves on, n2 removes the addresses and sends a `Release`, so that the next holder need not wait.
 
-A *subgroup* such as `services+96` has some of the addresses of its *parent* group `services`. An *incarnation* numbers
-the runs of a member's process, and a *disk id* identifies one installation of the member.
+An *incarnation* numbers the runs of a member's process, and a *disk id* identifies one installation of the member.
 """
 
 from __future__ import annotations
@@ -21,6 +20,7 @@ from functools import cached_property
 
 from attrs import field, frozen
 
+from kubevip_election_raft._consensus.values.addresses import Line
 from kubevip_election_raft._consensus.values.entries import (
     COUNT,
     KEY,
@@ -56,8 +56,8 @@ class Introduction:
     configuration.
 
     `guests` has the records of the sender and the receiver if they are non-voters. It is None if the sender's release
-    does not support non-voters. `knows_subgroups` means that the sender never promises a parent and one of its
-    subgroups to different processes.
+    does not support non-voters. A member of 0.3.0 that holds subgroups counts only the promises of voters that send
+    `knows_subgroups`.
     """
 
     has_state: bool = True
@@ -108,12 +108,17 @@ class PromiseRequest:
     response repeats it, because the sender counts its lease from the time of *sending*. `unheld` are claimed groups
     that have had no lease for a while; the leader places them elsewhere. A request without claims only probes the
     voter.
+
+    `addresses` has the addresses of all groups in the sender's configuration, claimed or not. A claim requests the
+    addresses of its group, except those in `omitted`. An address that a claim no longer requests is released.
     """
 
     round: int = field(validator=COUNT)
     seconds: float = field(validator=SECONDS)
     claims: tuple[Claim, ...]
     unheld: tuple[str, ...] = field(default=(), metadata=LEFT_OUT_WHEN_EMPTY)
+    addresses: tuple[Line, ...] = field(default=(), metadata=LEFT_OUT_WHEN_EMPTY)
+    omitted: tuple[Line, ...] = field(default=(), metadata=LEFT_OUT_WHEN_EMPTY)
 
 
 @frozen(kw_only=True)
@@ -122,6 +127,8 @@ class PromiseResponse:
 
     `members_index` is the entry that set the members in the voter's log. `disk_id` identifies the requesting process,
     because responses are addressed by name and two machines may share a name. Earlier releases omit it.
+
+    `withheld` has the requested addresses that the promises do not cover, because another process has their promise.
     """
 
     round: int = field(validator=COUNT)
@@ -129,6 +136,7 @@ class PromiseResponse:
     refused: tuple[Refusal, ...] = ()
     members_index: int = field(default=0, validator=COUNT)
     disk_id: int = field(default=0, validator=COUNT, metadata=LEFT_OUT_WHEN_EMPTY)
+    withheld: tuple[Line, ...] = field(default=(), metadata=LEFT_OUT_WHEN_EMPTY)
 
     def is_for(self, process: Process) -> bool:
         """Return whether this answers a request of `process`."""
@@ -196,6 +204,7 @@ class Offers:
     - `request`: if not 0, the leader responds and repeats this number.
     - `is_overloaded`: the member or its disk is too slow. It gets groups only as a last resort, or through `move`.
     - `lacks_quorum`: the member hears the leader, but too few voters respond to it, so it could not get a lease.
+    - `lists_addresses`: the member's promise requests name the addresses of its groups. Releases up to 0.3.0 do not.
     """
 
     version: int = field(validator=COUNT)
@@ -204,6 +213,7 @@ class Offers:
     request: int = field(default=0, validator=COUNT)
     is_overloaded: bool = False
     lacks_quorum: bool = field(default=False, metadata=LEFT_OUT_WHEN_EMPTY)
+    lists_addresses: bool = field(default=False, metadata=LEFT_OUT_WHEN_EMPTY)
 
     @cached_property
     def by_group(self) -> Mapping[str, Offer]:
@@ -364,7 +374,7 @@ class AppendEntries:
 
     `round` increases within a term, and the response repeats it. The receiver votes for no other member for `seconds`
     from receipt. `successors` are the members that should lead next, best first. `unknown` are the members whose offers
-    the leader lacks.
+    the leader lacks. `disputed` names the group that serves each address which the members have in different groups.
     """
 
     term: int = field(validator=COUNT)
@@ -376,6 +386,7 @@ class AppendEntries:
     entries: tuple[Entry, ...] = ()
     successors: tuple[str, ...] = ()
     unknown: tuple[str, ...] = ()
+    disputed: tuple[Line, ...] = field(default=(), metadata=LEFT_OUT_WHEN_EMPTY)
 
 
 @frozen(kw_only=True)

@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from attrs import define, field, frozen
 
+from kubevip_election_raft._consensus.values.addresses import NO_ADDRESSES
 from kubevip_election_raft._consensus.values.entries import Entry, Grant, GroupState, HardState, MemberRecord, Snapshot
 from kubevip_election_raft._consensus.values.messages import Message
 
@@ -64,19 +65,40 @@ class Holding:
         return self.lease.until
 
 
+@frozen(kw_only=True, eq=False)
+class UsableAddresses:
+    """The addresses that a member may use while it holds their group.
+
+    `by_group` has each group for which the member lists addresses. `served_as` has the groups whose addresses the
+    leader has all given to other groups, each with one of those groups.
+    """
+
+    by_group: Mapping[str, frozenset[str]] = field(factory=dict[str, frozenset[str]])
+    served_as: Mapping[str, str] = field(factory=dict[str, str])
+
+    def of(self, group: str) -> frozenset[str]:
+        """Return the usable addresses of `group`."""
+        return self.by_group.get(group, NO_ADDRESSES)
+
+    def lacks_all(self, group: str) -> bool:
+        """Return whether `group` has addresses, and none of them is usable."""
+        return group in self.by_group and not self.by_group[group]
+
+
 @frozen(kw_only=True)
 class SoftState:
     """The state of a member that is not saved to disk.
 
     - `holdings`: the groups that the member holds. A lease in it may have expired.
     - `leaving`: the groups that it must withdraw and then release for another holder.
+    - `addresses`: the addresses that the holdings cover.
     - `agreed`: the committed state, with the intended holder of each group.
     - `until`: the end of the shared lease, or else of the last individual lease. A renewal changes only this field.
     - `members` and `non_voters`: the newest lists in the log, committed or not.
     - `introduction_count`: how many introductions the member has received.
 
-    `holdings`, `leaving`, `agreed` and the state itself are replaced when they change, so callers can compare by
-    identity.
+    `holdings`, `leaving`, `addresses`, `agreed` and the state itself are replaced when they change, so callers can
+    compare by identity.
     """
 
     role: Role
@@ -85,10 +107,16 @@ class SoftState:
     holdings: Mapping[str, Holding]
     leaving: Mapping[str, Holding]
     agreed: GroupState
+    addresses: UsableAddresses = field(factory=UsableAddresses)
     until: float = -math.inf
     members: tuple[MemberRecord, ...] = ()
     non_voters: Mapping[str, MemberRecord] = field(factory=dict[str, MemberRecord])
     introduction_count: int = 0
+
+    def has_groups_of(self, other: SoftState) -> bool:
+        """Return whether no group has changed since `other`, apart from a renewal of its lease."""
+        is_held_alike = self.holdings is other.holdings and self.leaving is other.leaving
+        return is_held_alike and self.addresses is other.addresses and self.agreed is other.agreed
 
 
 class Outgoing(NamedTuple):

@@ -15,6 +15,9 @@ MAX_GROUPS = 3000
 #: sending of all offers costs this member and every peer a large part of that time.
 OFFER_SECONDS_PER_GROUP = 1e-4
 
+#: The further pause, per address, after a member has sent changed addresses. Each voter compares all of them.
+OFFER_SECONDS_PER_ADDRESS = 2e-5
+
 #: While more groups than this arrive within GATHER_SECONDS, the member is busy starting them. It offers them
 #: afterwards, when it has time to keep a lease.
 FEW_STARTING_GROUPS = 4

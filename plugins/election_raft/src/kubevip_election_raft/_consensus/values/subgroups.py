@@ -1,7 +1,7 @@
-"""The names of subgroups. A group that is called `PARENT+NAME` has a part of the addresses of the group `PARENT`.
+"""The names of subgroups, for members of kubevip 0.3.0, whose requests name groups but no addresses.
 
-A member that does not split the parent holds the same addresses under the parent's name. So a voter never promises a
-parent and one of its subgroups to different processes, and the holder of a parent holds all its subgroups.
+In that release a group that is called `PARENT+NAME` has a part of the addresses of the group `PARENT`. Later releases
+compare the addresses themselves, and use these names only while such a member runs.
 """
 
 from __future__ import annotations
