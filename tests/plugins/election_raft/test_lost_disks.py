@@ -277,3 +277,15 @@ def test_goodbye_of_a_reinstalled_member_is_believed():
     hashes.learn(Process(name="n2", incarnation=9, disk_id=1), hash_secret(b"before"))
     hashes.learn(new, hash_secret(secret))
     assert hashes.dead(MAGIC + secret) == new
+
+
+@pytest.mark.parametrize("is_in_kubernetes", [False, True])
+def test_member_names_no_recovery_while_another_one_runs(is_in_kubernetes):
+    site = Site()
+    site.crash(site.machines["n2"])
+    site.crash(site.machines["n3"])
+    site.wait(2 * SILENCE_SECONDS)
+    assert "raft recover" in site.advice("n1")
+    now = site.machines["n1"].local(site.now)
+    advice = describe_lost_quorum(site["n1"], now, is_in_kubernetes=is_in_kubernetes, answering=["n3"])
+    assert advice.startswith("this member has no quorum, although kubevip runs on n3. Check the firewalls")

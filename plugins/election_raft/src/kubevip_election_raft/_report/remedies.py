@@ -7,7 +7,7 @@ a machine no longer counts as that voter. `lost_disks.cost_quorum` says that too
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.state.introductions import Membership
@@ -27,14 +27,27 @@ def describe_other_disks(node: Node, now: float) -> Iterator[str]:
             yield f"{name} lost its disk, or is new hardware. To let it join again: kubevip raft replace {name}"
 
 
-def describe_lost_quorum(node: Node, now: float, *, is_in_kubernetes: bool = False) -> str:
-    """Name the remedy for a cluster without a quorum; "" if it has one, or this member has never been part of it."""
+def describe_lost_quorum(
+    node: Node, now: float, *, is_in_kubernetes: bool = False, answering: Collection[str] = ()
+) -> str:
+    """Name the remedy for a cluster without a quorum; "" if it has one, or this member has never been part of it.
+
+    :param answering: the members that accept connections. They may have a quorum without this member, so a recovery
+        could cause a split brain.
+    """
     roster = node.roster
     lost_disks = node.lost_disks
     has_part = roster.membership in (Membership.MEMBER, Membership.NON_VOTER, Membership.REPLACED)
     present = lost_disks.list_present(now)
+    reinstalled = lost_disks.list_reinstalled()
     if node.state.leader is not None or not has_part or len(present) >= roster.quorum:
         return ""
+    alive = [name for name in roster.members if name in answering and name not in (*present, *reinstalled)]
+    if alive:
+        return (
+            f"this member has no quorum, although kubevip runs on {_join(alive)}. Check the firewalls, the "
+            "certificates and the configuration on both sides; `kubevip doctor` examines the connections"
+        )
     if is_in_kubernetes:
         return _describe_in_kubernetes(node, present)
     if not roster.is_new and len(others := lost_disks.list_in_other_cluster()) >= roster.quorum:
@@ -44,10 +57,9 @@ def describe_lost_quorum(node: Node, now: float, *, is_in_kubernetes: bool = Fal
     where = node.process.name if node.process.name in present else where
     remedy = f"stop kubevip on {where}, run `kubevip raft recover --keep {','.join(kept)}` there, and start it again"
     if not lost_disks.cost_quorum:
-        reinstalled = lost_disks.list_reinstalled()
         absent = _join([name for name in roster.members if name not in present and name not in reinstalled])
         return f"the cluster has no quorum without {absent}. If {absent} cannot come back and will stay off: {remedy}"
-    cause = f"the cluster has no quorum, because the disks of {_join(lost_disks.list_reinstalled())} are lost"
+    cause = f"the cluster has no quorum, because the disks of {_join(reinstalled)} are lost"
     if lost_disks.has_certificates and not roster.max_voters:
         return (
             f"{cause}. It forms again by itself when all members run and their files list them all. Otherwise {remedy}"

@@ -79,7 +79,10 @@ class ClusterReporter:
 
     def advise(self) -> str:
         """Name the remedy if the cluster has no quorum; "" if it has one."""
-        return describe_lost_quorum(self._node, self._clock(), is_in_kubernetes=self._is_in_kubernetes)
+        answering = status.list_answering(self._transport)
+        return describe_lost_quorum(
+            self._node, self._clock(), is_in_kubernetes=self._is_in_kubernetes, answering=answering
+        )
 
     def list_silent(self) -> Sequence[str]:
         """Return the other voters that do not respond."""

@@ -103,7 +103,7 @@ def list_warnings(node: Node, transport: Transport, own: Endpoint, now: float, *
     if not finds_itself:
         warnings.append(describe_configuration(node))
     elif node.state.leader is None:
-        warnings.append(_describe_move(node, own))
+        warnings.append(_describe_move(node, own, is_any_alive=bool(list_answering(transport))))
     warnings += transport.warnings
     if not finds_itself:
         warnings += describe_others(node, now)
@@ -117,15 +117,20 @@ def list_unreachable(node: Node, transport: Transport, now: float) -> list[str]:
     return [*voters, *[name for name in linked if now - transport.heard_at(name) > SILENT_SECONDS]]
 
 
-def _describe_move(node: Node, own: Endpoint) -> str:
+def list_answering(transport: Transport) -> list[str]:
+    """Return the members that accept this member's connections, whether or not they can talk to it."""
+    return [name for name, link in transport.links.items() if link.has_answered]
+
+
+def _describe_move(node: Node, own: Endpoint, *, is_any_alive: bool) -> str:
     """Report that this member listens elsewhere than its cluster knows, with the remedy; "" if it does not."""
     known = next((it.address for it in (*node.records, *node.non_voters.values()) if it.name == node.process.name), "")
     if known in ("", str(own.address)):
         return ""
     return (
         f"{node.process.name} has moved from {known} to {own.address}. If all members have moved, run here: kubevip "
-        "raft locate ADDRESS, with the new address of any other one. If the others are lost: kubevip raft recover"
-    )
+        "raft locate ADDRESS, with the new address of any other one"
+    ) + ("" if is_any_alive else ". If the others are lost: kubevip raft recover")
 
 
 def _describe_non_voter(

@@ -33,6 +33,7 @@ class Link:
     - `software` and `config`: the peer's release and the digest of its configuration.
     - `version`: the protocol version in which `encode` writes (see `Identity.encode`).
     - `is_refused`: the peer has refused this member.
+    - `has_answered`: a program accepted the last attempt to connect, even if the handshake has failed.
     - `takes_notes`: the peer accepts the separate connection of `notes.py`.
     - `lateness`: the number of consecutive attempts that timed out.
     """
@@ -47,6 +48,7 @@ class Link:
     config: str = ""
     version: int = VERSIONS[0]
     is_refused: bool = False
+    has_answered: bool = False
     takes_notes: bool = False
     lateness: int = 0
     scope: CancelScope = field(factory=CancelScope)
@@ -137,6 +139,7 @@ class Link:
     def end(self, problem: str) -> None:
         """Forget the connection; its unsent messages are lost."""
         self.connection = None
+        self.has_answered = False
         self.problem = problem
         self._problems.clear()
         self._unsent.clear()

@@ -271,8 +271,10 @@ class Transport:
 
     async def _greet(self, link: Link, connection: Connection, limit: CancelScope) -> str:
         """Connect and greet; return the problem, or "". Once it is connected there is more time for the rest."""
+        is_connected = False
         try:
             await connect(connection.socket, link.tried)
+            is_connected = True
             limit.deadline = current_time() + HANDSHAKE_SECONDS * (1 + link.lateness)
             await connection.handshake()
             names = connection.peer_names
@@ -287,6 +289,8 @@ class Transport:
             return "no answer"
         except (ChannelError, FrameError) as error:
             return str(error)
+        finally:
+            link.has_answered = is_connected
         return self._greeting.check_welcome(frames[0], link) if frames else "refused"
 
     async def _wait_for_end(self, connection: Connection) -> None:
