@@ -193,6 +193,23 @@ class SupportsPreparation(Protocol):
 
 
 @runtime_checkable
+class SupportsOutages(Protocol):
+    """An announcer that watches the addresses of other nodes on the network, and so knows when an outage began.
+
+    An election knows only when it last heard from a holder. The holder's addresses may have stopped answering long
+    before that time, or after it. While an address is down, the announcer reports that in `Health.down_reason`.
+    """
+
+    def end_outage(self, vip: VirtualIP, presumed_start: float | None) -> float | None:
+        """Return when `vip`, which has just come up on this node, had stopped answering; None if that is unknown.
+
+        Return `presumed_start`, the election's estimate, unless your observations contradict it. Both times are on the
+        clock of `anyio.current_time()`. The core calls this method each time the address comes up.
+        """
+        ...
+
+
+@runtime_checkable
 class SupportsOptions(Protocol):
     """An announcer that applies the edited options of an address without a restart, so that the address stays up."""
 

@@ -10,6 +10,7 @@ from tests.core.testing.test_running_app import providing
 
 from kubevip import Cause, Desired, Following, Group
 from kubevip._daemon.events.failovers import FailoverLog
+from kubevip._runtime.reports.moves import LeadershipEnded
 from kubevip.testing import FakeAnnouncer, ManualElection, Recorder, running_app
 
 pytestmark = pytest.mark.anyio
@@ -55,7 +56,7 @@ def lines(caplog):
 async def test_new_holder_logs_one_line_when_its_address_is_up(caplog, cause, level, reason):
     async with log_of_n2(caplog) as (log, _):
         log.note_holder("web", "n2", cause)
-        await sleep(0.8)  # probes
+        await sleep(0.1)
         log.note_address("web", (150.0, 30.0, 5.0, 5.0))
     assert lines(caplog) == [f"{level}: group web moved from n1 to n2, because {reason}; outage 190 ms"]
 
@@ -77,19 +78,12 @@ async def test_groups_of_one_failover_share_a_line_and_an_event(caplog):
 async def test_previous_holder_adds_its_own_fault(caplog):
     async with log_of_n2(caplog, ()) as (log, _):
         log.note_holder("web", "n2", Cause(why="upgraded", kind="upgraded"))
-        log.note_loss("web", "health check: connection refused")
+        log.notify(LeadershipEnded("web", "health check: connection refused"))
         log.note_holder("web", "n3", Cause(why="n2 is unfit", kind="unfit"))
         log.note_holder("web", "n3", None)
     assert lines(caplog) == [
         "INFO failover: group web moved from n2 to n3, because n2 is unfit (health check: connection refused)"
     ]
-
-
-async def test_holder_logs_a_failover_whose_address_never_comes(caplog):
-    async with log_of_n2(caplog) as (log, _):
-        log.note_holder("web", "n2", SILENT)
-        await sleep(5)
-        assert lines(caplog) == ["WARNING failover: group web moved from n1 to n2, because n1 is silent"]
 
 
 async def test_node_that_refuses_a_withdrawing_group_is_no_holder(caplog, tmp_path):

@@ -52,6 +52,11 @@ class Health:
     The holder of a group waits for `settle_seconds` before it lowers its fitness. If the fault affects all nodes, the
     other nodes have lowered their own fitness by then, so the group does not move to a node that has the same fault.
     """
+    down_reason: str = ""
+    """For an address that this node does not hold: how the announcer knows that no other node answers for it.
+
+    The status then names no holder, whatever the election says. `down_reason` does not change this node's fitness.
+    """
 
 
 @frozen(kw_only=True)

@@ -138,12 +138,17 @@ class Snapshot:
 
     @cached_property
     def vips(self) -> tuple[VipStatus, ...]:
-        """All virtual IPs. If this node does not hold an address, its `holder` is the node that leads its group."""
+        """All virtual IPs. If this node does not hold an address, its `holder` is the node that leads its group.
+
+        An address that is known to be down has no holder.
+        """
         leaders = {group.name: group.leader for group in self.groups}
 
         def holder(vip: VipStatus) -> str | None:
             if vip.is_held:
                 return self.node
+            if vip.health.down_reason:
+                return None
             elsewhere = vip.holder or leaders.get(vip.group)
             return elsewhere if elsewhere != self.node else None  # even if the election names this node
 

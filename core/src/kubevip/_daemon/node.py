@@ -38,6 +38,7 @@ from kubevip._contract.toolbox.background import in_background
 from kubevip._contract.toolbox.sizes import MANY
 from kubevip._daemon import control_socket as control
 from kubevip._daemon.backend_drain import BackendDrain
+from kubevip._daemon.events.backends import watch_backends
 from kubevip._daemon.events.certificates import CertificateWatch
 from kubevip._daemon.events.commands import CommandLog
 from kubevip._daemon.events.members import watch_members
@@ -224,6 +225,7 @@ class _Node:
             tg.start_soon(commands.log_offline_commands, self._options.state_dir, self._started)
             tg.start_soon(self._watch_certificates)
             tg.start_soon(watch_pauses, core.observers)
+            tg.start_soon(watch_backends, core.store.listeners, core.observers.notify)
             tg.start_soon(watch_members, core.reconciler, core.observers)
             tg.start_soon(self._report_unread_sources)
             tg.start_soon(self._garbage.collect_periodically)

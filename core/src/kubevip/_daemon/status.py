@@ -162,7 +162,7 @@ def _vip(vip: VipStatus, unheard: Collection[str]) -> rows.VipRow:
         held_since=vip.held_since,
         why=vip.why,
         last_outage=None if outage is None else rows.OutageRow(outage.milliseconds, outage.parts, outage.how),
-        health=rows.HealthRow(health.level.name.lower(), health.reason, health.is_in_use),
+        health=rows.HealthRow(health.level.name.lower(), health.reason, health.is_in_use, health.down_reason),
     )
 
 

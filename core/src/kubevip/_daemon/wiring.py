@@ -90,6 +90,7 @@ class Core:
             marks=marks,
             why_nobody_leads=why_nobody_leads,
             history=self.observers.history,
+            record=self.observers.record,
         )
         self.context = Context(
             store=self.store, observers=self.observers, rng=host.rng, handed_over=dict(handed_over or {})

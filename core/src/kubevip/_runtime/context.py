@@ -11,10 +11,11 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from anyio import sleep_forever
-from attrs import field, frozen
+from attrs import Factory, field, frozen
 
 from kubevip._contract.calls.events import Event
 from kubevip._runtime.leadership.stalls import StallWatch
+from kubevip._runtime.reports.holders import Holders
 from kubevip._runtime.reports.interruptions import Interruptions
 from kubevip._runtime.work_queue import WorkQueue
 from kubevip.abc import SupportsHistory
@@ -50,6 +51,11 @@ class Observers:
         """Return the records of the observer that keeps the history; none if no such observer is open."""
         return next((it.history() for it in self._observers.values() if isinstance(it, SupportsHistory)), ())
 
+    def record(self, row: HistoryRow) -> None:
+        """Send a plugin's record to all observers; see `Host.record`."""
+        fields = {key: value for key, value in row._asdict().items() if key not in ("time", "kind", "message")}
+        self.notify(row.kind, row.message, **fields)
+
     def report_move(self, event: MoveEvent) -> None:
         """Send an event to the core's own observers."""
         for observer in self.move_observers:
@@ -82,3 +88,4 @@ class Context:
     """The open announcers (plugins that make addresses reachable) that took over addresses in an upgrade."""
     interruptions: Interruptions = field(factory=Interruptions)  # the restarts that the last edit has caused
     stalls: StallWatch = field(factory=StallWatch)  # detects addresses that hang while they start
+    holders: Holders = Factory(lambda self: Holders(self.store.node, self.observers.report_move), takes_self=True)

@@ -304,7 +304,7 @@ class VirtualIPTask:
                             if ready.assigned_in is tenure:  # a batch assigned the address before this task ran
                                 entered[:] = ready.assigned_at
                             self._bound.relay()
-                            self._reports.report_announced(tenure, entered)
+                            self._reports.report_announced(tenure, entered, announcers)
                             self.settled.set()
                         await sleep_forever()
         except* AnnounceError:

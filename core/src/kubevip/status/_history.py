@@ -10,7 +10,7 @@ class HistoryRow(NamedTuple):
     """One record of `kubevip history`: an event that happened on a node, or that the node has observed."""
 
     time: float = 0.0  #: wall-clock seconds since 1970
-    kind: str = ""  #: "failover", "move", "unheld", "health", "member", "configuration", "command" or "daemon"
+    kind: str = ""  #: such as "failover" or "move"; `kubevip.Event` describes the kinds, apart from "health"
     message: str = ""  #: a description for people; its wording may change
     groups: tuple[str, ...] = ()
     previous: str | None = None  #: the previous holder

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 MAX_NAMED = 3  # objects in one message; more are counted
 MAX_PROBLEMS_PER_SERVICE = 30  # problems that one service reports of its objects
 DIGEST_LENGTH = 8
+_NOT_A_MEMBER = ", and is not part of the election"
 
 
 class ProblemKind(StrEnum):
@@ -173,19 +174,26 @@ def _of_vips(status: Status) -> Iterator[ProblemDetail]:
             yield ProblemDetail(ProblemKind.VIP_DEGRADED, tuple(names), f"{which} {verb} {level}: {reason}")
         elif reason:  # another node would do no better
             yield ProblemDetail(ProblemKind.VIP_WARNING, tuple(names), f"{which}: {reason}")
-    unheld = [it for it in status.vips if not it.holder and it.group not in shared]
-    in_use = tuple(it.name for it in unheld if it.health.is_in_use)
-    if in_use:
-        message = f"another machine or program has {_name_some(in_use, 'vip')}, and is not part of the election"
+    by_cause: defaultdict[tuple[bool, str], list[str]] = defaultdict(list)
+    for vip in status.vips:
+        if not vip.holder and vip.group not in shared:
+            by_cause[vip.health.is_in_use, vip.health.down_reason].append(vip.name)
+    for (is_in_use, reason), names in by_cause.items():
+        yield _unheld(names, reason, is_in_use=is_in_use)
+
+
+def _unheld(names: Sequence[str], reason: str, *, is_in_use: bool) -> ProblemDetail:
+    """Return the problem of addresses without a holder. `reason` is what this node has seen on the network."""
+    which = _name_some(names, "vip")
+    if is_in_use:
+        message = f"another machine or program has {which}" + (f": {reason}" if reason else _NOT_A_MEMBER)
         consequence = "clients reach that machine or program"
         remedy = "if it should elect with this node, fix the election; else give it another address"
-        yield ProblemDetail(ProblemKind.VIP_UNHELD, in_use, message, consequence, remedy, is_urgent=True)
-    vacant = tuple(it.name for it in unheld if not it.health.is_in_use)
-    if vacant:
-        message = f"nobody holds {_name_some(vacant, 'vip')}, as far as this node knows"
+    else:
+        message = f"nobody holds {which}" + (f": {reason}" if reason else ", as far as this node knows")
         consequence = "clients get no answer there, unless a machine outside the election has the address"
         remedy = "run `kubevip doctor` on the members to learn why"
-        yield ProblemDetail(ProblemKind.VIP_UNHELD, vacant, message, consequence, remedy, is_urgent=True)
+    return ProblemDetail(ProblemKind.VIP_UNHELD, tuple(names), message, consequence, remedy, is_urgent=True)
 
 
 def _of_listeners(status: Status) -> Iterator[ProblemDetail]:

@@ -138,6 +138,7 @@ class HealthRow(NamedTuple):
     level: str = "good"  #: "good", "degraded" or "failed"
     reason: str = ""
     is_in_use: bool = False  #: whether another machine, program or instance has the address
+    down_reason: str = ""  #: how this node knows that no node answers for the address; empty if it does not know that
 
 
 class VipRow(NamedTuple):

@@ -35,7 +35,10 @@ class Event:
       sends one event for all of them.
     - `unheld`: this node has lost a group without handing it over, or a group has had no holder for a while, or such a
       group has a holder again.
-    - `member`: a member of the cluster was added or removed, has stopped responding, or responds again.
+    - `member`: a member of the cluster was added, removed or replaced, has stopped responding, or responds again;
+      or this node has bootstrapped a cluster.
+    - `split-brain`: another node has held a group at the same time as this node.
+    - `backends`: a load balancer has no backend that is up, or has one again.
     - `configuration`: the node has applied or rejected a changed configuration.
     - `command`: someone has run a command that changes something.
     - `daemon`: kubevip starts, stops, or has noticed that it was frozen.

@@ -143,6 +143,11 @@ class Host:
     """
     history: Callable[[], Sequence[HistoryRow]] = tuple
     """`history()` returns the records of `kubevip history`, the newest last; empty if no observer keeps a history."""
+    record: Callable[[HistoryRow], None] = lambda row: None
+    """`record(row)` adds a record to `kubevip history`, and sends it to all observers as an event.
+
+    The record's `kind` must be "member" or "split-brain". The core sets its `time`.
+    """
 
 
 @frozen(kw_only=True)

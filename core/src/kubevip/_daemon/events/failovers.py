@@ -3,9 +3,9 @@
 A failover is a change of a group's holder, the node that answers for the group's virtual IPs. The runtime reports the
 single steps to `FailoverLog.notify`. Each log line is also sent to the observers (plugins that receive events).
 
-Groups that move together share one line. The new holder writes the line when its addresses are up, because only then
-does it know the length of the outage. The new holder logs an unplanned failover as a warning; the other nodes log it at
-INFO.
+Groups that move together share one line. The new holder writes the line when its addresses are up, and adds the length
+of the outage. The other nodes first wait whether the addresses turn out to be down. The new holder logs an unplanned
+failover as a warning; the other nodes log it at INFO.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ import logging
 import time
 from typing import TYPE_CHECKING, NamedTuple
 
-from anyio import Event, sleep
-from attrs import define
+from anyio import Event, current_time, move_on_at
+from attrs import define, evolve
 
 from kubevip._contract.tenure import Cause
 from kubevip._runtime.reports.moves import AddressAnnounced, CandidacyEnded, HolderChanged, LeadershipEnded, MoveEvent
@@ -27,10 +27,10 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.failover")
 
-#: A failover is over when nothing has moved for QUIET_SECONDS. A longer failover is logged after MAX_WAITS such
-#: periods.
+#: A failover to this node is over when nothing has moved for QUIET_SECONDS, or after MAX_SECONDS. A failover to another
+#: node is logged after MAX_SECONDS, by when an announcer has noticed if the addresses do not answer.
 QUIET_SECONDS = 0.15
-MAX_WAITS = 20
+MAX_SECONDS = 3.0
 
 _FIRST = Cause(why="first", kind="first")
 
@@ -64,6 +64,8 @@ class _Batch:
     """The groups of one failover; `outage_ms` has the phases of the longest outage of their addresses."""
 
     time: float
+    began_at: float
+    due_at: float
     groups: dict[str, None]
     outage_ms: tuple[float, ...] = ()
 
@@ -75,109 +77,115 @@ class FailoverLog:
         self._node = node
         self._notify_plugins = notify
         self._holders: dict[str, str] = {}
-        self._own_faults: dict[str, str] = {}
+        self._losses: dict[str, LeadershipEnded] = {}
         self._batches: dict[Failover, _Batch] = {}
-        self._taken: dict[str, _Batch] = {}  # the groups that this node has taken
-        self._not_up: set[str] = set()  # those of them that have no address up yet
+        self._unlogged: dict[str, Failover] = {}  # by group
         self._changed = Event()
 
     def notify(self, event: MoveEvent) -> None:
         """Note an event of the runtime."""
         match event:
             case HolderChanged(holder=str(holder)):
-                self.note_holder(event.group, holder, event.cause, withdraws=event.withdraws_when_unfit)
+                self.note_holder(event.group, holder, event.cause)
+            case HolderChanged(is_down=True):
+                self._retract(event.group)
             case LeadershipEnded():
-                self.note_loss(event.group, event.own_fault)
+                self._losses[event.group] = event
             case AddressAnnounced():
                 self.note_address(event.group, event.outage_ms)
             case CandidacyEnded():
                 self._holders.pop(event.group, None)
-                self._own_faults.pop(event.group, None)
+                self._losses.pop(event.group, None)
             case _:
                 pass
 
-    def note_loss(self, group: str, own_fault: str) -> None:
-        """Note that this node no longer holds `group`; `own_fault` is the reason why it is less fit, if any."""
-        self._own_faults[group] = own_fault
-        self._not_up.discard(group)
-
-    def note_holder(self, group: str, holder: str, cause: Cause | None, *, withdraws: bool = False) -> None:
-        """Note the holder of `group`, when an election names it; `withdraws` is `Group.withdraws_when_unfit`."""
+    def note_holder(self, group: str, holder: str, cause: Cause | None) -> None:
+        """Note the holder of `group`."""
+        if cause is not None and cause.kind == "unserved":  # the node that was elected before never had the group
+            self._retract(group)
         previous = self._holders.get(group)
         self._holders[group] = holder
-        own_fault = self._own_faults.pop(group, "")
+        loss = self._losses.pop(group, None)
+        if previous != self._node or loss is None:
+            loss = LeadershipEnded(group, own_fault="")
         if holder != self._node and previous in (None, holder):  # this node has seen no change
             return
         if cause is None and previous == holder:  # `UnheldGroupsLog` says all that is known
             return
-        if cause is None and previous is None:
-            cause = _FIRST
+        cause = cause or (_FIRST if previous is None else loss.cause)
         if cause is not None and cause.kind == "upgraded":
             return
-        failover = Failover(previous, holder, cause and _restate(cause, previous, withdraws=withdraws), own_fault)
-        if failover in self._batches and group in self._batches[failover].groups:  # the group goes back and forth
-            self._write()
-        now = time.time()  # noqa: TID251 -- shown to people, decides nothing
-        batch = self._batches.setdefault(failover, _Batch(time=now, groups={}))
-        batch.groups[group] = None
-        if holder == self._node:
-            self._taken[group] = batch
-            self._not_up.add(group)
-        self._changed.set()
+        if group in self._unlogged:  # the log keeps the order
+            self._write(self._unlogged[group])
+
+        # Without its times, the cause is the same for all groups that move together.
+        failover = Failover(previous, holder, cause and evolve(cause, silent_since=None, stood_at=None), loss.own_fault)
+        if failover not in self._batches:
+            now = current_time()
+            wall_time = time.time()  # noqa: TID251 -- shown to people, decides nothing
+            self._batches[failover] = _Batch(time=wall_time, began_at=now, due_at=now + MAX_SECONDS, groups={})
+            self._changed.set()
+        self._batches[failover].groups[group] = None
+        self._unlogged[group] = failover
+        if holder == self._node or failover.is_planned:
+            self._wait_until_quiet(self._batches[failover])
 
     def note_address(self, group: str, outage_ms: tuple[float, ...]) -> None:
         """Note that an address of `group` is up on this node, after an outage whose phases took these times."""
-        batch = self._taken.get(group)
-        if batch is not None:
+        failover = self._unlogged.get(group)
+        if failover is not None and failover.holder == self._node:
+            batch = self._batches[failover]
             batch.outage_ms = max(batch.outage_ms, outage_ms, key=sum)
-            self._not_up.discard(group)
-            self._changed.set()
+            self._wait_until_quiet(batch)
 
     async def run(self) -> None:
-        """Log each failover when it is over, until cancelled; the last one is logged at the end."""
+        """Log each failover when it is over, until cancelled; the last ones are logged at the end."""
         try:
             while True:
-                await self._changed.wait()
-                for _ in range(MAX_WAITS):
-                    self._changed = Event()
-                    await sleep(QUIET_SECONDS)
-                    if not self._changed.is_set() and not self._not_up:
-                        break
-                self._write()
+                with move_on_at(min((batch.due_at for batch in self._batches.values()), default=None)):
+                    await self._changed.wait()
+                self._changed = Event()
+                for failover, batch in tuple(self._batches.items()):
+                    if batch.due_at <= current_time():
+                        self._write(failover)
         finally:
-            self._write()
+            for failover in tuple(self._batches):
+                self._write(failover)
 
-    def _write(self) -> None:
-        """Log all collected failovers, and send an event for each."""
-        for failover, batch in self._batches.items():
-            groups = tuple(batch.groups)
-            message = describe(failover, groups, batch.outage_ms)
-            is_warning = failover.holder == self._node and not failover.is_planned
-            label = "planned move" if failover.is_planned else "failover"
-            logger.log(logging.WARNING if is_warning else logging.INFO, "%s: %s", label, message)
-            self._notify_plugins(
-                "move" if failover.is_planned else "failover",
-                message,
-                time=batch.time,
-                groups=groups,
-                previous=failover.previous,
-                holder=failover.holder,
-                cause=failover.cause and failover.cause.kind,
-                why=failover.cause and failover.cause.why,
-                outage_ms=tuple(round(part, 1) for part in batch.outage_ms),
-            )
-        self._batches.clear()
-        self._taken.clear()
-        self._not_up.clear()
+    @staticmethod
+    def _wait_until_quiet(batch: _Batch) -> None:
+        batch.due_at = min(current_time() + QUIET_SECONDS, batch.began_at + MAX_SECONDS)
 
+    def _retract(self, group: str) -> None:
+        """Forget a failover to another node that is not logged yet, because no address has come up there."""
+        failover = self._unlogged.get(group)
+        if failover is not None and failover.holder != self._node and failover.previous is not None:
+            del self._unlogged[group], self._batches[failover].groups[group]
+            self._holders[group] = failover.previous
 
-def _restate(cause: Cause, previous: str | None, *, withdraws: bool) -> Cause:
-    """Return the cause without its times, so that groups share a line. Add what the election cannot know."""
-    if previous is not None and withdraws and cause.kind in ("stopped", "first"):  # a failed check ends the candidacy
-        return Cause(why=f"{previous} failed its health check or stopped", kind="stopped", may_be_fault=True)
-    if previous is not None and cause.kind == "first":
-        return Cause(why="the group had lost its holder", kind="first", may_be_fault=True)
-    return Cause(why=cause.why, kind=cause.kind, may_be_fault=cause.may_be_fault)
+    def _write(self, failover: Failover) -> None:
+        """Log a failover, and send its event."""
+        batch = self._batches.pop(failover)
+        groups = tuple(batch.groups)
+        if not groups:
+            return
+        for group in groups:
+            del self._unlogged[group]
+        message = describe(failover, groups, batch.outage_ms)
+        is_warning = failover.holder == self._node and not failover.is_planned
+        label = "planned move" if failover.is_planned else "failover"
+        logger.log(logging.WARNING if is_warning else logging.INFO, "%s: %s", label, message)
+        self._notify_plugins(
+            "move" if failover.is_planned else "failover",
+            message,
+            time=batch.time,
+            groups=groups,
+            previous=failover.previous,
+            holder=failover.holder,
+            cause=failover.cause and failover.cause.kind,
+            why=failover.cause and failover.cause.why,
+            outage_ms=tuple(round(part, 1) for part in batch.outage_ms),
+        )
 
 
 def describe(failover: Failover, groups: Sequence[str], outage_ms: Sequence[float]) -> str:

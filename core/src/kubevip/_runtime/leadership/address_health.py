@@ -87,7 +87,10 @@ def evaluate_address(standby: Sequence[Health], held: Sequence[Health | None], *
         return Finding(health, origin)
     least_reachable = max([health, *standby, *(it.health for it in findings)], key=lambda it: it.shortfall)
     if least_reachable is not health:
-        health = evolve(health, shortfall=least_reachable.shortfall, settle_seconds=least_reachable.settle_seconds)
+        worst = min(health, least_reachable, key=lambda it: (it.level, not it.reason))
+        health = evolve(worst, shortfall=least_reachable.shortfall, settle_seconds=least_reachable.settle_seconds)
+    if not any(held) and (down := next((report for report in standby if report.down_reason), health)) is not health:
+        health = evolve(health, down_reason=down.down_reason, is_in_use=down.is_in_use)
     return Finding(health, Origin.REPORTED)
 
 

@@ -130,6 +130,7 @@ class GroupTask:
         self._announcers = tuple(announcers)
         self._store = context.store
         self._observers = context.observers
+        self._holders = context.holders
         self._rng = context.rng
         self._queue = context.queue
         self._vips = vips
@@ -179,6 +180,7 @@ class GroupTask:
         finally:
             self._subscriptions.close()
             self._report_changes()
+            self._holders.end_candidacy(self._group.name)
             self._observers.report_move(CandidacyEnded(self._group.name))
             self._store.groups.pop(self._group.name, None)
             self._store.touch()
@@ -353,11 +355,22 @@ class GroupTask:
         holder = self._store.node if isinstance(now, Leading) else now.leader
         if isinstance(now, Following) and self._group.withdraws_when_unfit:
             holder = None  # see `_confirm_holders`
-        if isinstance(before, Leading) and not self._state.fitness.is_drained.value:
-            self._observers.report_move(LeadershipEnded(self._group.name, own_fault=self._state.fitness.reason))
         is_planned = isinstance(now, Following) and math.isfinite(now.valid_until)
+        if isinstance(before, Leading):
+            self._report_end(is_planned=is_planned)
         is_lost = isinstance(before, Leading) and not is_planned
         self._report_holder(holder, now.cause, is_lost=is_lost, why_left=why_left)
+
+    def _report_end(self, *, is_planned: bool) -> None:
+        """Report why this node has stopped leading, because most elections tell the cause only to the next holder."""
+        fitness = self._state.fitness
+        own_fault = "" if fitness.is_drained.value else fitness.reason
+        cause = None
+        if is_planned and fitness.is_drained.value:
+            cause = Cause(why=f"{self._store.node} was drained", kind="drained")
+        elif is_planned and not own_fault:
+            cause = Cause(why=f"{self._store.node} handed it over", kind="moved")
+        self._observers.report_move(LeadershipEnded(self._group.name, own_fault, cause))
 
     def _report_holder(
         self, holder: str | None, cause: Cause | None = None, *, is_lost: bool = False, why_left: str = ""
@@ -371,7 +384,7 @@ class GroupTask:
             is_lost=is_lost,
             why_not_candidate=why_left,
         )
-        self._observers.report_move(event)
+        self._holders.note_elected(event)
 
     async def _confirm_holders(self) -> None:
         """Report another node as the holder when it has kept the group for a while, until cancelled.

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import logging
 import time
-from itertools import pairwise
+from itertools import accumulate, pairwise
 from typing import TYPE_CHECKING
 
 from anyio import current_time
@@ -17,8 +17,10 @@ from attrs import evolve
 
 from kubevip._contract.health import Health
 from kubevip._contract.snapshot import Outage, VipStatus
+from kubevip._plugins.abilities import supports
 from kubevip._runtime.leadership.address_health import Origin
 from kubevip._runtime.reports.moves import AddressAnnounced
+from kubevip.abc import SupportsOutages
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -29,8 +31,14 @@ if TYPE_CHECKING:
     from kubevip._runtime.leadership.address_health import Finding
     from kubevip._runtime.leadership.campaign import Campaign
     from kubevip._runtime.leadership.fitness import Fitness
+    from kubevip._runtime.reports.holders import GroupRecord
+    from kubevip.abc import Announcer
 
 logger = logging.getLogger("kubevip.vip")
+
+#: A group counts as unheld before a failover only if that has lasted this long. Any election names no holder for a
+#: moment, and may notice the loss of the holder much later than the clients.
+_MIN_UNHELD_SECONDS = 1.0
 
 
 class AddressReports:
@@ -46,10 +54,12 @@ class AddressReports:
         self._fitness = fitness
         self._store = context.store
         self._observers = context.observers
+        self._holders = context.holders
         self._is_held = False
         self._configured_at = current_time()
         self._last_announced_in: Tenure | None = None
         self.expect(vip)
+        self._holders.set_address(vip.group, self, "")
         self._update_status(is_held=False)
 
     def expect(self, vip: VirtualIP) -> None:
@@ -61,6 +71,7 @@ class AddressReports:
         if not self.is_retired:
             self._fitness.forget(self.part)
         self.is_retired = True
+        self._holders.set_address(self._vip.group, self, None)
 
     def remove_status(self) -> None:
         """Remove the address from the status."""
@@ -71,20 +82,25 @@ class AddressReports:
         """Return whether the address was announced in `tenure`, and is still up."""
         return self._is_held and self._last_announced_in is tenure
 
-    def report_announced(self, tenure: Tenure, announced_at: Sequence[float]) -> None:
+    def report_announced(self, tenure: Tenure, announced_at: Sequence[float], announcers: Sequence[Announcer]) -> None:
         """Report that the address is up; `announced_at` has the time at which each announcing plugin was done."""
         vip = self._vip
+        self._campaign.flush_reports()
+        record = self._holders.note_up(tenure.group)
+        start = _presume_outage_start(tenure, record)
+        for announcer in announcers:
+            if supports(announcer, SupportsOutages):
+                start = announcer.end_outage(vip, start)
         # An address that was added or restarted during the tenure was not part of the failover.
         ends_outage = self._configured_at <= tenure.began_at and self._last_announced_in is not tenure
-        outage = _measure_outage(tenure, announced_at) if ends_outage else None
+        outage = _measure_outage(tenure, start, announced_at) if ends_outage else None
         outage_ms = outage.parts if outage is not None else ()
         if not self.is_retired:
-            why = tenure.cause.why if tenure.cause is not None else ""
+            why = cause.why if (cause := record.cause or tenure.cause) else ""
             row = self._store.vips[vip.name]
             self._store.vips[vip.name] = evolve(row, why=why, last_outage=outage if ends_outage else row.last_outage)
             self._fitness.note_up(self.part)
         self._last_announced_in = tenure
-        self._campaign.flush_reports()
         self._observers.report_move(AddressAnnounced(tenure.group, outage_ms))
         self._log("announced vip=%s address=%s group=%s term=%d", vip.name, vip.address, tenure.group, tenure.term)
         message = f"{vip.address} announced"
@@ -108,11 +124,16 @@ class AddressReports:
         health, origin = finding
         if origin is Origin.REPORTED:
             self._fitness.report(self.part, health)
+        elif origin is Origin.TRIED and health.is_in_use:  # every node would fail alike, so the group stays here
+            self._fitness.report(self.part, Health())
         elif origin is Origin.STALLED:
             self._fitness.report_stall(self.part, health.reason)
         else:
             self._fitness.refuse(self.part, health.reason, is_known_in_advance=origin is Origin.KNOWN_IN_ADVANCE)
         self._update_status_health(health)
+        self._holders.set_address(
+            self._vip.group, self, health.down_reason or (health.reason if health.is_in_use else "")
+        )
 
     def report_listener(self, name: str, health: Health | None) -> None:
         """Report the health of one of the address's listeners; None means that the listener is gone."""
@@ -157,13 +178,20 @@ class AddressReports:
         self._store.touch()
 
 
-def _measure_outage(tenure: Tenure, announced_at: Sequence[float]) -> Outage | None:
-    """Return how long the address had no holder, by phase; None if the election does not know since when."""
-    cause = tenure.cause
-    if cause is None or cause.silent_since is None or not announced_at:
+def _presume_outage_start(tenure: Tenure, record: GroupRecord) -> float | None:
+    """Return since when the group had no holder, as far as the election has shown; None if it has not."""
+    silent_since = None if tenure.cause is None else tenure.cause.silent_since
+    if record.unheld_since is None or record.unheld_since > tenure.began_at - _MIN_UNHELD_SECONDS:
+        return silent_since
+    return record.unheld_since if silent_since is None else min(silent_since, record.unheld_since)
+
+
+def _measure_outage(tenure: Tenure, start: float | None, announced_at: Sequence[float]) -> Outage | None:
+    """Return how long the address was down, by phase; None if it is not known since when."""
+    if start is None or not announced_at:
         return None
-    candidate_at = cause.silent_since if cause.stood_at is None else cause.stood_at
+    candidate_at = start if tenure.cause is None or tenure.cause.stood_at is None else tenure.cause.stood_at
     # The phases between these times are detecting, electing, adding and announcing.
-    times = (cause.silent_since, candidate_at, tenure.began_at, announced_at[0], announced_at[-1])
-    parts = tuple(1000 * max(after - before, 0.0) for before, after in pairwise(times))
+    times = accumulate((start, candidate_at, tenure.began_at, announced_at[0], announced_at[-1]), max)
+    parts = tuple(1000 * (after - before) for before, after in pairwise(times))
     return Outage(milliseconds=sum(parts), parts=parts, how="")

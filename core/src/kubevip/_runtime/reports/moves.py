@@ -29,13 +29,17 @@ class HolderChanged(NamedTuple):
     """Whether this node held the group until now, and did not mean to give it away."""
     why_not_candidate: str = ""
     """Why this node has ended its candidacy, if it has."""
+    is_down: bool = False
+    """Whether another node is elected, and is known not to answer for the addresses."""
 
 
 class LeadershipEnded(NamedTuple):
-    """This node, which is not drained, no longer leads a group; `own_fault` is why it is less fit, if it is."""
+    """This node no longer leads a group; `own_fault` is why it is less fit, if it is and is not drained."""
 
     group: str
     own_fault: str
+    cause: Cause | None = None
+    """Set if this node gave the group away on purpose."""
 
 
 class CandidacyEnded(NamedTuple):

@@ -1,0 +1,130 @@
+"""Decides which node really holds each group: the elected node, but only while an address of the group is up there.
+
+An election says which node may hold a group. That node may never get the addresses, for example because another machine
+has them. So the events of the election pass through `Holders`, which also learns whether each address is up on this
+node, or known to be down on the network. The log, the history and the outages in the status follow from the result.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from typing import TYPE_CHECKING
+
+from anyio import current_time
+from attrs import Factory, define, evolve
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from kubevip._contract.tenure import Cause
+    from kubevip._runtime.reports.moves import HolderChanged
+
+
+@define(eq=False)
+class GroupRecord:
+    """What this node knows about the holder of one group."""
+
+    elected: HolderChanged | None = None
+    """The election's last event."""
+    addresses: set[object] = Factory(set[object])
+    down: dict[object, str] = Factory(dict[object, str])
+    """The reason for each address that is known to be down."""
+    is_up_here: bool = False
+    """Whether an address has come up on this node since the election's last event."""
+    holder: str | None = None
+    last_holder: str | None = None
+    """The current holder, or else the most recent one."""
+    cause: Cause | None = None
+    """Why `last_holder` got the group."""
+    unheld_since: float | None = None
+    """When the group last lost its holder, unless another node has held it since."""
+
+    def find_holder(self, node: str) -> str | None:
+        """Return the elected node, unless no address is up there. `node` is this node."""
+        elected = self.elected and self.elected.holder
+        is_up = self.is_up_here if elected == node else len(self.down) < len(self.addresses)
+        return elected if is_up or not self.addresses else None
+
+    def explain(self) -> str:
+        """Return why the group has no holder; "" if that is not known."""
+        if self.elected is None:
+            return ""
+        if self.elected.holder is None:
+            return self.elected.explain()
+        reason = next(iter(self.down.values()), "")
+        return f"{self.elected.holder} was elected, but has no address up" + (f": {reason}" if reason else "")
+
+
+class Holders:
+    """The record of each group. `report` gets the election's events, with the real holder instead of the elected."""
+
+    def __init__(self, node: str, report: Callable[[HolderChanged], None]) -> None:
+        self._node = node
+        self._report = report
+        self._groups = defaultdict[str, GroupRecord](GroupRecord)
+
+    def note_elected(self, event: HolderChanged) -> None:
+        """Note that the election names another holder, or none."""
+        record = self._groups[event.group]
+        record.elected = event
+        record.is_up_here = False
+        self._publish(record, event._replace(is_lost=event.is_lost and record.holder == self._node))
+
+    def note_up(self, group: str) -> GroupRecord:
+        """Note that an address of the group has come up on this node."""
+        record = self._groups[group]
+        record.is_up_here = True
+        self._publish_change(record)
+        return record
+
+    def set_address(self, group: str, address: object, down_reason: str | None) -> None:
+        """Record why an address is known to be down: "" if it is not, and None if it has left the group.
+
+        :param address: identifies the address's task, because an edit may replace it by a task of the same name.
+        """
+        record = self._groups[group]
+        record.addresses.add(address)
+        record.down.pop(address, None)
+        if down_reason is None:
+            record.addresses.remove(address)
+            self._drop_if_unused(group)
+            return
+        if down_reason:
+            record.down[address] = down_reason
+        self._publish_change(record)
+
+    def end_candidacy(self, group: str) -> None:
+        """Forget the holders of a group."""
+        before = self._groups[group]
+        self._groups[group] = GroupRecord(addresses=before.addresses, down=before.down)
+        self._drop_if_unused(group)
+
+    def _drop_if_unused(self, group: str) -> None:
+        if self._groups[group].elected is None and not self._groups[group].addresses:
+            del self._groups[group]
+
+    def _publish_change(self, record: GroupRecord) -> None:
+        if record.elected is not None and record.find_holder(self._node) != record.holder:
+            self._publish(record, record.elected._replace(is_lost=False))
+
+    def _publish(self, record: GroupRecord, event: HolderChanged) -> None:
+        holder = record.find_holder(self._node)
+        if holder is None and record.holder is not None:
+            record.unheld_since = current_time()
+        elif holder not in (None, self._node):
+            record.unheld_since = None
+        if holder is not None:
+            record.cause = event.cause and _restate(event.cause, record.last_holder, event.withdraws_when_unfit)
+            record.last_holder = holder
+        record.holder = holder
+        is_down = holder is None and event.holder not in (None, self._node)
+        self._report(event._replace(holder=holder, explain=record.explain, cause=record.cause, is_down=is_down))
+
+
+def _restate(cause: Cause, previous: str | None, withdraws: bool) -> Cause:
+    """Add to a cause what the election cannot know."""
+    if previous is not None and withdraws and cause.kind in ("stopped", "first"):  # a failed check ends the candidacy
+        return evolve(cause, why=f"{previous} failed its health check or stopped", kind="stopped", may_be_fault=True)
+    if previous is not None and cause.kind == "first":
+        return evolve(cause, why="the group had lost its holder", may_be_fault=True)
+    return cause

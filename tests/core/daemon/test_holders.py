@@ -1,0 +1,150 @@
+"""The status and the history name a holder only while an address is up there."""
+
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+
+import pytest
+from anyio import current_time, sleep
+from attrs import evolve
+from tests.core.runtime.node_rig import API
+from tests.core.testing.test_running_app import providing
+
+from kubevip import Cause, Desired, Following, Group, Health, Instance, Kind, Latest, Leading, Section
+from kubevip.errors import AddressInUse
+from kubevip.testing import FakeAnnouncer, ManualElection, Recorder, running_app
+
+pytestmark = pytest.mark.anyio
+
+DOWN = Health(down_reason="no machine answers on eth0")
+
+
+@pytest.fixture
+def anyio_backend(virtual_time):
+    return virtual_time
+
+
+class Watching(FakeAnnouncer):
+    def __init__(self):
+        super().__init__(Recorder())
+        self.health = Latest(Health())
+        self.missed_at = None
+
+    @asynccontextmanager
+    async def prepare(self, vip):
+        yield self.health
+
+    def end_outage(self, vip, presumed_start):
+        return self.missed_at or presumed_start
+
+
+@asynccontextmanager
+async def standby_of_n2(directory):
+    """Yield n1, which has followed n2 for a while."""
+    election = ManualElection()
+    announcer = Watching()
+    events = []
+    desired = Desired(
+        groups=(Group(name="api", election="manual"),),
+        vips=(evolve(API, announcers=("address",)),),
+        instances=(Instance(kind=Kind.OBSERVER, name="events", section=Section(provider="events")),),
+    )
+    async with running_app(
+        desired,
+        state_dir=directory,
+        elections=[providing("manual", election)],
+        announcers=[providing("address", announcer)],
+        observers=[providing("events", SimpleNamespace(notify=events.append))],
+    ) as app:
+
+        def report(leadership):
+            election.candidacies["api"].report(leadership)
+
+        await sleep(1)
+        report(Following(leader="n2"))
+        await sleep(10)
+        yield SimpleNamespace(
+            announcer=announcer,
+            report=report,
+            lead=lambda cause: report(Leading(term=1, valid_until=current_time() + 1000, cause=cause)),
+            status=app.status,
+            moves=lambda: [(it.name, it.fields["holder"]) for it in events if it.name in ("failover", "move")],
+            events=events,
+        )
+
+
+def silent():
+    return Cause(why="n2 is silent", kind="lost", silent_since=current_time())
+
+
+async def test_node_that_never_gets_the_address_records_no_move(tmp_path):
+    async with standby_of_n2(tmp_path) as node:
+        node.announcer.refusal = AddressInUse("in use by 02:00:00:00:00:01")
+        node.lead(silent())
+        await sleep(30)
+        assert node.status().vips[0].holder is None
+        assert node.status().groups[0].fitness == 100  # no other node could do better
+        assert "n1 was elected, but has no address up" in next(it for it in node.events if it.name == "unheld").message
+        node.report(Following(leader="n2"))
+        await sleep(10)
+        assert node.moves() == []
+
+
+async def test_failover_lasts_until_the_address_is_up(tmp_path):
+    async with standby_of_n2(tmp_path) as node:
+        node.announcer.refusal = AddressInUse("in use")
+        began = current_time()
+        node.lead(silent())
+        await sleep(5)
+        node.announcer.refusal = None
+        while not node.status().vips[0].is_held:
+            await sleep(0.1)
+        outage_ms = 1000 * (current_time() - began)
+        await sleep(1)
+        (failover,) = [event for event in node.events if event.name == "failover"]
+        assert sum(failover.fields["outage_ms"]) == pytest.approx(outage_ms, abs=200)
+        assert node.status().vips[0].last_outage.milliseconds == pytest.approx(outage_ms, abs=200)
+
+
+async def test_outage_includes_the_time_without_a_holder(tmp_path):
+    async with standby_of_n2(tmp_path) as node:
+        node.report(Following())
+        await sleep(12)
+        node.lead(Cause(why="first", kind="first"))
+        await sleep(1)
+        (vip,) = node.status().vips
+        assert (vip.why, round(vip.last_outage.milliseconds, -3)) == ("the group had lost its holder", 12_000)
+
+
+@pytest.mark.parametrize("seconds", [1, 8])
+async def test_announcer_corrects_the_start_of_an_outage(tmp_path, seconds):
+    async with standby_of_n2(tmp_path) as node:
+        node.announcer.missed_at = current_time() - seconds
+        node.lead(Cause(why="n2 is silent", kind="lost", silent_since=current_time() - 4, stood_at=current_time() - 2))
+        await sleep(1)
+        assert round(node.status().vips[0].last_outage.milliseconds, -2) == 1000 * seconds
+
+
+@pytest.mark.parametrize("seconds_until_down", [0, 2])
+async def test_standby_records_a_failover_only_if_it_answers(tmp_path, seconds_until_down):
+    async with standby_of_n2(tmp_path) as node:
+        node.report(Following(leader="n3", cause=silent()))
+        await sleep(seconds_until_down)
+        node.announcer.health.set(DOWN)
+        await sleep(20)
+        (vip,) = node.status().vips
+        assert (vip.holder, vip.health.down_reason, node.moves()) == (None, DOWN.down_reason, [])
+        assert node.status().groups[0].fitness == 100
+        node.announcer.health.set(Health())
+        await sleep(5)
+        assert (node.status().vips[0].holder, node.moves()) == ("n3", [("failover", "n3")])
+
+
+async def test_previous_holder_records_its_transfer_as_a_move(tmp_path):
+    async with standby_of_n2(tmp_path) as node:
+        node.lead(silent())
+        await sleep(5)
+        node.report(Following(valid_until=current_time() + 1))
+        await sleep(0.1)
+        node.report(Following(leader="n3"))
+        await sleep(5)
+        assert node.moves() == [("failover", "n1"), ("move", "n3")]
