@@ -324,7 +324,7 @@ async def test_many_first_claims_share_the_sockets_of_a_device(wire: Wire, shell
             while len(read_announced(tmp_path)) < len(vips):
                 most[0] = max(most[0], int(await run_sync(shell, "wc -l < /proc/net/packet")) - 1)
                 await sleep(0.01)
-    assert most[0] == 4  # with the test's own, and the fence's
+    assert most[0] == 6  # two for the probes, two for the link's check, the test's own, and the fence's
 
 
 async def test_many_first_claims_are_asked_for_together(wire: Wire, tmp_path: Path, caplog) -> None:

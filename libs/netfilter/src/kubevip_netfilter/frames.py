@@ -30,6 +30,8 @@ _UNSPECIFIED6 = bytes(16)
 _ICMPV6 = 58
 _SOLICITATION = 135
 _ADVERTISEMENT = 136
+_ECHO_REQUEST = 128
+_ECHO_REPLY = 129
 _SOURCE_OPTION = 1
 _TARGET_OPTION = 2
 _ALL_NODES = IPv6Address("ff02::1").packed
@@ -89,6 +91,18 @@ def read_claim(frame: bytes) -> Claim | None:
     if ethertype == ETHERTYPE_IPV6:
         return _read_ndp(frame[6:12], frame[14:])
     return None
+
+
+def read_reply(frame: bytes, hardware_address: bytes) -> Claim | None:
+    """Return the sender of an ARP reply, a neighbour advertisement or an ICMPv6 echo reply to `hardware_address`."""
+    if len(frame) < 42 or frame[:6] != hardware_address:
+        return None
+    if int.from_bytes(frame[12:14], "big") == ETHERTYPE_ARP:
+        return read_claim(frame) if frame[21] == _ARP_REPLY else None
+    kind = frame[54] if len(frame) > 54 and frame[20] == _ICMPV6 else None
+    if kind == _ECHO_REPLY:
+        return Claim(IPv6Address(frame[22:38]), frame[6:12], False)
+    return read_claim(frame) if kind == _ADVERTISEMENT else None
 
 
 def read_question(frame: bytes) -> Claim | None:
@@ -251,6 +265,18 @@ def probe(address: IPv4Address | IPv6Address, hardware_address: bytes, *, mark: 
 def arp_request(address: IPv4Address, hardware_address: bytes, sender: IPv4Address) -> bytes:
     """Return the frame in which `sender` asks for the hardware address of a neighbour (RFC 826)."""
     return _arp(_ARP_REQUEST, hardware_address, sender.packed, bytes(6), address.packed)
+
+
+def solicitation(address: IPv6Address, hardware_address: bytes, sender: IPv6Address) -> bytes:
+    """Return the frame in which `sender` asks for the hardware address of a neighbour (RFC 4861 7.2.2)."""
+    message = struct.pack("!BBHI", _SOLICITATION, 0, 0, 0) + address.packed
+    message += _write_option(_SOURCE_OPTION, hardware_address)
+    return _neighbour_message(hardware_address, sender.packed, solicited_node(address.packed), message)
+
+
+def echo_request(hardware_address: bytes, sender: IPv6Address) -> bytes:
+    """Return an ICMPv6 echo request to all nodes on the link (RFC 4443 4.1)."""
+    return _neighbour_message(hardware_address, sender.packed, _ALL_NODES, struct.pack("!BBHI", _ECHO_REQUEST, 0, 0, 0))
 
 
 def _arp(operation: int, hardware: bytes, sender: bytes, target_hardware: bytes, target: bytes) -> bytes:

@@ -70,7 +70,8 @@ class AddressConfig:
     """How many times the node asks the network whether another machine already uses an address, before it assigns the
     address. The range is 0 to 10, and 0 turns this duplicate address detection off. The node skips the probes if a node
     of the same group has already announced the address. If another machine answers, kubevip refuses only that virtual
-    IP, and probes for it again later.
+    IP, and probes for it again later. With 0, the node also stops checking that its link passes frames, and that other
+    holders answer.
     """
     probe_interval: Duration = field(default=Duration(0.2))
     """How long the node waits for an answer to each of the `probes`, from `20ms` to `2s`."""

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING
 from anyio import CancelScope, create_task_group, current_time, get_cancelled_exc_class, sleep, sleep_forever
 
 from kubevip import Cause, Following, Latest, Leading
+from kubevip.status import HistoryRow
 from kubevip_election_vrrp._network import neighbours, raw
 from kubevip_election_vrrp._port import Port
 from kubevip_election_vrrp._protocol.router import GOODBYE, UPGRADED, PeerAdvertisement, Router, State, rank_of, weigh
@@ -68,6 +69,7 @@ class Candidate:
         self._read_at = -math.inf  # when the sockets were last read
         # At the last advertisement: this node had all addresses, and heard no second holder.
         self._is_sole_holder = False
+        self._has_all_up_since = math.inf
         self._cleanup_payload: bytes | None = b""  # unknown: the process before this one may have left one
         self._cleanup_order = _FIRST_CLEANUP_ORDER + zlib.crc32(candidacy.group.encode())  # the same after an upgrade
 
@@ -130,7 +132,21 @@ class Candidate:
             self._report_leading(now)
         if router.split_brains != self._split_brains.value:
             self._split_brains.set(router.split_brains)
+            self._record_split_brain(now)
+        has_all_up = router.state is State.HOLDER and self._candidacy.has_all_up()
+        self._has_all_up_since = min(self._has_all_up_since, now) if has_all_up else math.inf
         self._timer.deadline = router.due
+
+    def _record_split_brain(self, now: float) -> None:
+        """Record the second holder that this node has just heard, if both nodes have had the addresses."""
+        other = self.router.second_holder
+        # A node that finds all addresses in use advertises the priority 1. The previous holder advertises once more
+        # after this node has preempted it.
+        if other is not None and other.priority > 1 and now > self._has_all_up_since + other.interval_seconds:
+            group = self._candidacy.group
+            message = f"{other.sender} and {self._host.node_name} both held group {group}, until they heard each other"
+            logger.warning("split brain: %s", message)
+            self._host.record(HistoryRow(kind="split-brain", message=message, groups=(group,), member=other.sender))
 
     def _receive(self, now: float) -> None:
         """Pass the advertisements that have come to the router."""

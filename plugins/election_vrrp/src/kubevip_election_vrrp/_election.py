@@ -26,6 +26,7 @@ from kubevip_election_vrrp._network.link import Link
 from kubevip_election_vrrp._port import Network
 from kubevip_election_vrrp._protocol.router import State
 from kubevip_election_vrrp._startup import read_process_age
+from kubevip_netfilter.neighbours import INTERVAL_SECONDS
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Mapping
@@ -163,7 +164,7 @@ class Vrrp:
                 self._set_gateway_problem(f"this node is unfit: its gateway {gateway} on {device} does not answer")
             except OSError as error:
                 self._set_gateway_problem(f"this node is unfit: its gateway cannot be probed: {error.strerror}")
-                await sleep(neighbours.ASK_EVERY_SECONDS)
+                await sleep(INTERVAL_SECONDS)
 
     def _set_gateway_problem(self, problem: str = "") -> None:
         if problem != self._gateway_problem:

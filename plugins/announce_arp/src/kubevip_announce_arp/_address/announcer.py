@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     from kubevip_announce_arp._address.local_conflicts import OtherInstances
     from kubevip_announce_arp._netlink.devices import Devices
     from kubevip_announce_arp._upkeep.reconciler import AddressReconciler
+    from kubevip_announce_arp._watch.network_watch import NetworkWatch
     from kubevip_netfilter.devices import AddressEvent, Device
 
 
@@ -74,6 +75,7 @@ class AddressAnnouncer:
 
     :param reconciler: adds, renews and removes the addresses; `run` runs it.
     :param conflict_probe: asks the network whether another machine has a new address; None: there are no probes.
+    :param watch: checks the links and the other holders; None: there are no probes.
     :param find_instances: as in `LocalConflicts`.
     :param silenced: addresses that the previous process fenced, and that another program keeps on this machine
         (see `parked.py`).
@@ -90,6 +92,7 @@ class AddressAnnouncer:
         reconciler: AddressReconciler,
         conflict_probe: ConflictProbe | None,
         find_instances: Callable[[Collection[IPAddress]], OtherInstances],
+        watch: NetworkWatch | None = None,
         silenced: Collection[IPAddress] = (),
         left: Collection[IPAddress] = (),
         tells_clients: bool = True,
@@ -103,6 +106,7 @@ class AddressAnnouncer:
         self._standby = StandbyWatch(devices)
         self._order = AddressOrder(self.owns, self._reconciler.is_holding_on, self._reconciler.move_to_end)
         self._conflict_probe = conflict_probe
+        self._watch = watch
         self._adding = Lock(fast_acquire=True)
         self._rng = host.rng
         self._prepared: dict[IPAddress, _Prepared] = {}
@@ -161,6 +165,10 @@ class AddressAnnouncer:
             raise AnnounceError(f"unknown request {verb!r}")
         return await self._conflict_probe.poll_holders(self._standby.working(str(args.get("group"))))
 
+    def end_outage(self, vip: VirtualIP, presumed_start: float | None) -> float | None:
+        """Return when an address that has just come up had stopped answering; see `kubevip.abc.SupportsOutages`."""
+        return presumed_start if self._watch is None else self._watch.end_outage(vip.address, presumed_start)
+
     def owns(self, entry: AddressEvent) -> bool:
         """Return whether this instance added the address that a kernel event or listing describes."""
         return self._owned_addresses.owns(entry)
@@ -211,8 +219,10 @@ class AddressAnnouncer:
                 self._reconciler.kernel.prepare(vip.address, device)
                 self._prepared[vip.address] = _Prepared(place)
                 try:
-                    with self._standby.watching(vip, device) as standby_health:
-                        yield standby_health
+                    with self._standby.watching(vip, device) as local:
+                        watching = self._watch.watching(vip, device, local) if self._watch else nullcontext(local)
+                        with watching as standby_health:
+                            yield standby_health
                 finally:
                     self._prepared.pop(vip.address, None)
                     self._reconciler.abandon(vip)

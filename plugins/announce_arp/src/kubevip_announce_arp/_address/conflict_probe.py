@@ -92,6 +92,8 @@ class ConflictProbe:
         self._listeners: list[Callable[[Claim], None]] = []
         self._has_probes = Event()
         self._sending = Lock(fast_acquire=True)
+        self.on_announcement: Callable[[IPAddress, bytes], None] = lambda address, hardware_address: None
+        """Called when another member announces an address that this node stands by for."""
         self.in_use = AddressesInUse(self.ask)
         tasks.start_soon(self.in_use.run)
 
@@ -262,6 +264,7 @@ class ConflictProbe:
         senders = {group: self._marks.sender(group, claim.marks) for group in groups}
         if any(sender is not Sender.STRANGER for sender in senders.values()):
             self._announced_by[claim.address] = claim.hardware_address
+            self.on_announcement(claim.address, claim.hardware_address)
         for hear in self._listeners:
             hear(claim)
         asked = self._asked.get(claim.address)

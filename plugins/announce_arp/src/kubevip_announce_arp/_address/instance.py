@@ -39,6 +39,7 @@ from kubevip_announce_arp._upkeep.addresses import AddressSocket, Placement
 from kubevip_announce_arp._upkeep.kernel import Kernel
 from kubevip_announce_arp._upkeep.owned import OwnedAddresses
 from kubevip_announce_arp._upkeep.reconciler import AddressReconciler
+from kubevip_announce_arp._watch.network_watch import NetworkWatch
 from kubevip_netfilter.devices import read_devices
 from kubevip_netfilter.lock import NameTaken, lock_name
 from kubevip_netfilter.nftables import INET
@@ -108,12 +109,17 @@ async def open_instance(config: AddressConfig, host: Host) -> AsyncGenerator[Add
                         unfenced=reason,
                         renew_seconds=renew,
                     )
+                    watch = None
+                    if conflict_probe is not None:
+                        watch = NetworkWatch(host, devices, tg, reconciler.holds)
+                        conflict_probe.on_announcement = watch.note_announcement
                     announcer = AddressAnnouncer(
                         host=host,
                         devices=devices,
                         reconciler=reconciler,
                         conflict_probe=conflict_probe,
                         find_instances=partial(other_instances, table_name(host.instance)),
+                        watch=watch,
                         silenced=parked,
                         left=[ip_address(entry.address) for entry in left - kept],
                         tells_clients=config.tell_clients,

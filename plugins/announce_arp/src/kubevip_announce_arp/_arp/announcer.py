@@ -23,9 +23,10 @@ from anyio import Event, create_task_group, current_time, move_on_at, sleep
 
 from kubevip import Handover, Health
 from kubevip.errors import AnnounceError
+from kubevip.status import HistoryRow
 from kubevip_announce_arp._arp.announced import Announced
 from kubevip_announce_arp._arp.bursts import PAUSE_SECONDS, Announcement, Bursts
-from kubevip_announce_arp._arp.marks import Marks, Sender
+from kubevip_announce_arp._arp.marks import HERE, Marks, Sender
 from kubevip_announce_arp._arp.misplaced import misplaced
 from kubevip_announce_arp._arp.other_devices import OtherDevices
 from kubevip_announce_arp._arp.pauses import PauseWatch, UnconfirmedTenures
@@ -103,6 +104,8 @@ class ArpAnnouncer:
         tasks.start_soon(self._bursts.run)
         self._stop_listening = devices.listen(self._on_event)
         self._conflict_count = 0
+        self._record = host.record
+        self._split_brain_at = -math.inf
         self._pauses = PauseWatch()
         self._unconfirmed = UnconfirmedTenures(self._release)
 
@@ -347,6 +350,8 @@ class ArpAnnouncer:
         if announced is None or announced.tenure.remaining_seconds <= 0:
             return
         now = current_time()
+        if claim.is_probe and HERE in claim.marks:  # a standby node's regular check, which the kernel answers
+            return
         if claim.is_probe:
             announced.schedule.bring_forward(now)
             self._timetable.set(announced, announced.due_at())
@@ -358,6 +363,7 @@ class ArpAnnouncer:
             return
         if claim.marks and not is_own and self._marks.sender(announced.vip.group, claim.marks) is not Sender.STRANGER:
             self._unconfirmed.add(announced.tenure)  # the sender may have taken over from this node
+            self._record_split_brain(announced.vip, claim, now)
 
         before = announced.conflict_text
         announced.conflict_text = self._describe_conflict(announced, claim)
@@ -376,6 +382,14 @@ class ArpAnnouncer:
         if defend and not is_own:
             announced.schedule.restart(now)
         self._make_due(announced)
+
+    def _record_split_brain(self, vip: VirtualIP, claim: Claim, now: float) -> None:
+        """Record that a member has announced a held address. One record stands for all addresses of an incident."""
+        is_member = self._marks.sender(vip.group, claim.marks) is Sender.MEMBER
+        if is_member and now >= self._split_brain_at + ConflictPolicy.QUIET_SECONDS:
+            self._split_brain_at = now
+            message = f"the member with {show(claim.hardware_address)} announced {vip.address} while this node held it"
+            self._record(HistoryRow(kind="split-brain", message=message, groups=(vip.group,)))
 
     def _describe_conflict(self, announced: Announced, claim: Claim) -> str:
         """Describe the machine that claims an address too, with a remedy where one is known."""

@@ -20,6 +20,11 @@ if TYPE_CHECKING:
 
     from kubevip import Host
 
+#: The marks by which kubevip nodes find each other on a link: a node sends HELLO, and the nodes that hear it send HERE.
+#: They name no cluster, because the reply of any such node proves that the link works.
+HELLO = mark_of("", "hello")
+HERE = mark_of("", "here")
+
 
 class Sender(enum.Enum):
     """Who sent an announcement: a node of this election (MEMBER), possibly such a node, or another (STRANGER)."""

@@ -43,6 +43,7 @@ _IPV6_NEXT_HEADER = 20
 _ICMPV6_TYPE = 54
 _NDP_TARGET_LAST_WORD = 74
 # ICMPv6 types
+_ECHO_REPLY = 129
 _ND_NEIGHBOR_SOLICIT = 135
 _ND_NEIGHBOR_ADVERT = 136
 
@@ -88,18 +89,21 @@ def every_claim_filter(ethertype: int) -> tuple[Instruction, ...]:
     return (*_type_check(ethertype), _ACCEPT)
 
 
+def replies_filter() -> tuple[Instruction, ...]:
+    """Return a classic BPF program that passes NDP frames and ICMPv6 echo replies."""
+    return (*_icmp_check(_ECHO_REPLY, _ND_NEIGHBOR_SOLICIT, _ND_NEIGHBOR_ADVERT), _ACCEPT)
+
+
 def _type_check(ethertype: int) -> list[Instruction]:
     """Drop frames that cannot claim an address: of IPv6, all but neighbour solicitations and advertisements."""
-    if ethertype == ETHERTYPE_ARP:
-        return []
+    return [] if ethertype == ETHERTYPE_ARP else _icmp_check(_ND_NEIGHBOR_SOLICIT, _ND_NEIGHBOR_ADVERT)
+
+
+def _icmp_check(*types: int) -> list[Instruction]:
+    """Drop all IPv6 frames but ICMPv6 messages of these types."""
     is_icmp = [(_LOAD_BYTE, 0, 0, _IPV6_NEXT_HEADER), (_JUMP_IF_EQUAL, 1, 0, socket.IPPROTO_ICMPV6), _DROP]
-    return [
-        *is_icmp,
-        (_LOAD_BYTE, 0, 0, _ICMPV6_TYPE),
-        (_JUMP_IF_EQUAL, 2, 0, _ND_NEIGHBOR_SOLICIT),
-        (_JUMP_IF_EQUAL, 1, 0, _ND_NEIGHBOR_ADVERT),
-        _DROP,
-    ]
+    has_type = [(_JUMP_IF_EQUAL, len(types) - number, 0, kind) for number, kind in enumerate(types)]
+    return [*is_icmp, (_LOAD_BYTE, 0, 0, _ICMPV6_TYPE), *has_type, _DROP]
 
 
 def open_packet_socket(

@@ -8,17 +8,15 @@
 from __future__ import annotations
 
 import socket
-import struct
-from contextlib import suppress
 from ipaddress import IPv4Address
-from pathlib import Path
 from typing import TYPE_CHECKING
 
-from anyio import CancelScope, move_on_after, sleep, to_thread, wait_readable
+from anyio import CancelScope, sleep, to_thread
 
 from kubevip import in_turns
 from kubevip_netfilter import frames
 from kubevip_netfilter.devices import is_ipv6_router
+from kubevip_netfilter.neighbours import Rounds, open_neighbour_sockets, read_default_gateways
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -26,10 +24,6 @@ if TYPE_CHECKING:
     from kubevip import IPAddress, Machine
 
 _AF_PACKET = 17  # the socket module names it on Linux only
-_ROUTES = Path("/proc/thread-self/net/route")
-
-ASK_EVERY_SECONDS = 1.0
-MAX_MISSES = 3
 
 
 def find_gateway(machine: Machine, gateway: IPv4Address | str) -> tuple[str, IPv4Address, IPv4Address]:
@@ -38,12 +32,10 @@ def find_gateway(machine: Machine, gateway: IPv4Address | str) -> tuple[str, IPv
     :raises OSError: when the machine has no default route, or no subnet that contains the gateway.
     """
     if not isinstance(gateway, IPv4Address):
-        rows = [line.split() for line in _ROUTES.read_text().splitlines()[1:]]
-        # Column 2 is the gateway, and column 7 is the netmask, which is 0 for a default route.
-        found = [int(row[2], 16) for row in rows if int(row[7], 16) == 0 and int(row[2], 16)]
+        found = [*read_default_gateways().values()]
         if not found:
             raise OSError(0, "this machine has no default route of IPv4")
-        gateway = IPv4Address(struct.pack("=I", found[0]))
+        gateway = found[0]
     for device in machine.interfaces:
         for own in device.addresses:
             if isinstance(own.ip, IPv4Address) and own.ip != gateway and gateway in own.network:
@@ -58,40 +50,19 @@ async def watch_gateway(
     keep_open: Callable[[int], Callable[[], None]],
     answered: Callable[[], None],
 ) -> None:
-    """Send ARP requests to the gateway, and call `answered` for each reply. Return after `MAX_MISSES` misses in a row.
+    """Send ARP requests to the gateway, and call `answered` for each reply. Return when it has stopped replying.
 
-    :param keep_open: `Host.keep_open`, because the kernel releases packet sockets slowly when a process was killed.
-    :raises OSError: when the interface cannot send.
+    :param keep_open: as in `Host`.
+    :raises OSError: when the interface has no raw socket.
     """
-    arp = socket.socket(_AF_PACKET, socket.SOCK_RAW)
-    release = keep_open(arp.fileno())
-    try:
-        arp.setblocking(False)
-        misses = 0
-        while misses < MAX_MISSES:
-            misses += 1
-            arp.bind((device, frames.ETHERTYPE_ARP))
-            arp.send(frames.arp_request(gateway, arp.getsockname()[4], source))
-            with move_on_after(ASK_EVERY_SECONDS):
-                await _hear_from(arp, gateway)
-                misses = 0
+    rounds = Rounds()
+    async with open_neighbour_sockets(device, keep_open) as sockets:
+        while not rounds.has_failed:
+            received = await sockets.ask([frames.arp_request(gateway, sockets.hardware_address, source)])
+            rounds.record(is_answered=any(reply.address == gateway for reply in received.replies))
+            if not rounds.misses:
                 answered()
-                await sleep(ASK_EVERY_SECONDS)
-            with suppress(BlockingIOError):  # discard queued frames, so that they do not count as the next reply
-                for _ in range(1000):
-                    arp.recv(1)
-    finally:
-        release()
-        await _close(arp)
-
-
-async def _hear_from(arp: socket.socket, neighbour: IPv4Address) -> None:
-    while True:
-        await wait_readable(arp)
-        with suppress(BlockingIOError):
-            claim = frames.read_claim(arp.recv(128))
-            if claim is not None and claim.address == neighbour and not claim.is_probe:
-                return
+            await sleep(rounds.pause_seconds)
 
 
 async def announce(held: Iterable[tuple[str, IPAddress]], may_send: Callable[[], bool]) -> None:

@@ -124,6 +124,8 @@ class Router:
         self.rank = Rank(1, is_fit=False)
         self.failover = _FIRST
         self.split_brains = 0
+        self.second_holder: PeerAdvertisement | None = None
+        """The advertisement that `split_brains` has counted last."""
         self.holder: PeerAdvertisement | None = None
         self.may_hold = True
         """False: a backup only listens, even when nobody holds."""
@@ -226,6 +228,7 @@ class Router:
         self.due = min(self.due, max(now, self._sent_at + _SOONEST_REPLY_SECONDS))
         if advertisement.priority != GOODBYE and now > self._second_holder_at + 3 * advertisement.interval_seconds:
             self.split_brains += 1
+            self.second_holder = advertisement
         self._second_holder_at = now
 
     def _hear_goodbye(self, advertisement: PeerAdvertisement, now: float) -> None:

@@ -1,0 +1,145 @@
+"""Asks the neighbours on one interface by ARP or NDP, to find out whether a link with carrier really passes frames.
+
+Only a reply to this machine proves that both directions work. The neighbour's kernel sends that reply, so the result
+does not depend on any program there. A caller works in rounds: it passes some requests to `NeighbourSockets.ask`, tells
+its `Rounds` whether it got a reply, and pauses.
+"""
+
+from __future__ import annotations
+
+import socket
+import struct
+from contextlib import ExitStack, asynccontextmanager, suppress
+from ipaddress import IPv4Address
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+
+from anyio import CancelScope, sleep, to_thread
+
+from kubevip_netfilter import frames
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
+
+#: A round waits this long for its replies. Rounds begin at `INTERVAL_SECONDS`, and at once after a missed reply.
+REPLY_SECONDS = 0.4
+INTERVAL_SECONDS = 1.0
+#: A link has failed after this many rounds without a reply, which is 2 to 3 s after the fault. Counting rounds instead
+#: of seconds keeps a pause of this process from looking like a fault.
+MAX_MISSES = 5
+
+_AF_PACKET = 17  # the socket module names it on Linux only
+_MAX_READS = 256  # frames; the kernel drops those that do not fit into a socket's buffer, which holds about as many
+_ROUTES = Path("/proc/thread-self/net/route")
+_ROUTES_BYTES = 4096  # default routes come first, and a router may have a million others
+
+
+class Rounds:
+    """Counts the consecutive rounds without a reply."""
+
+    def __init__(self) -> None:
+        self.misses = 0
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether so many rounds got no reply that lost frames cannot explain it."""
+        return self.misses >= MAX_MISSES
+
+    @property
+    def pause_seconds(self) -> float:
+        """How long to wait before the next round."""
+        return 0.0 if self.misses else INTERVAL_SECONDS - REPLY_SECONDS
+
+    def record(self, *, is_answered: bool) -> None:
+        """Record the result of a round."""
+        self.misses = 0 if is_answered else self.misses + 1
+
+
+class Received(NamedTuple):
+    """The frames of one round: the replies to this machine, and a sample of all other frames."""
+
+    replies: list[frames.Claim]
+    others: list[frames.Claim]
+
+
+class NeighbourSockets:
+    """The packet sockets of one interface, by ethertype.
+
+    Nothing waits for these sockets, so a busy network never wakes this process. They are emptied before each round,
+    which leaves room for the replies.
+    """
+
+    def __init__(self, sockets: Mapping[int, socket.socket]) -> None:
+        self._sockets = sockets
+
+    @property
+    def hardware_address(self) -> bytes:
+        """The interface's current MAC address; empty if the interface is gone."""
+        address: bytes = self._sockets[frames.ETHERTYPE_ARP].getsockname()[4]
+        return address
+
+    async def ask(self, requests: Iterable[bytes]) -> Received:
+        """Send frames, and return what has arrived `REPLY_SECONDS` later. A frame that cannot be sent is lost."""
+        earlier = self._read()
+        for request in requests:
+            with suppress(OSError):
+                self._sockets[int.from_bytes(request[12:14], "big")].send(request)
+        await sleep(REPLY_SECONDS)
+        later = self._read()
+        return Received(later.replies, [*earlier.replies, *earlier.others, *later.others])
+
+    def _read(self) -> Received:
+        waiting: dict[bytes, None] = {}  # many frames are repetitions
+        for opened in self._sockets.values():
+            with suppress(OSError):  # the socket is empty, or the interface is down
+                for _ in range(_MAX_READS):
+                    waiting[opened.recv(256)] = None
+        own = self.hardware_address
+        received = Received([], [])
+        for frame in waiting:
+            if reply := frames.read_reply(frame, own):
+                received.replies.append(reply)
+            elif (claim := frames.read_claim(frame)) and claim.hardware_address != own:
+                received.others.append(claim)
+        return received
+
+
+@asynccontextmanager
+async def open_neighbour_sockets(
+    device: str,
+    keep_open: Callable[[int], Callable[[], None]],
+    filter_ipv6: Callable[[socket.socket], None] | None = None,
+) -> AsyncGenerator[NeighbourSockets]:
+    """Open the sockets on an interface while the body runs.
+
+    :param keep_open: `Host.keep_open`, because the kernel releases packet sockets slowly when a process was killed.
+    :param filter_ipv6: attaches the filter that keeps other IPv6 traffic out of a socket; None: use only ARP.
+    :raises OSError: when there is no such interface, or no permission to use raw sockets.
+    """
+    sockets: dict[int, socket.socket] = {}
+    try:
+        with ExitStack() as kept_open:
+            sockets[frames.ETHERTYPE_ARP] = socket.socket(_AF_PACKET, socket.SOCK_RAW)
+            if filter_ipv6 is not None:
+                sockets[frames.ETHERTYPE_IPV6] = socket.socket(_AF_PACKET, socket.SOCK_RAW)
+                filter_ipv6(sockets[frames.ETHERTYPE_IPV6])
+            for ethertype, opened in sockets.items():
+                opened.setblocking(False)
+                opened.bind((device, ethertype))
+                kept_open.callback(keep_open(opened.fileno()))
+            yield NeighbourSockets(sockets)
+    finally:
+        for opened in sockets.values():
+            with CancelScope(shield=True):  # the kernel needs about 12 ms, which must not delay a heartbeat
+                await to_thread.run_sync(opened.close)
+
+
+def read_default_gateways() -> dict[str, IPv4Address]:
+    """Return the gateway of each interface's default route for IPv4, the preferred route first."""
+    gateways: dict[str, IPv4Address] = {}
+    with suppress(OSError), _ROUTES.open(errors="replace") as routes:
+        for line in routes.readlines(_ROUTES_BYTES)[1:]:
+            device, _, gateway, *_, netmask, _, _, _ = line.split()
+            if int(gateway, 16) and not int(netmask, 16):
+                gateways.setdefault(device, IPv4Address(struct.pack("=I", int(gateway, 16))))
+    return gateways

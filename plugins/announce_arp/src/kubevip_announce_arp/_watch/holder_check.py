@@ -1,0 +1,140 @@
+"""Decides whether the virtual IPs that other nodes hold answer on one link, and since when they do not. No I/O.
+
+The election only says which node may hold an address. So a standby node asks for the addresses itself, as a client
+would. Each round asks for at most two, however many there are: the next in turn, and one that was not answered.
+
+A reply counts as the holder's unless a node keeps probing for the address, which it does while another machine has it.
+A holder cannot be recognized by its marks alone, because keepalived and kube-vip take part in some elections.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING
+
+from attrs import define
+
+from kubevip_netfilter.neighbours import INTERVAL_SECONDS
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Iterator
+
+    from kubevip import IPAddress
+    from kubevip_netfilter.neighbours import Received
+
+_MAX_MISSES = 3  # an address is down after this many requests without its holder's reply
+_PROBED_SECONDS = 3.0  # longer than any pause between the probes of a node that waits for an address
+
+
+@define(eq=False)
+class Observed:
+    """What this node has seen of one address. Times are those of the requests."""
+
+    replier: bytes = b""
+    """The MAC address of the machine that replied last, or announced the address."""
+    is_member: bool = False
+    """Whether `replier` has announced the address as a member of the election."""
+    answered_at: float = -math.inf
+    missed_at: float = math.inf
+    """When the first request since `answered_at` was not answered by the holder."""
+    misses: int = 0
+    stranger: bytes = b""
+    """The MAC address of the machine that replied to the last request instead of the holder."""
+    probed_at: float = -math.inf
+
+    @property
+    def is_down(self) -> bool:
+        """Whether no holder answers for the address."""
+        return self.misses >= _MAX_MISSES
+
+
+class HolderCheck:
+    """The addresses on one link. `changed` gets an address that went down or came back, or got another stranger."""
+
+    def __init__(self, changed: Callable[[IPAddress], None]) -> None:
+        self.observed: dict[IPAddress, Observed] = {}  # the next in turn first
+        self._changed = changed
+        self._suspects: dict[IPAddress, None] = {}  # missed or probed for, but not down yet
+        self._down: dict[IPAddress, None] = {}
+        self._silent_since: dict[bytes, float] = {}  # by MAC address: the first request that a holder has missed
+
+    @property
+    def has_suspects(self) -> bool:
+        """Whether the next round should begin at once."""
+        return bool(self._suspects)
+
+    def reset(self, address: IPAddress, observed: Observed | None) -> None:
+        """Replace all that is known about an address; None stops the requests for it."""
+        was_down = address in self._down
+        self._suspects.pop(address, None)
+        self._down.pop(address, None)
+        if observed is None:
+            self.observed.pop(address, None)
+        else:
+            self.observed[address] = observed
+            self._silent_since.pop(observed.replier, None)
+        if was_down:
+            self._changed(address)
+
+    def dismiss(self, address: IPAddress) -> None:
+        """Stop suspecting an address that this node has assigned, and keep the times for the outage's estimate."""
+        self._suspects.pop(address, None)
+
+    def choose(self) -> Iterator[tuple[IPAddress, Observed]]:
+        """Yield the addresses to ask for in the next round."""
+        in_turn = next(iter(self.observed), None)
+        doubtful = next(iter(self._suspects or self._down), None)
+        for address in {in_turn, doubtful}:
+            if address is not None:
+                observed = self.observed[address] = self.observed.pop(address)
+                yield address, observed
+
+    def record(self, asked: Collection[tuple[IPAddress, Observed]], received: Received, asked_at: float) -> None:
+        """Record the frames of the round that has asked for these addresses."""
+        for claim in received.others:
+            observed = self.observed.get(claim.address) if claim.is_probe and not claim.marks else None
+            if observed is not None:
+                observed.probed_at = asked_at
+                if not observed.is_down and not observed.is_member and not self._suspects:
+                    self._suspects[claim.address] = None
+        for address, observed in asked:
+            if self.observed.get(address) is not observed:  # it was announced meanwhile
+                continue
+            repliers = [reply.hardware_address for reply in received.replies if reply.address.packed == address.packed]
+            is_member = observed.is_member and observed.replier in repliers
+            if is_member or (repliers and asked_at > observed.probed_at + _PROBED_SECONDS):
+                replier = observed.replier if is_member else repliers[0]
+                self.reset(address, Observed(replier, is_member, asked_at, probed_at=observed.probed_at))
+                continue
+            if observed.replier:
+                self._silent_since.setdefault(observed.replier, asked_at)
+            if received.replies:  # otherwise the fault may be that of this node's own link
+                observed.missed_at = min(observed.missed_at, asked_at)
+                self._count_miss(address, observed, repliers[0] if repliers else b"")
+
+    def _count_miss(self, address: IPAddress, observed: Observed, stranger: bytes) -> None:
+        before = observed.is_down, observed.stranger
+        observed.misses += 1
+        observed.stranger = stranger
+        if not observed.is_down:
+            self._suspects[address] = None
+            return
+        self._suspects.pop(address, None)
+        self._down.pop(address, None)
+        self._down[address] = None
+        if before != (True, stranger):
+            self._changed(address)
+
+    def estimate_outage_start(self, address: IPAddress, presumed: float | None, now: float) -> float | None:
+        """Return when an address stopped answering: `presumed`, unless the replies contradict it."""
+        observed = self.observed.get(address, Observed())
+        # With many addresses, the holder has probably missed the request for another one.
+        silent_since = self._silent_since.get(observed.replier, math.inf)
+        missed_at = min(observed.missed_at, silent_since if silent_since > observed.answered_at else math.inf)
+        if presumed is not None and observed.answered_at <= presumed <= missed_at:
+            return presumed
+        if missed_at < math.inf and (observed.replier or presumed is not None):
+            return max(missed_at - INTERVAL_SECONDS / 2, (observed.answered_at + missed_at) / 2)
+        if presumed is None:
+            return None
+        return min(observed.answered_at + INTERVAL_SECONDS / 2, (observed.answered_at + now) / 2)

@@ -1,0 +1,326 @@
+"""Nodes on a simulated switch check their links and each other's addresses, on virtual time."""
+
+from collections import deque
+from contextlib import ExitStack, asynccontextmanager
+from ipaddress import ip_address, ip_interface
+from random import Random
+from types import SimpleNamespace
+
+import pytest
+from anyio import create_task_group, current_time, sleep
+from attrs import evolve
+
+from kubevip import Health, Interface, Latest, Level, Machine, VirtualIP
+from kubevip.testing import make_host
+from kubevip_announce_arp._watch import network_watch
+from kubevip_announce_arp._watch.network_watch import NetworkWatch
+from kubevip_netfilter import frames
+from kubevip_netfilter.devices import Device
+from kubevip_netfilter.neighbours import NeighbourSockets
+
+pytestmark = pytest.mark.anyio
+
+VIP = ip_address("10.0.0.100")
+GATEWAY = ip_address("10.0.0.254")
+#: Within this time the fitness has to follow a fault, which leaves the election half a second.
+MOVE_SECONDS = 4.5
+
+
+@pytest.fixture
+def anyio_backend(virtual_time):
+    return virtual_time
+
+
+class Neighbour:
+    """A machine whose kernel answers ARP and NDP for its addresses. It is its own packet socket."""
+
+    def __init__(self, switch, number):
+        self.switch = switch
+        self.mac = bytes((2, 0, 0, 0, 0, number))
+        self.address = ip_address(f"10.0.0.{number}")
+        self.addresses = {self.address}
+        self.received = deque(maxlen=256)
+        self.sent = 0
+        switch.machines.append(self)
+
+    def getsockname(self):
+        return "", 0, 0, 0, self.mac
+
+    def recv(self, size):
+        if not self.received:
+            raise BlockingIOError
+        return self.received.popleft()
+
+    def send(self, frame):
+        self.sent += 1
+        for other in self.switch.machines:
+            is_addressed = frame[0] & 1 or frame[:6] == other.mac
+            if other is not self and is_addressed and self.switch.passes(self, other):
+                other.receive(frame)
+
+    def receive(self, frame):
+        self.received.append(frame)
+        question = frames.read_question(frame)
+        if question is not None and question.address in self.addresses:
+            self.send(frames.answer(question, self.mac, is_router=False))
+
+
+class Node(Neighbour):
+    def __init__(self, switch, number, vips):
+        super().__init__(switch, number)
+        self.vips = vips
+        self.directory = switch.directory / str(number)
+        self.directory.mkdir()
+        self.unfit_at = None  # when a holder would have lowered its fitness
+
+    async def run(self, marks):
+        device = Device(1, self.mac.hex(), hardware_address=self.mac)
+        own = (ip_interface(f"{self.address}/16"), ip_interface(f"fe80::{self.mac[-1]}/64"))
+        machine = Machine(interfaces=(Interface(name=device.name, addresses=own),))
+        devices = SimpleNamespace(device=lambda _: device, device_named=lambda _: device, machine=lambda: machine)
+        host = evolve(make_host(self.directory), marks=lambda group: marks)
+        async with create_task_group() as tg:
+            self.stop = tg.cancel_scope.cancel
+            self.watch = NetworkWatch(host, devices, tg, self.addresses.__contains__)
+            with ExitStack() as stack:
+                vips = [VirtualIP(name=str(address), address=address, group="web") for address in self.vips]
+                self.healths = [stack.enter_context(self.watch.watching(it, device, Latest(Health()))) for it in vips]
+                self.healths[0].follow(self._note_health)
+                await sleep(10**6)
+
+    def _note_health(self, health):
+        self.unfit_at = current_time() + health.settle_seconds if health.shortfall else None
+
+    @property
+    def health(self):
+        return self.healths[0].value
+
+    @property
+    def is_unfit(self):
+        return self.unfit_at is not None and self.unfit_at <= current_time()
+
+
+class Switch:
+    def __init__(self, directory, tasks):
+        self.directory = directory
+        self.tasks = tasks
+        self.machines = []
+        self.gateway = None
+        self.passes = lambda sender, receiver: True
+
+    async def start(self, nodes, vips=(VIP,), marks=("n",), seed=0):
+        """Start nodes at random moments. The first node holds the addresses."""
+        started = [Node(self, number, vips) for number in range(1, nodes + 1)]
+        random = Random(seed)
+        for node in started:
+            self.tasks.start_soon(node.run, marks)
+            await sleep(random.uniform(0.01, 1))
+        self.hold(started[0], vips)
+        await sleep(10 + random.random())
+        return started
+
+    def hold(self, holder, addresses):
+        holder.addresses.update(addresses)
+        for address in addresses:
+            holder.watch.end_outage(address, None)
+        for node in self.machines:
+            if isinstance(node, Node) and node is not holder and self.passes(holder, node):
+                for address in addresses:
+                    node.watch.note_announcement(address, holder.mac)
+
+    def add_gateway(self):
+        self.gateway = Neighbour(self, 254)
+        return self.gateway
+
+    def cut(self, *island):
+        self.passes = lambda sender, receiver: (sender in island) == (receiver in island)
+
+
+@pytest.fixture
+def open_switch(tmp_path, monkeypatch):
+    async def run_at_once(function, *arguments, limiter):
+        return function(*arguments)
+
+    @asynccontextmanager
+    async def opened():
+        @asynccontextmanager
+        async def open_sockets(name, keep_open, filter_ipv6):
+            machine = next(machine for machine in switch.machines if machine.mac.hex() == name)
+            yield NeighbourSockets({frames.ETHERTYPE_ARP: machine, frames.ETHERTYPE_IPV6: machine})
+
+        def read_gateways():
+            return {machine.mac.hex(): GATEWAY for machine in switch.machines if switch.gateway}
+
+        monkeypatch.setattr(network_watch, "open_neighbour_sockets", open_sockets)
+        monkeypatch.setattr(network_watch, "read_default_gateways", read_gateways)
+        monkeypatch.setattr("anyio.to_thread.run_sync", run_at_once)
+        async with create_task_group() as tg:
+            switch = Switch(tmp_path, tg)
+            yield switch
+            tg.cancel_scope.cancel()
+
+    return opened
+
+
+async def assert_stays(seconds, is_true):
+    for _ in range(round(seconds * 20)):
+        assert is_true()
+        await sleep(0.05)
+
+
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("fault", ["both ways", "outgoing", "incoming", "island"])
+@pytest.mark.parametrize(("nodes", "has_gateway"), [(3, False), (2, True), (9, False)])
+async def test_holder_on_a_dead_link_becomes_unfit_alone(open_switch, nodes, has_gateway, fault, seed):
+    async with open_switch() as switch:
+        if has_gateway:
+            switch.add_gateway()
+        neighbour = Neighbour(switch, 50)
+        holder, *others = await switch.start(nodes, seed=seed)
+        neighbour.send(frames.arp_request(VIP, neighbour.mac, neighbour.address))
+        switch.passes = {
+            "both ways": lambda sender, receiver: holder not in (sender, receiver),
+            "outgoing": lambda sender, receiver: sender is not holder,
+            "incoming": lambda sender, receiver: receiver is not holder,
+            "island": lambda sender, receiver: (sender in (holder, neighbour)) == (receiver in (holder, neighbour)),
+        }[fault]
+        began = current_time()
+        await assert_stays(MOVE_SECONDS, lambda: not any(node.health.shortfall for node in others))
+        assert holder.is_unfit
+        assert "no neighbour replies" in holder.health.reason
+        assert all(node.health.down_reason for node in others)
+        assert others[0].watch.end_outage(VIP, current_time()) == pytest.approx(began, abs=0.55)
+
+        switch.cut()
+        await sleep(2)
+        assert [node.health for node in (holder, *others)] == [Health()] * nodes
+
+
+async def test_client_tells_which_node_of_a_pair_is_cut_off(open_switch):
+    async with open_switch() as switch:
+        client = Neighbour(switch, 50)
+        holder, standby = await switch.start(2)
+        client.send(frames.arp_request(VIP, client.mac, client.address))
+        await sleep(2)
+        switch.cut(standby)
+        await assert_stays(20, lambda: holder.health == Health())
+        switch.cut(holder)
+        await sleep(MOVE_SECONDS)
+        assert (holder.is_unfit, standby.is_unfit) == (True, False)
+
+
+@pytest.mark.parametrize("seed", range(6))
+async def test_holder_is_never_less_fit_after_a_fault_of_all(open_switch, seed):
+    """An outage of any length: the holder must not count it while a standby does not, or has counted 3 s without it."""
+    async with open_switch() as switch:
+        holder, *others = await switch.start(3, seed=seed)
+        healthy_since = dict.fromkeys(others, 0.0)
+
+        def is_holder_safe():
+            healthy_since.update({node: current_time() for node in others if node.health.shortfall})
+            return not holder.is_unfit or all(current_time() < since + 3 for since in healthy_since.values())
+
+        for tenths in (*range(15, 45, 2), 200):
+            switch.passes = lambda sender, receiver: False
+            await assert_stays(tenths / 10, is_holder_safe)
+            switch.cut()
+            await assert_stays(6, is_holder_safe)
+
+
+@pytest.mark.parametrize("has_gateway", [False, True])
+async def test_isolated_nodes_report_nothing(open_switch, has_gateway):
+    async with open_switch() as switch:
+        gateway = switch.add_gateway() if has_gateway else None
+        switch.passes = lambda sender, receiver: gateway in (sender, receiver)
+        nodes = await switch.start(3)
+        await assert_stays(20, lambda: all(node.health == Health() for node in nodes))
+        switch.passes = lambda sender, receiver: False
+        await assert_stays(20, lambda: all(node.health == Health() for node in nodes))
+
+
+async def test_lost_frames_and_absent_machines_move_nothing(open_switch):
+    async with open_switch() as switch:
+        gateway = switch.add_gateway()
+        holder, *others = await switch.start(3)
+        random = Random(1)
+        switch.passes = lambda sender, receiver: random.random() > 0.2
+        await assert_stays(300, lambda: not holder.is_unfit)
+        for absent in ([gateway], others, [gateway, others[0]], [gateway, others[1]]):
+            switch.passes = lambda sender, receiver, absent=absent: sender not in absent
+            await assert_stays(10, lambda: not holder.is_unfit)
+
+
+async def test_node_that_restarts_on_a_dead_link_is_unfit(open_switch):
+    async with open_switch() as switch:
+        holder, *_ = await switch.start(3)
+        switch.cut(holder)
+        holder.stop()
+        switch.tasks.start_soon(holder.run, ("n",))
+        await sleep(MOVE_SECONDS)
+        assert holder.is_unfit
+
+
+async def test_node_that_never_hears_its_gateway_is_unfit(open_switch):
+    async with open_switch() as switch:
+        switch.add_gateway()
+        switch.passes = lambda sender, receiver: 1 not in (sender.mac[-1], receiver.mac[-1])
+        holder, standby, _ = await switch.start(3)
+        assert (holder.is_unfit, standby.is_unfit) == (True, False)
+        assert standby.health.down_reason == f"no machine answers on {standby.mac.hex()}"
+
+
+@pytest.mark.parametrize("first", ["10.0.1.0", "fd00::1"])
+async def test_number_of_frames_does_not_depend_on_addresses(open_switch, first):
+    async with open_switch() as switch:
+        vips = [ip_address(first) + number for number in range(1000)]
+        holder, standby, _ = await switch.start(3, vips)
+        before = standby.sent
+        await sleep(30)
+        assert standby.sent - before <= 30 * 4  # two requests a second, and the replies to those of two peers
+        assert {health.value for health in standby.healths} == {Health()}
+
+        switch.cut(holder)
+        began = current_time()
+        await sleep(MOVE_SECONDS)
+        assert {health.value.shortfall for health in holder.healths} == {1.0}
+        starts = [standby.watch.end_outage(address, current_time()) for address in vips]
+        assert starts == pytest.approx([began] * 1000, abs=0.55)
+
+
+@pytest.mark.parametrize(("marks", "level"), [(("n",), Level.GOOD), ((), Level.FAILED)], ids=["raft", "vrrp"])
+async def test_standby_tells_a_stranger_from_a_holder(open_switch, marks, level):
+    async with open_switch() as switch:
+        elected, standby, _ = await switch.start(3, marks=marks)
+        stranger = Neighbour(switch, 50)
+        elected.addresses.remove(VIP)
+        stranger.addresses.add(VIP)
+        await assert_stays(5, lambda: not standby.health.is_in_use)  # it may be keepalived, with the election's consent
+        for _ in range(6):
+            elected.send(frames.probe(VIP, elected.mac))
+            await sleep(0.8)
+        assert (standby.health.level, standby.health.is_in_use) == (level, True)
+        assert standby.health.down_reason.startswith("02:00:00:00:00:32 answers")
+        switch.hold(elected, [VIP])
+        assert standby.health == Health()
+
+
+async def test_replies_correct_an_early_estimate_of_an_outage(open_switch):
+    """A holder that has lost its election's server answers until its lease ends."""
+    async with open_switch() as switch:
+        holder, standby, third = await switch.start(3)
+        last_renewal = current_time() - 8
+        holder.addresses.remove(VIP)
+        began = current_time()
+        await sleep(0.3)
+        assert standby.watch.end_outage(VIP, last_renewal) == pytest.approx(began, abs=0.6)
+        assert third.watch.end_outage(VIP, began) == began
+
+
+@pytest.mark.parametrize("content", ["", "[]", '{"020000000001": {"xy": 1}}', '{"020000000001": {"02": "z"}}'])
+async def test_node_ignores_a_damaged_record_of_peers(open_switch, content):
+    async with open_switch() as switch:
+        node = Node(switch, 1, [VIP])
+        (node.directory / "peers.json").write_text(content)
+        switch.tasks.start_soon(node.run, ())
+        await sleep(10)
+        assert node.health == Health()
