@@ -9,6 +9,13 @@ groups:
         annotations:
           summary: Nobody holds {{ $labels.address }}
           description: "`kubevip status` on any node says why."
+      - alert: KubevipAddressDown
+        expr: max by (job, address, reason) (kubevip_vip_down_info{reason!="unheld"}) == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.address }} does not answer from its holder: {{ $labels.reason }}"
+          description: "`kubevip status` on any node says more."
       - alert: KubevipNodeSilent
         expr: up{job="kubevip"} == 0
         for: 1m

@@ -167,9 +167,12 @@ def test_metrics_say_what_the_status_says() -> None:
 
 
 def test_metrics_count_events() -> None:
-    metrics = Metrics(kube_vip_names=True)
+    metrics = Metrics(node="n1", kube_vip_names=True)
     for name, fields in (
         ("leading", {"group": "api", "why": "n3 is silent", "kind": "lost"}),
+        ("failover", {"groups": ("api",), "holder": "n1", "cause": "lost"}),
+        ("failover", {"groups": ("web",), "holder": "n2", "cause": "lost"}),
+        ("move", {"groups": ("a", "b"), "holder": "n1", "cause": "first"}),
         ("announced", {"vip": "api", "outage_ms": (150.0, 20.0, 10.0, 20.0)}),
         ("announced", {"vip": "web", "outage_ms": ()}),
         ("withdrawn", {"vip": "api"}),
@@ -182,6 +185,8 @@ def test_metrics_count_events() -> None:
     expected = {
         "kubevip_takeovers_total lost": 1,
         "kubevip_takeovers_total moved": 0,
+        "kubevip_takeovers_total first": 2,
+        "kubevip_failovers_total": 1,
         "kubevip_vip_announcements_total": 2,
         "kubevip_outage_seconds_count": 1,
         "kubevip_outage_seconds_sum": 0.2,
@@ -193,6 +198,14 @@ def test_metrics_count_events() -> None:
         "kube_vip_leader_election_transitions_total api": 1,
     }
     assert {name: found.get(name) for name in expected} == pytest.approx(expected)
+
+
+def test_metrics_say_why_an_address_is_down() -> None:
+    healths = {"a": {}, "b": {"down_reason": "no machine answers"}, "c": {"is_in_use": True}}
+    vips = [{"name": name, "address": "ip", "group": "g", "health": health} for name, health in healths.items()]
+    found = samples(Metrics(), {"vips": [*vips, {"name": "held", "holder": "n2"}]})
+    reasons = [set(name.split()) - {"ip", "g", "kubevip_vip_down_info"} for name in found if "vip_down_info" in name]
+    assert reasons == [{"a", "unheld"}, {"b", "unanswered"}, {"c", "in-use"}]
 
 
 def test_names_of_kube_vip_are_served_on_request_only() -> None:
@@ -225,7 +238,10 @@ def expressions(value: Any) -> list[str]:
 def test_examples_name_metrics_that_exist(file: str) -> None:
     text = (EXAMPLES / file).read_text()
     named = set(re.findall(r"\bkubevip_\w+", " ".join(expressions(yaml.safe_load(text)))))
-    served = {name.partition(" ")[0] for name in samples(Metrics(), {**STATUS, "certificates": [{"file": "a"}]})}
+    served = {
+        name.partition(" ")[0]
+        for name in samples(Metrics(), {**STATUS, "vips": [*STATUS["vips"], {}], "certificates": [{"file": "a"}]})
+    }
     assert len(named) > 5
     assert named <= served
 

@@ -51,6 +51,7 @@ from kubevip_election_raft._membership.rejoin import (
 from kubevip_election_raft._membership.removals import remove_lost
 from kubevip_election_raft._membership.search import watch_for_others
 from kubevip_election_raft._membership.start_state import StartState, begin, own_member
+from kubevip_election_raft._report.cluster_records import ClusterRecords
 from kubevip_election_raft._report.missing_members import MissingMembers
 from kubevip_election_raft._report.notices import Notices
 from kubevip_election_raft._report.reporter import ClusterReporter
@@ -167,6 +168,7 @@ class _Member:
         self._locator = Locator(node, self.transport, identity, start.keys.keyring, start.config.join)
 
         self._notices = Notices(finds_itself=start.finds_itself)
+        self._records = ClusterRecords(self._node, start.host.record)
         self._reporter = self._make_reporter(calibration)
         self.election: RaftElection = self._make_election(rng)
         self._wanted = Latest(start.config)  # the newest configuration, which may not be applied yet
@@ -277,6 +279,7 @@ class _Member:
     def _note_state(self, state: SoftState) -> None:
         self._peers.follow_committed(state.agreed.members, self.transport)
         self._notices.log_new_notices(self._node, self._identity.own, self._clock.now())
+        self._records.update()
         self.election.changed(state)
 
     # The methods of `TransportHandler`

@@ -14,7 +14,7 @@ from prometheus_client import CollectorRegistry, Counter, Histogram, ProcessColl
 from prometheus_client.exposition import choose_encoder
 
 from kubevip import Cause
-from kubevip.status import problems_of, read_status
+from kubevip.status import items, problems_of, read_status
 from kubevip_metrics._kube_vip import KubeVipNames
 from kubevip_metrics._state import PHASES, state_metrics
 from kubevip_observing.server import Answer, Request
@@ -38,14 +38,20 @@ _PAUSE_SECONDS = 0.001
 class Metrics:
     """The observer that collects the metrics. Any thread may call `text`, but only one at a time."""
 
-    def __init__(self, *, kube_vip_names: bool = False) -> None:
+    def __init__(self, *, node: str = "", kube_vip_names: bool = False) -> None:
+        self._node = node
         # Otherwise each counter gets an additional `_created` series, which few systems use.
         disable_created_metrics()  # type: ignore[no-untyped-call]
         self._registry = CollectorRegistry()
         ProcessCollector(registry=self._registry)
         self._failovers = Counter(
+            "kubevip_failovers_total",
+            "Groups that came up on this node after a fault; neither first starts nor planned moves.",
+            registry=self._registry,
+        )
+        self._takeovers = Counter(
             "kubevip_takeovers_total",
-            "Groups that this node began to lead, by cause.",
+            "Groups that came up on this node, by cause.",
             ("cause",),
             registry=self._registry,
         )
@@ -83,7 +89,7 @@ class Metrics:
             registry=self._registry,
         )
         for counter, values in (
-            (self._failovers, Cause.KINDS),
+            (self._takeovers, Cause.KINDS),
             (self._phases, PHASES),
             (self._health_changes, ("good", "degraded", "failed")),
             (self._check_changes, ("fit", "unfit")),
@@ -95,9 +101,12 @@ class Metrics:
     def notify(self, event: Event) -> None:
         """Count `event`."""
         match event.name:
-            case "leading":
-                kind = event.fields.get("kind")
-                self._failovers.labels(kind if kind in Cause.KINDS else "other").inc()
+            case "failover" | "move" if event.fields.get("holder") == self._node:
+                cause = event.fields.get("cause")
+                groups = len(items(event.fields, "groups"))
+                self._takeovers.labels(cause if cause in Cause.KINDS else "other").inc(groups)
+                if event.name == "failover":
+                    self._failovers.inc(groups)
             case "announced":
                 self._announcements.inc()
                 phase_ms = cast("tuple[float, ...]", event.fields.get("outage_ms", ()))

@@ -18,7 +18,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from kubevip.status import RequestsRow, ServiceDetail, read_row
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 
     from prometheus_client import Metric
 
@@ -105,7 +105,7 @@ def state_metrics(status: Status) -> Iterator[Metric]:
     yield from _members(elections.expand(lambda it: it.members))
     yield from _peers(node.expand(lambda it: it.peers))
     yield from _groups(node.expand(lambda it: it.groups))
-    yield from _vips(node.expand(lambda it: it.vips))
+    yield from _vips(node.expand(lambda it: it.vips), {group.name for group in status.groups if group.has_many_holders})
     yield from _listeners(node.expand(lambda it: it.listeners))
     yield from _certificates(node.expand(lambda it: it.certificates))
     yield from _services(node)
@@ -228,7 +228,7 @@ def _groups(table: _Table[GroupRow]) -> Iterator[Metric]:
     )
 
 
-def _vips(table: _Table[VipRow]) -> Iterator[Metric]:
+def _vips(table: _Table[VipRow], shared_groups: Container[str]) -> Iterator[Metric]:
     table = table.label(vip=lambda it: it.name, address=lambda it: it.address, group=lambda it: it.group)
     yield table.gauge("kubevip_vip_held", "Whether this node holds a virtual IP.", lambda it: it.is_held)
     yield table.info(
@@ -236,6 +236,12 @@ def _vips(table: _Table[VipRow]) -> Iterator[Metric]:
         "The holder of a virtual IP, as far as this node knows.",
         "holder",
         lambda it: it.holder,
+    )
+    yield table.info(
+        "kubevip_vip_down_info",
+        'Why a virtual IP has no holder: "in-use" by another machine, "unanswered" on the network, or "unheld".',
+        "reason",
+        lambda it: None if it.holder or it.group in shared_groups else _why_down(it),
     )
     yield table.gauge(
         "kubevip_vip_held_since_timestamp_seconds", "Since when this node holds a virtual IP.", lambda it: it.held_since
@@ -378,6 +384,12 @@ def _services(node: _Table[Status]) -> Iterator[Metric]:
         "Whether an election, announcer, proxy, source or observer is open, or an agent runs well.",
         lambda it: it.state in ("open", "running"),
     )
+
+
+def _why_down(vip: VipRow) -> str:
+    if vip.health.is_in_use:
+        return "in-use"
+    return "unanswered" if vip.health.down_reason else "unheld"
 
 
 def _seconds(milliseconds: float | None) -> float | None:

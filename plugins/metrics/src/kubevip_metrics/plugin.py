@@ -32,7 +32,7 @@ async def open_metrics(config: MetricsConfig, host: Host) -> AsyncGenerator[Obse
     from kubevip_metrics._observer import Metrics, Pages
     from kubevip_observing.server import serving
 
-    metrics = Metrics(kube_vip_names=config.kube_vip_names)
+    metrics = Metrics(node=host.node_name, kube_vip_names=config.kube_vip_names)
     async with serving(Pages(metrics, host.status).answer, str(config.address), config.port, name="metrics"):
         yield metrics
 

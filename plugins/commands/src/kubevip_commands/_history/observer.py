@@ -39,7 +39,9 @@ CLOSE_SECONDS = 0.5
 FULL_FITNESS = 50
 
 #: The events that are recorded unchanged. "fitness" events are merged into "health" records instead.
-_RECORDED = frozenset(("failover", "move", "unheld", "member", "configuration", "command", "daemon"))
+_RECORDED = frozenset(
+    ("failover", "move", "unheld", "split-brain", "backends", "member", "configuration", "command", "daemon")
+)
 
 
 @asynccontextmanager

@@ -1,7 +1,7 @@
 """Sends Events about addresses without a holder, so that a Service's last Event never names a holder that is gone.
 
 Every node regularly reviews the addresses of the Services. Each address belongs to a group, whose election chooses its
-holder: the node that answers for the address. If the election has had no holder for longer than a failover takes, the
+holder: the node that answers for the address. If an address has had no holder for longer than a failover takes, the
 node sends the Kubernetes Event `NoHolder` for each Service with that address.
 """
 
@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING
 from anyio import current_time, sleep
 from attrs import frozen
 
-from kubevip import in_turns
+from kubevip import Snapshot, in_turns
 from kubevip.status import list_some
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable, Mapping
 
-    from kubevip import IPAddress, Latest, Snapshot
+    from kubevip import IPAddress, Latest
     from kubevip_source_k8s._cluster.publication import Publication
     from kubevip_source_k8s._objects.translation.translator import Translator
 
@@ -62,6 +62,8 @@ class OutageReports:
         self._publication = publication
         self._why_nobody_leads = why_nobody_leads
         self._outages: dict[IPAddress, _Outage] = {}
+        self._seen = Snapshot()
+        self._down: dict[str, str] = {}  # by virtual IP: why it is down, even if a node is elected
         self._reported: dict[IPAddress, dict[Hashable, str]] = {}  # the reason that each object was told last
         #: The offset from the event loop's clock to the wall clock.
         self._wall_clock_ahead = datetime.now(UTC).timestamp() - current_time()
@@ -70,6 +72,7 @@ class OutageReports:
         """Review the addresses, until cancelled."""
         while True:
             await sleep(REVIEW_SECONDS)
+            await self._note_down(status.value)
             groups = await self._review_groups(status.value)
             addresses = self._translator.addresses()
             for address in (self._outages.keys() | self._reported.keys()) - addresses.keys():
@@ -77,6 +80,14 @@ class OutageReports:
                 self._reported.pop(address, None)
             async for address in in_turns(addresses, _BATCH_SIZE):
                 self._review(address, groups)
+
+    async def _note_down(self, snapshot: Snapshot) -> None:
+        """Update which addresses this node knows to be down."""
+        async for name, vip in in_turns(snapshot.vips_since(self._seen).items(), _BATCH_SIZE):
+            self._down.pop(name, None)
+            if vip is not None and not vip.is_held and vip.health.down_reason:
+                self._down[name] = vip.health.down_reason
+        self._seen = snapshot
 
     async def _review_groups(self, snapshot: Snapshot) -> dict[str, _Finding]:
         """Return the finding for each group for which this node is a candidate."""
@@ -95,7 +106,7 @@ class OutageReports:
         finding = groups.get(vip.group) if vip is not None else _Finding(reason=self._explain_other(address))
         if finding is None:  # the core has not started the group's election yet
             return
-        reason = finding.reason
+        reason = finding.reason or (self._down.get(vip.name, "") if vip is not None else "")
         if not reason:
             self._outages.pop(address, None)
             self._report_end(address, finding.holder)

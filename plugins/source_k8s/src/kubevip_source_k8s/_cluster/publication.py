@@ -155,6 +155,8 @@ class Publication:
                 elif name not in held or held[name] != vip.held_since:
                     held[name] = vip.held_since
                     what = f"is held by node {self.node}"
+                    if vip.last_outage is not None:
+                        what += f" after an outage of {vip.last_outage.milliseconds:.0f} ms"
                     when = f"{vip.held_since or 0:.3f}"
                     self._send_address_event(vip.address, "AddressHeld", what, when=when, is_warning=False)
                 if vip is None or vip.health.level is not Level.FAILED:

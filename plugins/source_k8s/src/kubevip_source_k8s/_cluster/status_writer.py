@@ -141,7 +141,7 @@ class _LocalAddresses:
                 self.in_use = {address: due for address, due in self.in_use.items() if str(address) != name}
             elif not vip.is_held:
                 self._held.pop(name, None)
-                if vip.health.is_in_use:
+                if vip.health.is_in_use and not vip.health.down_reason:  # only the elected node reports it
                     self.in_use.setdefault(vip.address, current_time() + IN_USE_SECONDS)
             elif name not in self._held:
                 self._held[name] = vip.group

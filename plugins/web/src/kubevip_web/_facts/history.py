@@ -39,6 +39,7 @@ class Failover:
     groups: tuple[str, ...] = ()  # the names of the first few groups
     count: int = 1  # the number of all groups that moved
     outage_ms: tuple[float, ...] = ()
+    is_planned: bool = False  # a move, or the first start
 
     @classmethod
     def of(cls, record: HistoryRow) -> Failover:
@@ -50,6 +51,7 @@ class Failover:
             groups=record.groups[:MAX_GROUP_NAMES],
             count=len(record.groups),
             outage_ms=record.outage_ms,
+            is_planned=record.kind == "move",
         )
 
     @property
@@ -142,10 +144,10 @@ class History:
 
 
 def count_failovers(failovers: tuple[Failover, ...], now: float, *, periods: int, seconds: float) -> list[int]:
-    """Count the failovers in each of `periods` intervals of `seconds`. The last interval ends at `now`."""
+    """Count the failovers in each of `periods` intervals of `seconds` up to `now`, without planned moves."""
     counts = [0] * periods
     for it in failovers:
         periods_ago = int((now - it.at) / seconds)
-        if 0 <= periods_ago < periods:
+        if 0 <= periods_ago < periods and not it.is_planned:
             counts[-1 - periods_ago] += 1
     return counts

@@ -131,6 +131,7 @@ def decode_report(data: bytes) -> Report:
                 groups=tuple(map(str, items(it, "groups"))),
                 count=int(number(it, "count") or 1),
                 outage_ms=_numbers(it, "outage_ms"),
+                is_planned=it.get("is_planned") is True,
             )
             for it in _each(others, "takeover")
         ),

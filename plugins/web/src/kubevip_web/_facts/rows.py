@@ -72,7 +72,7 @@ def address(vip: VipRow, holding: Holding | None, node: str) -> Address:
         why=vip.why if vip.is_held else "",
         outage_ms=outage.parts,
         outage_total_ms=outage.milliseconds,
-        trouble=vip.health.reason,
+        trouble=vip.health.down_reason or vip.health.reason,
     )
 
 

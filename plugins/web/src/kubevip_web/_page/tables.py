@@ -40,7 +40,8 @@ def addresses(rows: Sequence[Address], now: float, pages: Mapping[str, str]) -> 
 
 def _holder(address: Address, pages: Mapping[str, str]) -> Markup:
     if not address.holder:
-        return badge("not this node", "quiet") if address.is_shared else badge("nobody", "bad")
+        nobody = join(badge("nobody", "bad"), _trouble(address.trouble))
+        return badge("not this node", "quiet") if address.is_shared else nobody
     here = badge("this node", "here") if address.is_here else None
     others = _small_print("and every other fit node") if address.is_shared else None
     return join(node(address.holder, pages), here, others, _trouble(address.trouble))

@@ -49,6 +49,7 @@ class Roster:
         self.introductions = Introductions(process, initial.voters, initial.own)
         self.cluster = ClusterView()
         self.removed_by: str | None = None  # the peer that has reported this member's removal
+        self.has_bootstrapped = False  # whether this process has initialized the log
         self._is_founder = any(it.name == process.name and it.disk_id == process.disk_id for it in log.agreed.members)
         self._is_named = False  # a peer's log lists this member as a voter, with its current disk
         self._newer: Introduction | None = None  # names newer members than the log of this member does
@@ -247,6 +248,7 @@ class Roster:
     def bootstrap(self, founders: tuple[MemberRecord, ...]) -> None:
         """Initialize the log with `founders` as the members. This member is one of them."""
         self._log.bootstrap(founders)
+        self.has_bootstrapped = True
         self._is_founder = True
 
     def adopt_seeds(self, members: tuple[MemberRecord, ...]) -> bool:
