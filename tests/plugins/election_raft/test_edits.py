@@ -151,7 +151,7 @@ def test_other_addresses_stay_up_while_one_changes_its_group():
     rollout.watch(0.2)
     assert rollout.find_holder(many[-1]) is holder  # it has not learnt of the change
     rollout.edit(holder, {"services": many[:-1]})
-    rollout.watch(0.05)
+    rollout.watch(0.01)
     assert rollout.find_holder(many[-1]) is with_endpoint
     assert holder.node.state.holdings["services"].tenure == tenure
 
@@ -178,7 +178,7 @@ def keep_lost_addresses_up(addresses, claimed, next_round, update=OwnAddresses.u
 @pytest.mark.parametrize(
     "broken",
     [
-        (Coverage, "cover", lambda *_, **__: ()),
+        (Coverage, "cover", lambda *_, **__: {}),
         (Holder, "_apply_withheld", ignore_withheld),
         (OwnAddresses, "update_requested", use_new_addresses_at_once),
         (OwnAddresses, "update_requested", keep_lost_addresses_up),

@@ -232,7 +232,9 @@ class Candidates:
         if not candidacy.shares_lease:
             self._renewed_by_report[group] = candidate
         try:
-            self._report_now((candidate,))
+            # Otherwise the report follows when the node knows the addresses, which may have a holder in another group.
+            if not candidacy.addresses.value or group in self._state.addresses.by_group:
+                self._report_now((candidate,))
             yield
         finally:
             if self.by_group.get(group) is candidate:

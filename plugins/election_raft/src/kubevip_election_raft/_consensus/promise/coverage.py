@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Set
 
 from attrs import frozen
 
-from kubevip_election_raft._consensus.values.addresses import NO_ADDRESSES, AddressMap, Line, write_sorted_lines
+from kubevip_election_raft._consensus.values.addresses import NO_ADDRESSES, AddressMap
 from kubevip_election_raft._consensus.values.entries import Process
 from kubevip_election_raft._consensus.values.messages import PromiseRequest
 
@@ -53,7 +53,7 @@ class Coverage:
         """Forget the addresses of all members but `names`."""
         self.listings = {name: listing for name, listing in self.listings.items() if name in names}
 
-    def cover(self, groups: Iterable[str], listing: Listing, is_taken: Callable[[str], bool]) -> tuple[Line, ...]:
+    def cover(self, groups: Iterable[str], listing: Listing, is_taken: Callable[[str], bool]) -> dict[str, set[str]]:
         """Let the promises for `groups` cover exactly the requested addresses that are free. Return the withheld ones.
 
         :param is_taken: returns whether a group is promised to another process.
@@ -69,7 +69,11 @@ class Coverage:
                 requested -= omitted[group]
             if self.by_group.get(group) != requested:
                 withheld[group] = self._cover_group(group, requested, is_taken)
-        return write_sorted_lines(withheld)
+        return withheld
+
+    def find_groups(self, addresses: Iterable[str]) -> set[str]:
+        """Return the groups whose promises cover these addresses."""
+        return {self._group_of[address] for address in addresses}
 
     def _cover_group(self, group: str, requested: Set[str], is_taken: Callable[[str], bool]) -> set[str]:
         covered = self.by_group.setdefault(group, set())

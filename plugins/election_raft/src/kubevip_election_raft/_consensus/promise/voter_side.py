@@ -32,7 +32,7 @@ from itertools import groupby
 from attrs import define, evolve, field, frozen
 
 from kubevip_election_raft._consensus.promise.coverage import Coverage, Listing
-from kubevip_election_raft._consensus.values.addresses import NO_ADDRESSES, Line
+from kubevip_election_raft._consensus.values.addresses import NO_ADDRESSES, Line, write_sorted_lines
 from kubevip_election_raft._consensus.values.continuation import Promised
 from kubevip_election_raft._consensus.values.entries import Grant, Member, Placement, Process
 from kubevip_election_raft._consensus.values.messages import Claim, PromiseRequest, PromiseResponse, Refusal
@@ -79,7 +79,7 @@ class _Granted:
 
 @frozen(kw_only=True)
 class _Deferred:
-    """A partly refused request, with the earliest times at which a group may be free and a response may be sent."""
+    """A request that was not fully promised, with the earliest times to evaluate it again and to respond."""
 
     process: Process
     request: PromiseRequest
@@ -177,6 +177,7 @@ class Promises:
         if position < self._newest.get(process.member, (0, 0)) or self.is_dead(process):
             return None
         self._newest[process.member] = position
+        before = self.coverage.listings.get(process.name)
         listing = self.coverage.read_listing(process, request)
         if self._renew(listing, request, now):
             return self._answer_to(process, request)
@@ -186,6 +187,10 @@ class Promises:
         withheld = self._cover_addresses(listing, request, refused, now)
         self._waiting.pop(process.name, None)
         waits = {*refused.values()} - {0.0}  # 0 means an outdated grant, for which waiting does not help
+        for addresses in withheld.values():
+            waits |= {self._given[group].until - now for group in self.coverage.find_groups(addresses)}
+        if listing is not before:  # the process may have released an address for which another process waits
+            self._waiting = {name: evolve(other, free_at=other.answer_at) for name, other in self._waiting.items()}
         if waits:
             many = len(refused) if len(refused) > FEW_RECORDS else 0
             answer_at = now + many * ANSWER_SECONDS_PER_CLAIM
@@ -196,7 +201,7 @@ class Promises:
         if len(refused) == len(request.claims) > FEW_RECORDS:
             return None
         refusals = [Refusal(group=group, wait_seconds=seconds) for group, seconds in refused.items()]
-        return self._answer_to(process, request, tuple(refusals), withheld)
+        return self._answer_to(process, request, tuple(refusals), write_sorted_lines(withheld))
 
     def _renew(self, listing: Listing, request: PromiseRequest, now: float) -> bool:
         """Extend the promises if the request is unchanged and all of it is promised. Return whether that was so."""
@@ -231,13 +236,13 @@ class Promises:
 
     def _cover_addresses(
         self, listing: Listing, request: PromiseRequest, refused: Container[str], now: float
-    ) -> tuple[Line, ...]:
+    ) -> dict[str, set[str]]:
         """Let the promises that were just given cover their addresses. Return the addresses that are withheld."""
         promised = [claim.group for claim in request.claims if claim.group not in refused]
         withheld = self.coverage.cover(
             promised, listing, is_taken=lambda group: self.holder(group, now) not in (None, listing.process)
         )
-        if withheld:  # evaluate the next request too, because the addresses may be free by then
+        if any(withheld.values()):  # evaluate the next request too, because the addresses may be free by then
             self._granted[listing.process.name].claims = None
         return withheld
 
