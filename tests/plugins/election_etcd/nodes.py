@@ -23,6 +23,8 @@ class Node:
     def __init__(self, name: str, election: EtcdElection) -> None:
         self.name, self.election, self.fitness = name, election, Latest(100)
         self.now: dict[str, Leadership] = {}
+        self.addresses = Latest(())
+        self.permitted = frozenset()
         self.terms: list[int] = []
         self._scopes: dict[str, CancelScope] = {}
 
@@ -47,6 +49,8 @@ class Node:
                     grace_seconds=1.0,
                     withdrawn=checkpoint,  # nothing is up that would have to be withdrawn
                     shares_lease=True,
+                    addresses=self.addresses,
+                    permit_addresses=lambda addresses: setattr(self, "permitted", addresses),
                 )
             )
         self.now[group] = Following()

@@ -31,6 +31,7 @@ from kubevip_election_etcd._driver.lease import LeaseRenewer
 from kubevip_election_etcd._driver.link import Link
 from kubevip_election_etcd._driver.reporter import Reporter
 from kubevip_election_etcd._driver.writer import Writer
+from kubevip_election_etcd._election.addresses import Rival
 from kubevip_election_etcd._election.keys import lease_of
 from kubevip_election_etcd._election.participant import REQUEUE_SECONDS
 from kubevip_election_etcd._election.table import GroupTable
@@ -45,6 +46,9 @@ TOKEN_SECONDS = 60.0
 
 #: The timeout for revoking the lease at shutdown, when no group depends on the lease any more.
 REVOKE_SECONDS = 1.0
+
+#: How long changes of a group's addresses are gathered, before their keys are written.
+GATHER_SECONDS = 0.01
 
 #: The last term that this process reported for each group, by state directory, node and prefix. A reopened election
 #: must not reuse a term, even if etcd has lost its data.
@@ -150,12 +154,15 @@ class EtcdElection:
             participant.let_go()
             self._groups.review_groups((group,))
 
+        # Many addresses come one by one, and a review handles all of them.
+        stop_following = candidacy.addresses.follow(lambda _: self._groups.review_at(clock.now() + GATHER_SECONDS))
         try:
             async with create_task_group() as tg:
                 tg.start_soon(follow_fitness)
                 self._groups.review_groups((group,))
                 await reporter.run_handovers(let_go)
         finally:
+            stop_following()
             del self._groups.reporters[group]
             participant.withdraw()
             with move_on_after(candidacy.grace_seconds, shield=True):
@@ -204,6 +211,9 @@ class EtcdElection:
             described["groups_without_spare"] = [
                 it for it in self._groups.reporters if not self._table[it].queue.has_spare
             ]
+        warning = _describe_rivals(self._table.addresses.rivals)
+        if warning:
+            described["warnings"] = [warning]
         if self._groups.reporters and (left <= 0 or not self._follower.has_begun):
             described["waiting"] = f"waiting for etcd: {self._link.problem}"
         return described
@@ -276,6 +286,21 @@ class EtcdElection:
         if not self._link.is_up and self._renewer.id and self._follower.is_current:
             self._link.mark_working()
             self.cleanup.set(self._renewer.id, self._connection)
+
+
+def _describe_rivals(rivals: Mapping[str, Mapping[str, Rival]]) -> str:
+    """Report the addresses that this node waits for, because another node holds them in another group."""
+    if not rivals:
+        return ""
+    group = min(rivals)
+    address = min(rivals[group])
+    rival = rivals[group][address]
+    count = sum(map(len, rivals.values()))
+    more = f" (and {count - 1} more)" if count > 1 else ""
+    return (
+        f"the nodes have an address in different groups{more}: {address} is in {group} on this node, and in "
+        f"{rival.group} on {rival.node}, which serves it. Give all nodes the same configuration"
+    )
 
 
 def _first(group: BaseExceptionGroup[EtcdError]) -> EtcdError:

@@ -71,7 +71,8 @@ class Follower:
             group = self._table.change(change)
             if group is not None:
                 groups[group] = None
-        self._groups.review_groups(groups)
+        # Any change may free an address for which a group waits.
+        self._groups.review_groups(groups | dict.fromkeys(self._table.addresses.rivals))
 
     def _apply_listing(self, listing: Listing) -> None:
         has_lost_data = self._cluster not in (0, listing.cluster) or listing.revision < self._revision

@@ -87,6 +87,9 @@ class Groups:
         reporter = self.reporters.get(group)
         if reporter is not None:
             is_waiting = clock.now() < self.store_quiet_until
+            addresses = self._table.addresses
+            rival = next(iter(addresses.rivals.get(group, {}).values()), None)
+            reporter.permit(addresses.list_permitted(group), rival.node if rival is not None else None)
             reporter.report_leadership(self._renewer.lease, is_waiting_for_store=is_waiting)
 
     def _execute_next_step(self, group: str) -> None:
@@ -110,6 +113,14 @@ class Groups:
                 if reporter is not None:
                     reporter.hand_over(why)
         self._sync_move_request(group, lease)
+        self._sync_addresses(group)
+
+    def _sync_addresses(self, group: str) -> None:
+        """Write a key for each address of `group`, delete the others, and decide which addresses this node may use."""
+        reporter = self.reporters.get(group)
+        addresses = reporter.addresses if reporter is not None else ()
+        for write in self._table.addresses.decide(group, addresses, is_holder=bool(self._table[group].created)):
+            self._writer.ask(write)
 
     def _sync_move_request(self, group: str, lease: int) -> None:
         """Write the key that requests a move of `group`, or delete this node's request once the move is over."""

@@ -11,7 +11,7 @@ withdrawn the addresses.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, MutableMapping
+from collections.abc import Callable, Collection, MutableMapping
 
 from anyio import current_time, sleep
 
@@ -39,6 +39,20 @@ class Reporter:
         self._cause = Cause(why="")  # why this node last became the holder
         self._leader: str | None = None  # the other node that was last reported as the holder
         self._previous_holder: Candidate | None = None  # the group's last holder, if that was another node
+        self._permitted: frozenset[str] | None = None
+        self._rival: str | None = None
+
+    @property
+    def addresses(self) -> Collection[str]:
+        """The group's addresses on this node."""
+        return self._candidacy.addresses.value
+
+    def permit(self, addresses: frozenset[str], rival: str | None) -> None:
+        """Let the core assign these addresses. `rival` is a node that holds other addresses of the group."""
+        self._rival = rival
+        if addresses != self._permitted:
+            self._permitted = addresses
+            self._candidacy.permit_addresses(addresses)
 
     def report_leadership(self, lease: Lease, *, is_waiting_for_store: bool = False) -> None:
         """Report the group's leadership, if it has changed.
@@ -53,7 +67,9 @@ class Reporter:
             self._follow(None)
         created = self._participant.created
         first = self._participant.queue.first
-        may_hold = self._lease is not None or not is_waiting_for_store
+        # A group does not start without any of its addresses, or its hooks would run beside those of their holder.
+        lacks_addresses = self._permitted == frozenset() and bool(self.addresses)
+        may_hold = self._lease is not None or not (is_waiting_for_store or lacks_addresses)
         if created and lease.remaining_seconds > 0 and may_hold:
             if self._lease is None:
                 self._become_holder(lease, created)
@@ -68,6 +84,7 @@ class Reporter:
         leader = first.node if first is not None and first != self._participant.mine else None
         if leader is not None:
             self._previous_holder = first
+        leader = leader or self._rival
         if self._lease is not None or leader != self._leader:
             self._follow(leader)
 

@@ -6,11 +6,14 @@ value is the node name, followed by a space and the node's fitness (a health sco
 
 PREFIX/GROUP:move names the target node of a requested move.
 
+PREFIX/:address:ADDRESS:GROUP:LEASE says that a node has an address in that group. It has no value.
+
 PREFIX/:drained lists the backends that `kubevip backend` has drained.
 """
 
 from __future__ import annotations
 
+import re
 from urllib.parse import quote, unquote
 
 from attrs import frozen
@@ -23,6 +26,9 @@ DRAINED_SUFFIX = b" 00"
 
 _MOVE = ":move"
 
+#: Matches the key of an address after the prefix. The key has no slash, so earlier releases take it for no candidate.
+_ADDRESS = re.compile(r":address:([^:/]+):([^:/]+):([0-9a-f]{1,16})")
+
 #: Node names are truncated to this length, because another program may write a value of any length.
 _MAX_NAME_LENGTH = 80
 
@@ -33,6 +39,15 @@ class Subject:
 
     group: str
     is_move: bool
+
+
+@frozen(kw_only=True)
+class AddressSubject:
+    """What the key of an address represents: the node that owns `lease` has `address` in `group`."""
+
+    address: str
+    group: str
+    lease: int
 
 
 @frozen(kw_only=True)
@@ -63,11 +78,19 @@ class Keys:
         """Return the key that names the target node of a group's move."""
         return f"{self.election(group)}{_MOVE}".encode()
 
-    def subject_of(self, key: bytes) -> Subject | None:
+    def address(self, subject: AddressSubject) -> bytes:
+        """Return the key of an address."""
+        address = quote(subject.address, safe="")
+        return f"{self.prefix}/:address:{address}:{quote(subject.group, safe='')}:{subject.lease:x}".encode()
+
+    def subject_of(self, key: bytes) -> Subject | AddressSubject | None:
         """Return what a key represents, or None if the key is not part of an election."""
         name, slash, candidate = key.decode(errors="replace").removeprefix(f"{self.prefix}/").partition("/")
         if slash:
             return Subject(group=unquote(name), is_move=False) if candidate else None
+        found = _ADDRESS.fullmatch(name)
+        if found is not None:
+            return AddressSubject(address=unquote(found[1]), group=unquote(found[2]), lease=int(found[3], 16))
         return Subject(group=unquote(name.removesuffix(_MOVE)), is_move=True) if name.endswith(_MOVE) else None
 
 

@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from kubevip_election_etcd._client.values import Change, Deleted, KeyValue
-from kubevip_election_etcd._election.keys import Keys
+from kubevip_election_etcd._election.addresses import AddressKeys
+from kubevip_election_etcd._election.keys import AddressSubject, Keys
 from kubevip_election_etcd._election.participant import Participant
 from kubevip_election_etcd._election.queue import Candidate
 
@@ -24,6 +25,7 @@ class GroupTable:
         self.lease = 0
         self.keys = keys
         self.move_keys: dict[str, KeyValue] = {}
+        self.addresses = AddressKeys(keys, self._find_first)
         self._node = node
         self._participants: dict[str, Participant] = {}
 
@@ -38,9 +40,14 @@ class GroupTable:
             found.key = self.keys.candidate(group, self.lease)
         return found
 
+    def _find_first(self, group: str) -> Candidate | None:
+        participant = self._participants.get(group)
+        return participant.queue.first if participant is not None else None
+
     def set_lease(self, lease: int) -> None:
         """Switch this node's candidate keys to a new lease."""
         self.lease = lease
+        self.addresses.set_lease(lease)
         for group, participant in self._participants.items():
             participant.key = self.keys.candidate(group, lease)
 
@@ -50,6 +57,7 @@ class GroupTable:
             participant.queue.by_key.clear()
             participant.move_to = ""
         self.move_keys.clear()
+        self.addresses.clear()
         for key in found:
             self.change(key)
 
@@ -58,6 +66,9 @@ class GroupTable:
         subject = self.keys.subject_of(change.key)
         if subject is None:
             return None
+        if isinstance(subject, AddressSubject):
+            self.addresses.change(subject, change)
+            return subject.group if subject.lease == self.lease else None
         participant = self[subject.group]
         match change:
             case KeyValue() if subject.is_move:
