@@ -13,6 +13,7 @@ import attrs
 import pytest
 from anyio import create_task_group, current_time, fail_after, move_on_after, sleep
 from anyio.to_thread import run_sync
+from attrs import evolve
 from tests.event_loops import on_asyncio
 from tests.waiting import until
 
@@ -124,6 +125,19 @@ async def test_second_try_waits_until_the_neighbour_lets_go(wire, shell, tmp_pat
                 assert told[:2] == [True, False]
                 assert str(vip.address) in await run_sync(shell, "ip address show dev e0")
             tg.cancel_scope.cancel()
+
+
+@BOTH
+async def test_node_probes_again_when_the_group_has_changed(wire, tmp_path, vip):
+    """The neighbour stands for a node without the edit, which holds the address under the old name."""
+    async with ADDRESS.open(SHORT, make_host(tmp_path)) as announcer, create_task_group() as tg:
+        await claim(announcer, vip)
+        tg.start_soon(squat, wire, vip)
+        renamed = evolve(vip, group="www")
+        with pytest.raises(AnnounceError, match="in use on the network"):
+            async with announcer.prepare(renamed), announcer.announce(renamed, make_tenure(group="www"), tell):
+                pass
+        tg.cancel_scope.cancel()
 
 
 @BOTH

@@ -9,6 +9,7 @@ reads the marks: a few bytes that kubevip appends to its announcements to identi
 | this node, or another member of its election | none |
 | possibly a member: known from before this process started, or the mark names only the group | two quick probes |
 | another cluster, after a member did | two quick probes |
+| a member, before an edit moved the address to another group | two quick probes |
 | nobody, or never a member | all configured probes |
 
 Some elections cannot rule out a second holder, and set `Tenure.needs_probes` (a tenure is one period as the holder).
@@ -80,6 +81,7 @@ class ConflictProbe:
         self._marks = Marks(host)
         self._known = KnownAddresses(host.state_dir, recorded)
         self._certain: set[IPAddress] = set()  # last announced by a member; empty at startup
+        self._last_group: dict[IPAddress, str] = {}  # the group in which each address was followed last
         self._segments = Segments(
             tasks, lambda device: Segment(device, _RATE_HZ, self._on_claim, host.keep_open, with_marked=True)
         )
@@ -111,6 +113,10 @@ class ConflictProbe:
     @contextmanager
     def following(self, vip: VirtualIP, device: Device) -> Generator[None]:
         """Listen for other members' announcements of the address while the body runs."""
+        if self._last_group.get(vip.address, vip.group) != vip.group:
+            # A node without this edit may still hold the address, and the election of the new group may not know.
+            self._certain.discard(vip.address)
+        self._last_group[vip.address] = vip.group
         groups = self._followed.setdefault(vip.address, Counter())
         groups[vip.group] += 1
         if not device.unfit_for_arp:
