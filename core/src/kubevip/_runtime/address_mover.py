@@ -170,6 +170,10 @@ class AddressMover:
                 group, [ready for ready in self._ready.get(group, ()) if ready.text not in before]
             )
 
+    def has_permits(self, group: str) -> bool:
+        """Return whether the election of `group` permits its addresses one by one."""
+        return group in self._permitted
+
     def is_permitted(self, group: str, address: str) -> bool:
         """Return whether this node may assign an address while it leads `group`."""
         return group not in self._permitted or address in self._permitted[group]

@@ -174,11 +174,11 @@ def find_renamed(wanted: Mapping[Key, Unit], running: Mapping[Key, Unit]) -> dic
     return {gone[endpoint]: new[endpoint] for endpoint in gone.keys() & new.keys()}
 
 
-def find_regrouped(wanted: Mapping[Key, Unit], running: Mapping[Key, Unit]) -> set[str]:
-    """Return the groups that lose a running address to another group."""
-    new_groups = {unit.vip.address: unit.vip.group for unit in wanted.values() if isinstance(unit, VipUnit)}
+def find_regrouped(wanted: Mapping[Key, Unit], running: Mapping[Key, Unit]) -> list[tuple[VirtualIP, VirtualIP]]:
+    """Return each running virtual IP whose address is wanted in another group, with the wanted virtual IP."""
+    by_address = {unit.vip.address: unit.vip for unit in wanted.values() if isinstance(unit, VipUnit)}
     vips = [unit.vip for unit in running.values() if isinstance(unit, VipUnit)]
-    return {vip.group for vip in vips if new_groups.get(vip.address, vip.group) != vip.group}
+    return [(vip, by_address[vip.address]) for vip in vips if by_address.get(vip.address, vip).group != vip.group]
 
 
 def type_of(key: Key) -> str:

@@ -34,6 +34,7 @@ if TYPE_CHECKING:
 
     from kubevip._config.resolved import Resolved
     from kubevip._contract.calls.host import Host
+    from kubevip._contract.desired import VirtualIP
     from kubevip._runtime.context import Context
     from kubevip._runtime.plan import Key, Unit
     from kubevip._runtime.service import ServiceTask
@@ -82,7 +83,7 @@ class Reconciler:
         self._shared = SharedState(host, context, inside)
         self._released = released
         self._running: dict[Key, UnitTask[Any]] = {}
-        self._emptied: set[Key] = set()  # the groups that are no longer wanted, but stay for REGROUP_SECONDS
+        self._emptied: list[Key] = []  # the groups that are no longer wanted, but stay for REGROUP_SECONDS
         self._draining: dict[UnitTask[Any], Key] = {}  # tasks that were stopped, and have not ended yet
 
     async def run(self, wanted: Latest[Resolved | None]) -> None:
@@ -141,13 +142,16 @@ class Reconciler:
             after = item_of(wanted[renamed.get(key, key)])
             if before is not None and after is not None:
                 self.interruptions.note_restart(before, after)
-        held = {("group", group) for group in find_regrouped(wanted, running) if self._leads(group)}
-        self._emptied = {key for key in todo.stop if key in held}
+        regrouped = find_regrouped(wanted, running)
+        self._warn_of_split_brain(regrouped)
+        held = {("group", before.group) for before, _ in regrouped if self._leads(before.group)}
         for key in todo.stop:
-            if key in self._emptied:
-                continue
-            task = await self._stop(key)
-            task.forget()
+            if key in held:
+                self._running[key].retire()
+                self._emptied.append(key)
+            else:
+                task = await self._stop(key)
+                task.forget()
         for key in todo.restart:
             await self._stop(key)
         await self._start_all(tg, {key: wanted[key] for key in (*todo.restart, *todo.start)})
@@ -155,6 +159,16 @@ class Reconciler:
             self._running[key].update(wanted[key])
         for key in todo.replace:
             await self._replace(tg, key, wanted[key])
+
+    def _warn_of_split_brain(self, regrouped: Iterable[tuple[VirtualIP, VirtualIP]]) -> None:
+        """Warn of an address that changes its group, unless one election keeps both groups from sharing it."""
+        for before, after in regrouped:
+            task = self._running.get(("group", before.group))
+            election = task.unit.group.election if task is not None else None
+            is_same_election = election == self._shared.units.election_of(after.group)
+            if not (is_same_election and self._shared.mover.has_permits(before.group)):
+                self.interruptions.note_risk(after, f"the edit moves {after.address} to another group")
+                return  # one warning is enough for an edit
 
     async def _stop_emptied(self) -> None:
         while self._emptied:

@@ -119,7 +119,7 @@ class UnitTask(ABC, Generic[UnitT]):
         raise AssertionError(f"{unit} is never updated in place")
 
     def retire(self) -> None:
-        """Prepare for a replacement: a new task with the same name starts before this task stops."""
+        """Prepare for a replacement: a new task starts the same work before this task stops."""
 
     async def wait_until_serving(self) -> None:
         """Return when this task does the work of the task that it replaces, or has failed."""
@@ -205,6 +205,9 @@ class _Candidacy(UnitTask[GroupUnit]):
         group = unit.group
         fitness = self._shared.group_states[group.name].fitness
         fitness.set_choice(is_drained=group.is_drained, is_second=group.is_second_choice, is_last=group.is_last_choice)
+
+    def retire(self) -> None:
+        self._task.retire()
 
     def cancel(self) -> None:
         del self._shared.candidacies[self.unit.group.name]

@@ -62,6 +62,10 @@ class Campaign:
         self._tenures: Slot[Tenure] = Slot()
         self._stop_timer: Callable[[], None] | None = None
         self._tasks: TaskGroup | None = None  # while this node is a candidate
+        self._is_retired = False
+        self._take_part: object = None  # of the election in which this node was a candidate last
+        self._needs_probes = False  # until all addresses have been up in that election
+        self._has_all_up: Callable[[], bool] = lambda: False
         self._address_tasks = Counter[str]()  # by address; two tasks have it while a virtual IP is replaced
         self._addresses: Latest[Collection[str]] = Latest(self._address_tasks.keys())
         self.leadership: Latest[Leadership] = Latest(Following())
@@ -111,10 +115,16 @@ class Campaign:
         """
         scope = CancelScope(shield=True)
         is_running = True
+        if self._take_part not in (None, take_part):
+            # An edit may have chosen another election, and nodes without the edit still elect a holder in the old one.
+            self._needs_probes = True
+        self._take_part = take_part
 
         def report(now: Leadership) -> None:
             """Take a report from the election. `now` is the current leadership, `Leading` or `Following`."""
-            if is_running and (isinstance(now, Following) or accept()):  # a late report starts nothing
+            if not is_running or self._is_retired:  # a late report starts nothing
+                return
+            if isinstance(now, Following) or accept():
                 self._report(now)
 
         candidacy = Candidacy(
@@ -130,6 +140,7 @@ class Campaign:
             **further,
         )
 
+        self._has_all_up = candidacy.has_all_up
         self.mover.permit(self._group, None)  # the previous election may have limited the addresses
 
         async def campaign() -> None:
@@ -152,6 +163,12 @@ class Campaign:
                 await self._wait_until_silent()
                 self.leadership.set(Following())
                 scope.cancel()  # no address answers any more, so the election may release the lease
+
+    def retire(self) -> None:
+        """End the tenure for good, but stay a candidate, so that the election gives the group to no other node yet."""
+        self._is_retired = True
+        self._end()
+        self.leadership.set(Following())
 
     async def while_leading(self, guarded: Callable[[Tenure], Awaitable[None]]) -> None:
         """Run `guarded(tenure)` in each tenure; cancel it when the tenure ends.
@@ -186,7 +203,7 @@ class Campaign:
                 now.valid_until,
                 now.cause,
                 lease=now.lease,
-                needs_probes=now.needs_probes,
+                needs_probes=now.needs_probes or self._needs_probes,
                 vacant_until=now.vacant_until,
             )
             begun._set_rank(now.rank, now.is_draining)
@@ -198,6 +215,8 @@ class Campaign:
         """End the tenure, so that a late renewal starts a new tenure. Guarded work should stop by `valid_until`."""
         held = self.tenure.value
         if held is not None:
+            if self._needs_probes and self._has_all_up():
+                self._needs_probes = False
             # Do this first, so that the kernel learns the new expiry time before thousands of tasks are woken.
             held._move(min(held.valid_until, valid_until))
             self._put(None)

@@ -179,10 +179,22 @@ class GroupTask:
                     tg.cancel_scope.cancel()
         finally:
             self._subscriptions.close()
-            self._report_changes()
+            self._remove_from_status()
+
+    def retire(self) -> None:
+        """Report the end of the group now, and keep only its lease until `run` is cancelled.
+
+        Hooks then see this group end before the group that takes its addresses begins.
+        """
+        self.is_stopping = True
+        self._state.campaign.retire()
+        self._remove_from_status()
+
+    def _remove_from_status(self) -> None:
+        self._report_changes()
+        if self._store.groups.pop(self._group.name, None) is not None:
             self._holders.end_candidacy(self._group.name)
             self._observers.report_move(CandidacyEnded(self._group.name))
-            self._store.groups.pop(self._group.name, None)
             self._store.touch()
 
     async def _wait_until_ready(self) -> None:
@@ -292,6 +304,8 @@ class GroupTask:
                 return
 
     def _report_fitness(self, fitness: int) -> None:
+        if self.is_stopping:
+            return
         reason = self._state.fitness.reason
         is_drained = self._state.fitness.is_drained.value
         self._observers.notify(

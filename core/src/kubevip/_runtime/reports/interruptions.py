@@ -50,6 +50,15 @@ class Interruptions(list[str]):
             self.append(f"{item.places.root}: the edit of {', '.join(dict.fromkeys(keys))} interrupts: {effect}")
             logger.warning("%s", self[-1])
 
+    def note_risk(self, item: Item, cause: str) -> None:
+        """Record that nodes with and without the edit may each elect a holder for the same address."""
+        if item.places.root.line:
+            self.append(
+                f"{item.places.root}: {cause}. Until all nodes have the edit, only the probes for address conflicts "
+                "prevent split brain. With BGP or `probes: 0`, stop the nodes that do not have the edit yet"
+            )
+            logger.warning("%s", self[-1])
+
     def note_restart(self, old: Item, new: Item) -> None:
         """Record that an edit restarts `old` as `new`."""
         if isinstance(old, ResolvedInstance) and isinstance(new, ResolvedInstance):
@@ -59,6 +68,10 @@ class Interruptions(list[str]):
         effect = _EFFECTS.get(new.kind if isinstance(new, ResolvedInstance) else type(new))
         if effect:
             self.note(new, keys, effect)
+        if isinstance(new, Group) and "election" in keys:
+            self.note_risk(new, f"the edit gives the group {new.name} another election")
+        elif isinstance(new, ResolvedInstance) and new.kind is Kind.ELECTION:
+            self.note_risk(new, "the edit may separate this node's election from that of the other nodes")
 
 
 def _changed_keys(old: Any, new: Any) -> list[str]:  # Any: two values of the same attrs class
