@@ -5,7 +5,7 @@ through real files and a real lock. Only four things are replaced: worker thread
 a machine looks for a member, and the connection to the API server, which is a `FakeCluster`.
 """
 
-import asyncio  # noqa: TID251 -- a crash cancels a task through every shield of anyio
+import asyncio  # noqa: TID251 -- the simulation runs the event loop turn by turn
 import os
 from contextlib import asynccontextmanager, contextmanager
 from contextvars import ContextVar
@@ -48,9 +48,11 @@ class PodLoop(asyncio.SelectorEventLoop):
         self.run_forever()
 
     def finish(self):
-        """Let the tasks of killed Pods end, and close the loop."""
+        """End all tasks, including those that a shield protects until a deadline, and close the loop."""
         with self.replacing_io():
-            while asyncio.all_tasks(self):
+            while tasks := asyncio.all_tasks(self):
+                for task in tasks:
+                    task.cancel()
                 self.take_turn()
         self.close()
 
