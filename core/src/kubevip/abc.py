@@ -208,6 +208,13 @@ class SupportsOutages(Protocol):
         """
         ...
 
+    def has_answered(self, vip: VirtualIP, since: float) -> bool | None:
+        """Return whether another node has answered for `vip` after the time `since`; None if you cannot find out.
+
+        The core records a failover to another node only when this method no longer returns False for every address.
+        """
+        ...
+
 
 @runtime_checkable
 class SupportsOptions(Protocol):

@@ -28,7 +28,7 @@ async def log_of_n2(caplog, groups=("web",)):
     """Yield the log of n2, which follows n1, and its events."""
     caplog.set_level(logging.INFO, "kubevip.failover")
     events = []
-    log = FailoverLog("n2", lambda name, message, **fields: events.append((name, fields)))
+    log = FailoverLog("n2", lambda name, message, **fields: events.append((name, fields)), lambda group, since: True)
     async with create_task_group() as tg:
         tg.start_soon(log.run)
         for group in groups:

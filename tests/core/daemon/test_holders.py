@@ -28,10 +28,14 @@ class Watching(FakeAnnouncer):
         super().__init__(Recorder())
         self.health = Latest(Health())
         self.missed_at = None
+        self.answered_at = 0.0
 
     @asynccontextmanager
     async def prepare(self, vip):
         yield self.health
+
+    def has_answered(self, vip, since):
+        return self.answered_at >= since
 
     def end_outage(self, vip, presumed_start):
         return self.missed_at or presumed_start
@@ -134,9 +138,25 @@ async def test_standby_records_a_failover_only_if_it_answers(tmp_path, seconds_u
         (vip,) = node.status().vips
         assert (vip.holder, vip.health.down_reason, node.moves()) == (None, DOWN.down_reason, [])
         assert node.status().groups[0].fitness == 100
+        node.announcer.answered_at = current_time()
         node.announcer.health.set(Health())
         await sleep(5)
         assert (node.status().vips[0].holder, node.moves()) == ("n3", [("failover", "n3")])
+
+
+async def test_standby_skips_a_holder_that_never_answered(tmp_path):
+    async with standby_of_n2(tmp_path) as node:
+        node.report(Following(leader="n3", cause=silent()))
+        await sleep(1)
+        node.report(Following(leader="n4", cause=Cause(why="n3 is silent", kind="lost")))
+        await sleep(0.5)
+        node.announcer.answered_at = current_time()
+        await sleep(5)
+        node.report(Following(leader="n3", cause=Cause(why="n4 stopped", kind="stopped")))
+        await sleep(0.05)
+    assert [(it.fields["previous"], it.fields["holder"]) for it in node.events if "previous" in it.fields] == [
+        ("n2", "n4")
+    ]
 
 
 async def test_previous_holder_records_its_transfer_as_a_move(tmp_path):
@@ -146,5 +166,6 @@ async def test_previous_holder_records_its_transfer_as_a_move(tmp_path):
         node.report(Following(valid_until=current_time() + 1))
         await sleep(0.1)
         node.report(Following(leader="n3"))
+        node.announcer.answered_at = current_time()
         await sleep(5)
         assert node.moves() == [("failover", "n1"), ("move", "n3")]

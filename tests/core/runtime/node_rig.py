@@ -55,8 +55,8 @@ class Rig:
         self.opening: dict[str, Exception | None] = {}
         self.store = StatusStore(node="n1", instance="test")
         self.observers = Observers()
-        context = Context(store=self.store, observers=self.observers, rng=Random(1))
-        self.reconciler = Reconciler(make_host(state_dir), context, released=lambda: self.record("released"))
+        self.context = Context(store=self.store, observers=self.observers, rng=Random(1))
+        self.reconciler = Reconciler(make_host(state_dir), self.context, released=lambda: self.record("released"))
         self.wanted: Latest[Resolved | None] = Latest(None)
         services = {
             (Kind.ELECTION, "raft"): self.election,
@@ -92,7 +92,7 @@ class Rig:
 
     @asynccontextmanager
     async def running(self, resolved: Resolved) -> AsyncGenerator[None]:
-        async with logging_moves(self.store, self.observers), create_task_group() as tg:
+        async with logging_moves(self.context), create_task_group() as tg:
             tg.start_soon(self.reconciler.run, self.wanted)
             self.wanted.set(resolved)
             await sleep(0.1)

@@ -84,7 +84,7 @@ class Rig:
 
     @asynccontextmanager
     async def running(self, count: int = COUNT) -> AsyncGenerator[None]:
-        logs = logging_moves(self.context.store, self.context.observers)
+        logs = logging_moves(self.context)
         async with logs, self.mover.running(), create_task_group() as tg:
             for number in range(count):
                 tg.start_soon(self.task(number).run)

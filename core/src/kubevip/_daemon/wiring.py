@@ -103,7 +103,7 @@ class Core:
             tg.start_soon(self.store.run)
             tg.start_soon(self._merge_snapshots)
             tg.start_soon(self._given_backends.run)
-            async with logging_moves(self.store, self.observers):
+            async with logging_moves(self.context):
                 await self.reconciler.run(self.sources.wanted)
 
     async def wait_until_applied(self) -> None:

@@ -55,7 +55,7 @@ from kubevip._runtime.leadership.address_health import AddressFacts, Finding, Or
 from kubevip._runtime.leadership.stalls import Wait
 from kubevip._runtime.reports.addresses import AddressReports
 from kubevip._runtime.supervise import causes, describe_error, supervise
-from kubevip.abc import SupportsOptions, SupportsPreparation, SupportsSlowStart
+from kubevip.abc import SupportsOptions, SupportsOutages, SupportsPreparation, SupportsSlowStart
 from kubevip.errors import AddressInUse, AnnounceError
 
 if TYPE_CHECKING:
@@ -222,6 +222,7 @@ class VirtualIPTask:
 
         if remaining:
             await remaining[0].while_filled(with_next)  # never returns
+        self._reports.watchers = [announcer for announcer in opened if supports(announcer, SupportsOutages)]
         self._facts.is_prepared = True
         self._facts.failure = None
         self.prepared.set()
@@ -304,7 +305,7 @@ class VirtualIPTask:
                             if ready.assigned_in is tenure:  # a batch assigned the address before this task ran
                                 entered[:] = ready.assigned_at
                             self._bound.relay()
-                            self._reports.report_announced(tenure, entered, announcers)
+                            self._reports.report_announced(tenure, entered)
                             self.settled.set()
                         await sleep_forever()
         except* AnnounceError:

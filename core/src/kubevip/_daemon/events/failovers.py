@@ -4,8 +4,8 @@ A failover is a change of a group's holder, the node that answers for the group'
 single steps to `FailoverLog.notify`. Each log line is also sent to the observers (plugins that receive events).
 
 Groups that move together share one line. The new holder writes the line when its addresses are up, and adds the length
-of the outage. The other nodes first wait whether the addresses turn out to be down. The new holder logs an unplanned
-failover as a warning; the other nodes log it at INFO.
+of the outage. The other nodes write it when they have seen an address answer, if they can see that. The new holder logs
+an unplanned failover as a warning; the other nodes log it at INFO.
 """
 
 from __future__ import annotations
@@ -27,10 +27,11 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.failover")
 
-#: A failover to this node is over when nothing has moved for QUIET_SECONDS, or after MAX_SECONDS. A failover to another
-#: node is logged after MAX_SECONDS, by when an announcer has noticed if the addresses do not answer.
+#: A failover is over when nothing has moved for QUIET_SECONDS, or after MAX_SECONDS.
 QUIET_SECONDS = 0.15
 MAX_SECONDS = 3.0
+#: The announcement of a new holder may be read this much sooner than the election's report.
+_EARLY_SECONDS = 0.1
 
 _FIRST = Cause(why="first", kind="first")
 
@@ -71,12 +72,17 @@ class _Batch:
 
 
 class FailoverLog:
-    """Tracks the holder of each group, and logs the changes while `run` runs. `notify` sends an event."""
+    """Tracks the holder of each group, and logs the changes while `run` runs. `notify` sends an event.
 
-    def __init__(self, node: str, notify: Callable[..., None]) -> None:
+    :param may_have_answered: as in `Holders`.
+    """
+
+    def __init__(self, node: str, notify: Callable[..., None], may_have_answered: Callable[[str, float], bool]) -> None:
+        self._may_have_answered = may_have_answered
         self._node = node
         self._notify_plugins = notify
         self._holders: dict[str, str] = {}
+        self._unseen: dict[str, str] = {}  # by group: the last elected node, if this node has not seen it answer
         self._losses: dict[str, LeadershipEnded] = {}
         self._batches: dict[Failover, _Batch] = {}
         self._unlogged: dict[str, Failover] = {}  # by group
@@ -87,14 +93,16 @@ class FailoverLog:
         match event:
             case HolderChanged(holder=str(holder)):
                 self.note_holder(event.group, holder, event.cause)
-            case HolderChanged(is_down=True):
-                self._retract(event.group)
+            case HolderChanged():
+                self._settle(event.group)
             case LeadershipEnded():
                 self._losses[event.group] = event
             case AddressAnnounced():
                 self.note_address(event.group, event.outage_ms)
             case CandidacyEnded():
+                self._retract(event.group)
                 self._holders.pop(event.group, None)
+                self._unseen.pop(event.group, None)
                 self._losses.pop(event.group, None)
             case _:
                 pass
@@ -103,7 +111,11 @@ class FailoverLog:
         """Note the holder of `group`."""
         if cause is not None and cause.kind == "unserved":  # the node that was elected before never had the group
             self._retract(group)
+        self._settle(group)
         previous = self._holders.get(group)
+        unseen = self._unseen.pop(group, previous)
+        if holder == self._node and cause is not None and cause.kind == "lost":  # the cause names that node
+            previous = unseen
         self._holders[group] = holder
         loss = self._losses.pop(group, None)
         if previous != self._node or loss is None:
@@ -115,20 +127,17 @@ class FailoverLog:
         cause = cause or (_FIRST if previous is None else loss.cause)
         if cause is not None and cause.kind == "upgraded":
             return
-        if group in self._unlogged:  # the log keeps the order
-            self._write(self._unlogged[group])
 
         # Without its times, the cause is the same for all groups that move together.
         failover = Failover(previous, holder, cause and evolve(cause, silent_since=None, stood_at=None), loss.own_fault)
         if failover not in self._batches:
             now = current_time()
             wall_time = time.time()  # noqa: TID251 -- shown to people, decides nothing
-            self._batches[failover] = _Batch(time=wall_time, began_at=now, due_at=now + MAX_SECONDS, groups={})
+            self._batches[failover] = _Batch(time=wall_time, began_at=now, due_at=now, groups={})
             self._changed.set()
         self._batches[failover].groups[group] = None
         self._unlogged[group] = failover
-        if holder == self._node or failover.is_planned:
-            self._wait_until_quiet(self._batches[failover])
+        self._wait_until_quiet(self._batches[failover])
 
     def note_address(self, group: str, outage_ms: tuple[float, ...]) -> None:
         """Note that an address of `group` is up on this node, after an outage whose phases took these times."""
@@ -147,14 +156,35 @@ class FailoverLog:
                 self._changed = Event()
                 for failover, batch in tuple(self._batches.items()):
                     if batch.due_at <= current_time():
-                        self._write(failover)
+                        self._write_if_answered(failover)
         finally:
             for failover in tuple(self._batches):
-                self._write(failover)
+                if failover.holder == self._node:
+                    self._write(failover)
 
     @staticmethod
     def _wait_until_quiet(batch: _Batch) -> None:
         batch.due_at = min(current_time() + QUIET_SECONDS, batch.began_at + MAX_SECONDS)
+
+    def _has_answered(self, group: str, failover: Failover) -> bool:
+        since = self._batches[failover].began_at - _EARLY_SECONDS
+        return failover.holder == self._node or self._may_have_answered(group, since)
+
+    def _write_if_answered(self, failover: Failover) -> None:
+        """Log a failover if one of its groups has answered; otherwise look again later, at growing intervals."""
+        batch = self._batches[failover]
+        if not batch.groups or any(self._has_answered(group, failover) for group in batch.groups):
+            self._write(failover)
+        else:
+            batch.due_at = current_time() + min((current_time() - batch.began_at) / 2, MAX_SECONDS)
+
+    def _settle(self, group: str) -> None:
+        """Before a group's holder changes again, log its previous failover, or forget it if nothing has answered."""
+        failover = self._unlogged.get(group)
+        if failover is not None and self._has_answered(group, failover):
+            self._write(failover)
+        else:
+            self._retract(group)
 
     def _retract(self, group: str) -> None:
         """Forget a failover to another node that is not logged yet, because no address has come up there."""
@@ -162,6 +192,7 @@ class FailoverLog:
         if failover is not None and failover.holder != self._node and failover.previous is not None:
             del self._unlogged[group], self._batches[failover].groups[group]
             self._holders[group] = failover.previous
+            self._unseen[group] = failover.holder
 
     def _write(self, failover: Failover) -> None:
         """Log a failover, and send its event."""

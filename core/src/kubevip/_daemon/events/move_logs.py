@@ -18,14 +18,15 @@ from kubevip._daemon.events.unheld_groups import UnheldGroupsLog
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator
 
-    from kubevip._runtime.context import Observers
-    from kubevip._runtime.status_store import StatusStore
+    from kubevip._runtime.context import Context
 
 
 @asynccontextmanager
-async def logging_moves(store: StatusStore, observers: Observers) -> AsyncGenerator[None]:
+async def logging_moves(context: Context) -> AsyncGenerator[None]:
     """Log failovers, groups without a holder, and summaries of large moves, while the body runs."""
-    failovers = FailoverLog(store.node, observers.notify)
+    store = context.store
+    observers = context.observers
+    failovers = FailoverLog(store.node, observers.notify, context.holders.may_have_answered)
     unheld_groups = UnheldGroupsLog(store.addresses, store.node, observers.notify)
     summary = Summary()
     observers.move_observers = (failovers, unheld_groups, summary)

@@ -17,10 +17,8 @@ from attrs import evolve
 
 from kubevip._contract.health import Health
 from kubevip._contract.snapshot import Outage, VipStatus
-from kubevip._plugins.abilities import supports
 from kubevip._runtime.leadership.address_health import Origin
 from kubevip._runtime.reports.moves import AddressAnnounced
-from kubevip.abc import SupportsOutages
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -32,7 +30,7 @@ if TYPE_CHECKING:
     from kubevip._runtime.leadership.campaign import Campaign
     from kubevip._runtime.leadership.fitness import Fitness
     from kubevip._runtime.reports.holders import GroupRecord
-    from kubevip.abc import Announcer
+    from kubevip.abc import SupportsOutages
 
 logger = logging.getLogger("kubevip.vip")
 
@@ -49,6 +47,8 @@ class AddressReports:
         """The name of the address in the group's fitness."""
         self.is_retired = False
         """Whether the status and the fitness are left alone, because another task with the same name may own them."""
+        self.watchers: Sequence[SupportsOutages] = ()
+        """The announcers that watch the address on the network."""
         self._vip = vip
         self._campaign = campaign
         self._fitness = fitness
@@ -82,15 +82,19 @@ class AddressReports:
         """Return whether the address was announced in `tenure`, and is still up."""
         return self._is_held and self._last_announced_in is tenure
 
-    def report_announced(self, tenure: Tenure, announced_at: Sequence[float], announcers: Sequence[Announcer]) -> None:
+    def has_answered(self, since: float) -> bool | None:
+        """Return whether another node has answered for the address after `since`; None if no announcer can tell."""
+        answers = (watcher.has_answered(self._vip, since) for watcher in self.watchers)
+        return next((answer for answer in answers if answer is not None), None)
+
+    def report_announced(self, tenure: Tenure, announced_at: Sequence[float]) -> None:
         """Report that the address is up; `announced_at` has the time at which each announcing plugin was done."""
         vip = self._vip
         self._campaign.flush_reports()
         record = self._holders.note_up(tenure.group)
         start = _presume_outage_start(tenure, record)
-        for announcer in announcers:
-            if supports(announcer, SupportsOutages):
-                start = announcer.end_outage(vip, start)
+        for watcher in self.watchers:
+            start = watcher.end_outage(vip, start)
         # An address that was added or restarted during the tenure was not part of the failover.
         ends_outage = self._configured_at <= tenure.began_at and self._last_announced_in is not tenure
         outage = _measure_outage(tenure, start, announced_at) if ends_outage else None

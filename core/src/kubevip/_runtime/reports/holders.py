@@ -8,7 +8,7 @@ node, or known to be down on the network. The log, the history and the outages i
 from __future__ import annotations
 
 from collections import defaultdict
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from anyio import current_time
 from attrs import Factory, define, evolve
@@ -20,14 +20,22 @@ if TYPE_CHECKING:
     from kubevip._runtime.reports.moves import HolderChanged
 
 
+class Address(Protocol):
+    """One task of an address. An edit may replace the task by another of the same name."""
+
+    def has_answered(self, since: float) -> bool | None:
+        """Return whether another node has answered for the address after `since`; None if that cannot be known."""
+        ...
+
+
 @define(eq=False)
 class GroupRecord:
     """What this node knows about the holder of one group."""
 
     elected: HolderChanged | None = None
     """The election's last event."""
-    addresses: set[object] = Factory(set[object])
-    down: dict[object, str] = Factory(dict[object, str])
+    addresses: set[Address] = Factory(set[Address])
+    down: dict[Address, str] = Factory(dict[Address, str])
     """The reason for each address that is known to be down."""
     is_up_here: bool = False
     """Whether an address has come up on this node since the election's last event."""
@@ -49,7 +57,7 @@ class GroupRecord:
         """Return why the group has no holder; "" if that is not known."""
         if self.elected is None:
             return ""
-        if self.elected.holder is None:
+        if self.elected.holder == self.holder:
             return self.elected.explain()
         reason = next(iter(self.down.values()), "")
         return f"{self.elected.holder} was elected, but has no address up" + (f": {reason}" if reason else "")
@@ -77,11 +85,8 @@ class Holders:
         self._publish_change(record)
         return record
 
-    def set_address(self, group: str, address: object, down_reason: str | None) -> None:
-        """Record why an address is known to be down: "" if it is not, and None if it has left the group.
-
-        :param address: identifies the address's task, because an edit may replace it by a task of the same name.
-        """
+    def set_address(self, group: str, address: Address, down_reason: str | None) -> None:
+        """Record why an address is known to be down: "" if it is not, and None if it has left the group."""
         record = self._groups[group]
         record.addresses.add(address)
         record.down.pop(address, None)
@@ -92,6 +97,11 @@ class Holders:
         if down_reason:
             record.down[address] = down_reason
         self._publish_change(record)
+
+    def may_have_answered(self, group: str, since: float) -> bool:
+        """Return False if this node watches all addresses of a group, and no other node has answered after `since`."""
+        addresses = self._groups[group].addresses if group in self._groups else ()
+        return not addresses or any(address.has_answered(since) is not False for address in addresses)
 
     def end_candidacy(self, group: str) -> None:
         """Forget the holders of a group."""
@@ -117,8 +127,7 @@ class Holders:
             record.cause = event.cause and _restate(event.cause, record.last_holder, event.withdraws_when_unfit)
             record.last_holder = holder
         record.holder = holder
-        is_down = holder is None and event.holder not in (None, self._node)
-        self._report(event._replace(holder=holder, explain=record.explain, cause=record.cause, is_down=is_down))
+        self._report(event._replace(holder=holder, explain=record.explain, cause=record.cause))
 
 
 def _restate(cause: Cause, previous: str | None, withdraws: bool) -> Cause:

@@ -29,8 +29,6 @@ class HolderChanged(NamedTuple):
     """Whether this node held the group until now, and did not mean to give it away."""
     why_not_candidate: str = ""
     """Why this node has ended its candidacy, if it has."""
-    is_down: bool = False
-    """Whether another node is elected, and is known not to answer for the addresses."""
 
 
 class LeadershipEnded(NamedTuple):

@@ -169,6 +169,10 @@ class AddressAnnouncer:
         """Return when an address that has just come up had stopped answering; see `kubevip.abc.SupportsOutages`."""
         return presumed_start if self._watch is None else self._watch.end_outage(vip.address, presumed_start)
 
+    def has_answered(self, vip: VirtualIP, since: float) -> bool | None:
+        """Return whether another node has answered for an address lately; see `kubevip.abc.SupportsOutages`."""
+        return None if self._watch is None else self._watch.has_answered(vip.address, since)
+
     def owns(self, entry: AddressEvent) -> bool:
         """Return whether this instance added the address that a kernel event or listing describes."""
         return self._owned_addresses.owns(entry)

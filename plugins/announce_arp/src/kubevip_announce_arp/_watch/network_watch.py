@@ -108,6 +108,18 @@ class NetworkWatch:
         if watched is not None:
             watched.link.holders.reset(address, Observed(hardware_address, is_member=True, answered_at=current_time()))
 
+    def has_answered(self, address: IPAddress, since: float) -> bool | None:
+        """Return whether another node has answered for an address after `since`; None if this node cannot tell."""
+        watched = self._watched.get(address)
+        if (
+            watched is None
+            or not watched.link.check.has_begun
+            or watched.link.problem
+            or watched.local.value != _HEALTHY
+        ):
+            return None
+        return watched.link.holders.observed[address].answered_at >= since
+
     def end_outage(self, address: IPAddress, presumed: float | None) -> float | None:
         """Note that this node has an address now; return when it had stopped answering, as `SupportsOutages` does."""
         watched = self._watched.get(address)
