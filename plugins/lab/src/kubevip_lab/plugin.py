@@ -31,6 +31,7 @@ TIMINGS = ("default", "fast", "relaxed")
 ACTION_NAMES = (
     *("faults", "failover", "move", "drain", "restart", "reboot", "edit", "reload", "flush", "delete-interface"),
     *("new-address", "add", "remove", "reinstall", "replace", "reinstall-quorum", "recover", "upgrade", "rollback"),
+    *("dead-vlan", "stranger"),
 )
 
 INTRODUCTIONS = {
@@ -40,7 +41,8 @@ INTRODUCTIONS = {
     "connections": "Clients keep connections open while the holder is hit. No client should hang.",
     "many": "Three machines hold many addresses. A client measures how fast they move when their machine is lost.",
     "chaos": "Random faults and random maintenance hit the machines, in rounds. No address may ever be held by two"
-    "\nmachines, and after each round every address and every load balancer has to answer.",
+    "\nmachines, and after each round every address and every load balancer has to answer."
+    "\nThe status and the history of every machine have to agree with what the client saw.",
     "idle": "Machines are left alone, to measure what kubevip costs while nothing happens.",
     "load": "All CPUs are kept busy. No machine should lose an address.",
     "soak": "An address moves again and again. No process should grow, and no page be wrong.",

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from attrs import evolve
 
 from kubevip_lab._chaos.checks import plan_edit
+from kubevip_lab._chaos.network_faults import add_stranger, kill_vlan
 from kubevip_lab._network.host import DEVICE, SECOND_DEVICE
 from kubevip_lab._network.lab import other_address
 from kubevip_lab._subjects.kubevip import THIS_INSTALLATION
@@ -265,6 +266,8 @@ ACTIONS: Mapping[str, Callable[[Cluster, Round], None]] = {
     "reload": _reload,
     "flush": _flush,
     "delete-interface": _delete_interface,
+    "dead-vlan": kill_vlan,
+    "stranger": add_stranger,
     "new-address": _change_addresses,
     "add": _add,
     "remove": _remove,

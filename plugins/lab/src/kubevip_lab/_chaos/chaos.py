@@ -1,8 +1,8 @@
 """Runs `kubevip lab chaos`: rounds of random faults and maintenance on a test cluster in network namespaces.
 
 An ARP monitor checks all the time that no two nodes hold the same virtual IP. After each round, one node must answer
-for each address, and each load balancer must serve. The run ends with the first round that fails, because the later
-rounds need a healthy cluster.
+for each address, each load balancer must serve, and each node's status and history must agree with what the client
+saw. The run ends with the first round that fails, because the later rounds need a healthy cluster.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from kubevip_lab._chaos.cluster import Cluster
 from kubevip_lab._chaos.report import ChaosReport, Outcome
 from kubevip_lab._chaos.rounds import Round
 from kubevip_lab._chaos.timetable import open_timetable
-from kubevip_lab._network.lab import VIP, VIP_PORT
+from kubevip_lab._network.lab import VIP, VIP_PORT, second_address
 from kubevip_lab._programs.record import REFUSED
 from kubevip_lab._watch.arp_monitor import INTERVAL_SECONDS, open_arp_monitor
 from kubevip_lab._watch.measure import longest_silence
@@ -50,10 +50,12 @@ def open_chaos(
     :raises KubevipError: when the nodes are not ready within `timeout` seconds.
     """
     vips = [VIP + number for number in range(1 + len(plan.more_vips))]
+    groups = 1 if plan.is_one_group else len(vips)
+    second_vips = [second_address(number).ip for number in range(groups if plan.has_second_device else 0)]
     client = Prober(interval=interval * _CLIENT_EVERY)
     with (
         (directory / "rounds.log").open("w", buffering=1) as log,
-        open_arp_monitor(lab, vips, interval=interval) as monitor,
+        open_arp_monitor(lab, vips, second_vips=second_vips, interval=interval) as monitor,
         monitor.watch.running("probes", (client.interval, f"http:{VIP_PORT}:1:{VIP}"), {"http": client}),
     ):
 
@@ -167,6 +169,11 @@ class Chaos:
             return str(error)
         finally:
             self._recovery_seconds = monotonic() - repaired
+        try:
+            cluster.wait_until_true()
+            cluster.check_histories(self._start)
+        except KubevipError as error:
+            return str(error)
         return ""
 
     def _inject_faults(self, planned: Round) -> None:

@@ -72,7 +72,7 @@ def plan_edit(plan: Plan, number: int, address: int) -> Balancer:
 
 def find_unanswered(monitor: ArpMonitor, balancers: Iterable[Balancer], nodes: Collection[str]) -> str:
     """Return what does not answer; "" if one of `nodes` answers for each address, and each load balancer serves."""
-    for vip in monitor.vips:
+    for vip in (*monitor.vips, *monitor.second_vips):
         holders = monitor.find_holders(vip)
         if not holders:
             return f"no node answers for {vip}"

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 from attrs import define, evolve, field
 
 from kubevip.errors import KubevipError
+from kubevip_lab._chaos.auditor import Auditor
 from kubevip_lab._chaos.checks import find_unanswered
 from kubevip_lab._network.daemon import send
 from kubevip_lab._rounds.faults import FAULTS
@@ -31,6 +32,7 @@ if TYPE_CHECKING:
 _STOP_SECONDS = 15.0  # TimeoutStopSec of the unit
 _COMMAND_SECONDS = 120.0  # longer than any command waits by itself
 _RETRY_SECONDS = 1.0
+_HISTORY_SECONDS = 0.5  # a new holder has written its record by then
 #: During an upgrade, the raft voters promise to support the holder for up to 49 s. A failover or a start has to wait
 #: until that promise has expired.
 _UPGRADE_PROMISE_SECONDS = 49.0
@@ -83,14 +85,46 @@ class Cluster:
         return group_name(0 if self.plan.is_one_group else address)
 
     def wait_for(self, find_obstacle: Callable[[], str]) -> None:
-        """Wait until `find_obstacle` returns ""."""
+        """Wait until `find_obstacle` returns "". Meanwhile no status may look good beside an address that is down."""
         seconds = self._choose_timeout()
         end = monotonic() + seconds
         self.monitor.watch_holders(0.0)
         while obstacle := find_obstacle():
             if monotonic() > end:
                 raise KubevipError(f"after {seconds:g} s, {obstacle}")
-            self.monitor.watch_holders(0.25)
+            self.watch(0.25)
+
+    def watch(self, seconds: float) -> None:
+        """Let time pass. Fail if a node's status shows no problem while an address is down."""
+        end = monotonic() + seconds
+        while (left := end - monotonic()) > 0:
+            self.monitor.watch_holders(min(left, 1.0))
+            if self.list_audited() and (untruth := self._make_auditor().find_green_status()):
+                raise KubevipError(untruth)
+
+    def list_audited(self) -> list[str]:
+        """Return the members whose status and history are compared with the client's observations."""
+        if not isinstance(self.lab.subject, Kubevip) or self.setup.config is not None:
+            return []
+        current = [node for node in self.kubevip.state if self.find_program(node) == THIS_INSTALLATION]
+        return current if len(current) > 1 else []
+
+    def wait_until_true(self) -> None:
+        """Wait until every node's status names the holders that answer."""
+        if self.list_audited():
+            self.wait_for(self._make_auditor().find_wrong_holder)
+
+    def check_histories(self, since: float) -> None:
+        """Fail if a node's history differs from what the client has seen since that time."""
+        if self.list_audited():
+            self.monitor.watch_holders(_HISTORY_SECONDS)
+            if untruth := self._make_auditor().find_untrue_history(since):
+                raise KubevipError(untruth)
+
+    def _make_auditor(self) -> Auditor:
+        addresses = (*enumerate(self.monitor.vips), *enumerate(self.monitor.second_vips))
+        groups = {str(address): self.name_group(number) for number, address in addresses}
+        return Auditor(self.kubevip, self.monitor, self.list_audited(), groups)
 
     def _choose_timeout(self) -> float:
         return self.timeout + (_UPGRADE_PROMISE_SECONDS if monotonic() < self._promised_until else 0.0)

@@ -25,9 +25,10 @@ FAULT_SECONDS = 8.0
 
 _MIN_MEMBERS = 3  # raft refuses a configuration with two members
 _COPIES = {"faults": 3, "failover": 2}  # in the deck; every other action is in it once
-_ACTIONS_ON_ALL_MEMBERS = ("faults", "failover", "edit", "reload", "reboot")
+_ACTIONS_ON_ALL_MEMBERS = ("faults", "failover", "edit", "reload", "reboot", "stranger")
 _ACTIONS_THAT_POWER_OFF = ("reinstall", "reinstall-quorum", "replace", "recover", "reboot")
 _ACTIONS_ON_A_HOLDER = ("restart", "reinstall", "replace", "remove", "drain", "flush", "delete-interface")
+_ACTIONS_ONLY_ON_A_HOLDER = ("dead-vlan",)
 _NOT_WITH_VRRP = ("move", *PARTITIONS)  # VRRP has no move command, and allows a split brain in a partition
 
 
@@ -108,7 +109,7 @@ class _Planner:
             action=action,
             nodes=nodes,
             address=self.random.randrange(self.addresses),
-            is_holder=action in _ACTIONS_ON_A_HOLDER and self._toss_coin(),
+            is_holder=action in _ACTIONS_ONLY_ON_A_HOLDER or (action in _ACTIONS_ON_A_HOLDER and self._toss_coin()),
             is_abrupt=action in _ACTIONS_THAT_POWER_OFF and self._toss_coin(),
             steps=self._choose_faults() if action == "faults" else (),
         )

@@ -10,7 +10,7 @@ from __future__ import annotations
 import subprocess
 import sys
 from contextlib import contextmanager
-from ipaddress import IPv4Address, IPv6Address
+from ipaddress import IPv4Address, IPv4Interface, IPv6Address
 from typing import TYPE_CHECKING
 
 from attrs import define, field
@@ -91,6 +91,11 @@ def plan(
     )
 
 
+def second_address(group: int) -> IPv4Interface:
+    """Return the virtual IP that the group with this number has on the second interface, with its own subnet."""
+    return IPv4Interface(f"10.79.{group}.1/24")
+
+
 def other_address(address: IPv4Address) -> IPv4Address:
     """Return the address to which a node can change. No other host has it."""
     return IPv4Address(int(address) ^ _OTHER_ADDRESSES)
@@ -142,6 +147,8 @@ def open_lab(layout: Plan, make_subject: Callable[[Network, Plan], Subject]) -> 
                 network.add_second_device(name)
         for name, address in {CLIENT: SUBNET[2], ARP_PROBE_HOST: SUBNET[3], **layout.backends}.items():
             network.add_host(name, address)
+        if layout.has_second_device:
+            network.add_second_device(ARP_PROBE_HOST)
         if layout.vip.version == 6 or layout.has_ipv6:
             for name in (*layout.nodes, CLIENT, *layout.backends):
                 network.add_ipv6(name)

@@ -136,18 +136,19 @@ class Network:
         self._add_device(name, "spy")
 
     def add_second_device(self, name: str) -> None:
-        """Connect the host to the second switch, which no fault affects. The interface has no address."""
-        self._add_device(name, SECOND_DEVICE)
+        """Connect the host to the second switch, which no election uses. The interface has no address."""
+        self._add_device(name, SECOND_DEVICE, address=_second_mac(self.hosts[name]))
         with _translate_errors(f"connect {name} to the second switch"):
             if not self._route.link_lookup(ifname=_SECOND_BRIDGE):
                 self._route.link("add", ifname=_SECOND_BRIDGE, kind="bridge", state="up")
             self._route.link("set", index=self._port(f"{SECOND_DEVICE}-{name}"), master=self._port(_SECOND_BRIDGE))
 
-    def _add_device(self, name: str, device: str) -> None:
+    def _add_device(self, name: str, device: str, **settings: str) -> None:
         with _translate_errors(f"give {name} the device {device}"):
             port = f"{device}-{name}"
             host = self.hosts[name]
-            self._route.link("add", ifname=port, kind="veth", peer={"ifname": device, "net_ns_fd": host.namespace})
+            peer = {"ifname": device, "net_ns_fd": host.namespace, **settings}
+            self._route.link("add", ifname=port, kind="veth", peer=peer)
             self._route.link("set", index=self._port(port), state="up")
             with host.netlink() as inside:
                 inside.link("set", index=inside.link_lookup(ifname=device)[0], state="up")
@@ -214,6 +215,24 @@ class Network:
                 for source, target in ((name, other), (other, name))[: 1 if is_one_way else 2]:
                     nft.rule("add", table=_TABLE, chain="forward", expressions=_drop(source, target))
 
+    def isolate_second_device(self, name: str) -> None:
+        """Drop every frame of the host's second interface until `heal`. The link keeps its carrier."""
+        self.partition(f"{SECOND_DEVICE}-{name}", [f"{SECOND_DEVICE}-{other}" for other in self.hosts if other != name])
+
+    @contextmanager
+    def extra_address(self, name: str, address: IPv4Address) -> Generator[None]:
+        """Give the host one more address inside the block."""
+
+        def change(command: str) -> None:
+            with _translate_errors(f"change the addresses of {name}"), self.hosts[name].netlink() as inside:
+                inside.addr(command, index=inside.link_lookup(ifname=DEVICE)[0], address=str(address), prefixlen=32)
+
+        change("add")
+        try:
+            yield
+        finally:
+            change("del")
+
     def heal(self) -> None:
         """End a partition, if there is one."""
         with _translate_errors("end a partition"), _nft() as nft:
@@ -225,7 +244,7 @@ class Network:
 
     def host_of(self, mac: str) -> str | None:
         """Return the name of the host with the hardware address `mac` ("02:00:..."), if it is one of ours."""
-        return next((host.name for host in self.hosts.values() if host.mac == mac), None)
+        return next((host.name for host in self.hosts.values() if mac in (host.mac, _second_mac(host))), None)
 
     def _port(self, name: str) -> int:
         return int(self._route.link_lookup(ifname=name)[0])
@@ -265,6 +284,11 @@ def open_network(*, uses_br_netfilter: bool = False) -> Generator[Network]:
             for index in (network._bridge, *untyped_route.link_lookup(ifname=_SECOND_BRIDGE)):
                 with suppress(NetlinkError):
                     untyped_route.link("del", index=index)
+
+
+def _second_mac(host: Host) -> str:
+    """Return the MAC address of a host's second interface. It stays the same when the first interface is replaced."""
+    return f"06:00{host.mac[5:]}"
 
 
 def _set_filter(is_on: bool) -> None:

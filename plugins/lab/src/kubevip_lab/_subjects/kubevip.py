@@ -20,7 +20,7 @@ from kubevip.errors import ControlError, KubevipError, NoDaemonError
 from kubevip.status import ServiceDetail, read_row, read_status
 from kubevip_lab._network.daemon import Daemon, command_line
 from kubevip_lab._network.host import DEVICE, SECOND_DEVICE
-from kubevip_lab._network.lab import BACKEND_PORT, VIP_PORT
+from kubevip_lab._network.lab import BACKEND_PORT, VIP_PORT, second_address
 from kubevip_lab._network.subject import Subject
 from kubevip_lab._subjects.bird import NODE_AS, ROUTER_ADDRESS, ROUTER_AS
 from kubevip_lab._subjects.nginx import pid_file
@@ -390,7 +390,7 @@ def native_file(
         *(f"- {{name: {name}, address: {vip}, {where}, group: {groups[name]}}}" for name, vip in vips.items()),
     ]
     for number, group in enumerate(dict.fromkeys(groups.values()) if plan.has_second_device else ()):
-        where = f"address: 10.79.{number}.1/24, interface: {SECOND_DEVICE}"
+        where = f"address: {second_address(number)}, interface: {SECOND_DEVICE}"
         lines.append(f"- {{name: {group}-second, {where}, group: {group}}}")
     if not plan.backends:
         return "\n".join(lines) + "\n"

@@ -7,6 +7,7 @@ which one node answered, and an `Overlap` is a period in which two nodes did.
 
 from __future__ import annotations
 
+import math
 from contextlib import contextmanager
 from time import monotonic
 from typing import TYPE_CHECKING
@@ -14,6 +15,7 @@ from typing import TYPE_CHECKING
 from attrs import define, field
 
 from kubevip.errors import KubevipError
+from kubevip_lab._network.host import SECOND_DEVICE
 from kubevip_lab._programs.record import ANSWERED, LATE
 from kubevip_lab._watch.measure import Overlap, Stretch, Tracker, overlaps
 from kubevip_lab._watch.watch import ProbeSpec, Watch, arp_socket, start_probers
@@ -38,13 +40,15 @@ class ArpMonitor:
 
     `held` tracks the replies on the spy interfaces, and `wire` the replies on the switch. `own` tracks the replies for
     each node's own address, which kubevip never blocks. `late_seconds` is the longest delay of the prober itself.
-    `senders` maps each prober's name to its kind ("wire", "spy", "own"), node and address.
+    `senders` maps each prober's name to its kind ("wire", "spy", "own"), node and address. `second_vips` are probed
+    only on the second switch.
     """
 
     lab: Lab
     vips: tuple[IPv4Address, ...]
     watch: Watch
     senders: dict[str, tuple[str, str, str]]
+    second_vips: tuple[IPv4Address, ...] = ()
     held: Tracker = field(factory=Tracker)
     own: Tracker = field(factory=Tracker)
     wire: Tracker = field(factory=Tracker)
@@ -87,10 +91,15 @@ class ArpMonitor:
                 return f"{len(holders)} nodes answer for {vip}"
         return self.lab.subject.trouble()
 
-    def find_holders(self, vip: IPv4Address) -> list[str]:
+    def find_holders(self, vip: IPv4Address | str) -> list[str]:
         """Return the hosts that answered for an address on the switch in the last 0.3 s or three probes."""
         start = self._collected_at - max(_STEADY_SECONDS, _STEADY_PROBES * self.watch.interval)
         return [host for (address, host), at in self._latest.items() if address == str(vip) and at > start]
+
+    def find_last_answer(self, vip: str) -> float:
+        """Return when a node last answered for an address on the switch; infinity if none ever has."""
+        times = (at for (address, host), at in self._latest.items() if address == vip and host in self.lab.nodes)
+        return max(times, default=math.inf)
 
     def overlaps(self) -> list[Overlap]:
         """Return all instants at which two nodes held an address."""
@@ -119,10 +128,16 @@ class ArpMonitor:
 
 @contextmanager
 def open_arp_monitor(
-    lab: Lab, vips: Sequence[IPv4Address], *, probes_own_address: bool = False, interval: float = INTERVAL_SECONDS
+    lab: Lab,
+    vips: Sequence[IPv4Address],
+    *,
+    second_vips: Sequence[IPv4Address] = (),
+    probes_own_address: bool = False,
+    interval: float = INTERVAL_SECONDS,
 ) -> Generator[ArpMonitor]:
     """Give every node a spy interface, and probe the addresses during the block.
 
+    :param second_vips: the addresses on the second switch.
     :param probes_own_address: also probe each node's own address, on the same path and at the same time.
     :param interval: seconds between two probes on the switch.
     """
@@ -137,6 +152,9 @@ def open_arp_monitor(
 
     for vip in vips:
         add_prober("wire", "", vip)
+    for vip in second_vips:
+        specs.append(ProbeSpec(f"wire {vip}", "arp", arp_socket(lab.arp_probe_host, SECOND_DEVICE), _SPY_EVERY, vip))
+        senders[specs[-1].name] = "wire", "", str(vip)
     for node in lab.nodes:
         lab.network.add_spy(node)
         for vip in vips:
@@ -144,4 +162,4 @@ def open_arp_monitor(
         if probes_own_address:
             add_prober("own", node, lab.network.hosts[node].address)
     with start_probers(watch, specs):
-        yield ArpMonitor(lab=lab, vips=tuple(vips), watch=watch, senders=senders)
+        yield ArpMonitor(lab=lab, vips=tuple(vips), watch=watch, senders=senders, second_vips=tuple(second_vips))

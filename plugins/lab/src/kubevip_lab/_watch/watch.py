@@ -256,14 +256,14 @@ def icmp_socket(host: Host) -> socket.socket:
         return socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_ICMP)
 
 
-def arp_socket(host: Host) -> socket.socket:
-    """Return a socket of `host` for ARP on its main interface."""
-    return packet_socket(host, ETH_P_ARP)
+def arp_socket(host: Host, device: str = DEVICE) -> socket.socket:
+    """Return a socket of `host` for ARP on an interface."""
+    return packet_socket(host, ETH_P_ARP, device)
 
 
-def packet_socket(host: Host, kind: int) -> socket.socket:
-    """Return a socket of `host` for frames of one kind (an EtherType) on its main interface."""
+def packet_socket(host: Host, kind: int, device: str = DEVICE) -> socket.socket:
+    """Return a socket of `host` for frames of one kind (an EtherType) on an interface."""
     with host.entered():
         packets = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0)
-        packets.bind((DEVICE, kind))
+        packets.bind((device, kind))
         return packets

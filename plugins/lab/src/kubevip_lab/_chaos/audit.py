@@ -1,0 +1,95 @@
+"""Compares what a node reports with what the client of `kubevip lab chaos` has seen. Does no I/O.
+
+A `Stretch` is a period in which one node answered for an address. All times are on the clock of the stretches.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from attrs import frozen
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+
+    from kubevip.status import HistoryRow
+    from kubevip_lab._watch.measure import Stretch
+
+#: A recorded outage may differ from the client's by this much.
+TOLERANCE_SECONDS = 1.0
+#: A node needs this long after its start to know the holders, and to notice that an address does not answer.
+NOTICE_SECONDS = 5.0
+#: A node that crashes sooner after a failover may not have written its record.
+_WRITE_SECONDS = 1.5
+
+
+@frozen(kw_only=True)
+class Outage:
+    """No node answered for an address of `group` from `start` to `end`. Then `holder` did, until `held_until`."""
+
+    group: str
+    holder: str
+    start: float
+    end: float
+    held_until: float
+
+    @property
+    def seconds(self) -> float:
+        """The outage's length."""
+        return self.end - self.start
+
+
+def find_outages(stretches: Iterable[Stretch], groups: Mapping[str, str]) -> Iterator[Outage]:
+    """Yield the gap before each stretch but an address's first. `groups` has the group of each address."""
+    answered_until: dict[str, float] = {}
+    for stretch in sorted(stretches, key=lambda stretch: stretch.start):
+        start = answered_until.get(stretch.address)
+        answered_until[stretch.address] = max(stretch.end, start or stretch.end)
+        if start is not None:
+            group = groups[stretch.address]
+            yield Outage(group=group, holder=stretch.host, start=start, end=stretch.start, held_until=stretch.end)
+
+
+def find_untruth(
+    node: str,
+    records: Sequence[HistoryRow],
+    outages: Collection[Outage],
+    held: Collection[tuple[str, str]],
+    since: float,
+) -> str:
+    """Return how a node's records after `since` differ from the client's observations; "" if they agree.
+
+    :param held: each (node, group) of which the node has answered for an address at some time.
+    """
+    moves = [record for record in records if record.kind in ("failover", "move") and record.time >= since]
+    for record in moves:
+        if any((record.holder, group) not in held for group in record.groups):
+            return f"{node} recorded `{record.message}`, but {record.holder} never answered"
+
+    # A node cannot know the length of an outage that began before its start, or while it was frozen.
+    absences = [record.time for record in records if record.kind == "daemon"]
+    own = [outage for outage in outages if outage.holder == node and outage.end >= since]
+    for outage in own:
+        is_witness = not any(outage.start - NOTICE_SECONDS <= at <= outage.end + _WRITE_SECONDS for at in absences)
+        if not (absences and absences[0] < outage.start and is_witness):
+            continue
+        near = [record for record in moves if record.holder == node and _is_about(record, outage)]
+        for record in near:
+            # Groups that move together share a record, which has their longest outage.
+            seen = max(other.seconds for other in own if _is_about(record, other))
+            recorded = sum(record.outage_ms) / 1000
+            if abs(recorded - seen) > TOLERANCE_SECONDS:
+                return f"{node} recorded `{record.message}`, but the client saw an outage of {seen:.1f} s"
+        is_durable = outage.held_until > outage.end + _WRITE_SECONDS
+        if not near and is_durable and outage.seconds > NOTICE_SECONDS and not _mentions(records, outage):
+            return f"{node} has no record of an outage of {outage.seconds:.1f} s of group {outage.group}"
+    return ""
+
+
+def _is_about(record: HistoryRow, outage: Outage) -> bool:
+    return outage.group in record.groups and abs(record.time - outage.end) <= TOLERANCE_SECONDS
+
+
+def _mentions(records: Iterable[HistoryRow], outage: Outage) -> bool:
+    """Return whether any record, such as that of a dead link, falls into an outage that ended without a failover."""
+    return any(outage.group in record.groups and outage.start <= record.time <= outage.end for record in records)

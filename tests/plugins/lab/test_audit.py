@@ -1,0 +1,31 @@
+"""The comparison of a node's history with what the client saw."""
+
+import pytest
+
+from kubevip.status import HistoryRow
+from kubevip_lab._chaos.audit import find_outages, find_untruth
+from kubevip_lab._watch.measure import Stretch
+
+STARTED = HistoryRow(time=0.0, kind="daemon")
+
+
+def failover(outage_ms, holder="n2"):
+    return HistoryRow(time=30.0, kind="failover", message="moved", groups=("web",), holder=holder, outage_ms=outage_ms)
+
+
+@pytest.mark.parametrize(
+    ("records", "untruth"),
+    [
+        ([failover((9000.0, 500.0))], ""),
+        ([failover((8000.0,))], "n2 recorded `moved`, but the client saw an outage of 10.0 s"),
+        ([failover(())], "n2 recorded `moved`, but the client saw an outage of 10.0 s"),
+        ([], "n2 has no record of an outage of 10.0 s of group web"),
+        ([failover((), holder="n3")], "n2 recorded `moved`, but n3 never answered"),
+        ([STARTED._replace(time=25.0), failover((1.0,))], ""),
+        ([HistoryRow(time=23.0, kind="health", groups=("web",))], ""),
+    ],
+)
+def test_audit_compares_records_with_an_outage_of_ten_seconds(records, untruth):
+    stretches = [Stretch(address="a", host="n1", start=1, end=20), Stretch(address="a", host="n2", start=30, end=40)]
+    outages = [*find_outages(stretches, {"a": "web"})]
+    assert find_untruth("n2", [STARTED, *records], outages, {("n1", "web"), ("n2", "web")}, since=0.0) == untruth
