@@ -65,6 +65,20 @@ class Log:
         roster = self._find_roster()
         return roster.members_index, roster.members
 
+    def find_committed_members_index(self) -> int:
+        """Return the index of the newest list of voters that is known to be committed, even right after a restart.
+
+        The commit index is not saved. But a leader appends a list only when the previous list is committed, except in
+        the first entry of its term.
+        """
+        committed = previous = self.agreed.members_index
+        for entry in self.between(self.commit, self.last_index):
+            if isinstance(entry.command, SetMembers):
+                if entry.term == self.term_at(entry.index - 1):
+                    committed = previous
+                previous = entry.index
+        return committed
+
     def list_proposed_voters(self) -> list[MemberRecord]:
         """Return the voters of all lists that are not known to be committed."""
         commands = [entry.command for entry in self.between(self.commit, self.last_index)]

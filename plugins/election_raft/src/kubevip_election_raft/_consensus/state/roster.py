@@ -233,7 +233,7 @@ class Roster:
         if peer in self.non_voters and peer != self.process.name:
             guests = (*guests, self.non_voters[peer])
         members = tuple(self.introductions.located(record) for record in self.records)
-        index = self._log.agreed.members_index
+        index = self._log.find_committed_members_index()
         return Introduction(members=members, members_index=index, guests=guests, knows_subgroups=True)
 
     def check_compatibility(self, introduction: Introduction | None) -> str:
@@ -291,7 +291,7 @@ class Roster:
         is_newest = self._is_later(received) and newer.members_index >= self._newer_index
         if not is_newest or not (may_return or self._is_listed_by(received)) or newer.members == self.records:
             return False
-        if not may_return and self.has_other_disk(received.process) and self.is_of_other_cluster(newer):
+        if not may_return and self._contradicts_disks(received) and self.is_of_other_cluster(newer):
             return False  # the two logs have nothing in common
         addresses = {(record.name, record.address) for record in (*self.records, *self.introductions.listed)}
         if received.source and (received.process.name, received.source) not in addresses:
@@ -299,6 +299,12 @@ class Roster:
         self._newer = newer
         self._newer_index = newer.members_index
         return True
+
+    def _contradicts_disks(self, received: ReceivedIntroduction) -> bool:
+        """Return whether the sender, or a voter in its list, has another disk than this member knows."""
+        listed = [it for it in received.introduction.members if it.disk_id]
+        is_other = any(self._disk_ids.get(it.name, 0) not in (0, it.disk_id) for it in listed)
+        return is_other or self.has_other_disk(received.process)
 
     def _is_later(self, received: ReceivedIntroduction) -> bool:
         return received.introduction.has_state and received.introduction.members_index > self._log.members()[0]
