@@ -13,10 +13,11 @@ from attrs import evolve
 
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.promise.readiness import PROBE_INTERVAL_SECONDS
+from kubevip_election_raft._consensus.resets import Evidence, OwnState, Reason, Reset, find_reset, state_after
 from kubevip_election_raft._consensus.values.entries import Process, SetMembers
-from kubevip_election_raft._consensus.values.epoch import without_state
 from kubevip_election_raft._consensus.values.messages import (
     AppendResponse,
+    Introduction,
     Message,
     Offer,
     PreVoteResponse,
@@ -79,6 +80,7 @@ class Cluster:
         self.has_certificates = seed % 2 == 1
         self.checks_readiness = True  # also during the faults
         self.obsolete_disks: set[int] = set()  # with the log of a cluster that has lost its quorum for good
+        self._started_at: dict[Machine, float] = {}  # by its own clock
         self._gains = 0  # how often a machine got other holdings
         names = [f"n{number + 1}" for number in range(self.weather.members)]
         self.machines = {name: self._new_machine(name) for name in names}
@@ -115,6 +117,7 @@ class Cluster:
             return
         machine.run += 1
         machine.incarnation += 1
+        self._started_at[machine] = machine.local(self.now)
         machine.is_syncing = False
         machine.queue.clear()
         if not machine.disk_id:  # saved before anything else
@@ -150,15 +153,28 @@ class Cluster:
             self.do(machine, Node.check_readiness)
         now = machine.local(self.now)
         if machine.frozen_until <= self.now and machine.node.is_cluster_lost(now):
-            self._put_state_aside(machine)
+            self._consider(machine, Evidence(are_disks_lost=True))
             return
         pause = PROBE_INTERVAL_SECONDS if machine.node.leases.readiness.is_ready(now) else RETRY_SECONDS
         self.at(self.now + pause, partial(self._watch_quorum, machine, run))
 
-    def _put_state_aside(self, machine: Machine) -> None:
+    def _consider(self, machine: Machine, evidence: Evidence) -> None:
+        seconds = machine.local(self.now) - self._started_at[machine]
+        reset = find_reset(OwnState.of_node(machine.node, running_seconds=seconds), evidence)
+        if reset is not None:
+            self._reset(machine, reset)
+
+    def _reset(self, machine: Machine, reset: Reset) -> None:
+        """Reset a member whose cluster is lost. No disk of this world is old or a copy, and none may seem so."""
+        if reset.reason is Reason.DISKS_LOST:
+            self._put_state_aside(machine, reset)
+        elif reset.reason in (Reason.OLD_DISK, Reason.OLD_ONLY_DISK, Reason.COPY) and self._syncs:
+            self.fail(f"{machine.name} resets itself for nothing: {reset}")
+
+    def _put_state_aside(self, machine: Machine, reset: Reset) -> None:
         self.crash(machine)
-        self._note(machine, "puts its state aside")
-        machine.disk = without_state(machine.disk)
+        self._note(machine, "puts its state aside: %s", reset)
+        machine.disk = state_after(reset, machine.disk, own=machine.name, rng=self.rng)
         self.at(self.now + self.rng.uniform(0.0, 0.3), partial(self.start, machine))
 
     def _options_of(self, machine: Machine) -> dict[str, Any]:
@@ -281,14 +297,16 @@ class Cluster:
 
     def _deliver(self, sender: Process, to: str, message: Message) -> None:
         if (sender.name, to) not in self._blocked:
-            machine = self.machines[to]
-            if self.trace is not None:
-                self._note(machine, "<- %s: %s", sender, message)
-            if isinstance(message, PreVoteResponse) and message.is_granted:
-                self.invariants.agreed_to[to, message.asked].add(sender.name)
-            if isinstance(message, AppendResponse):
-                self.invariants.answered_at[to][sender.name] = self.now
-            self.do(machine, partial(receive, sender, message))
+            self._receive(sender, self.machines[to], message)
+
+    def _receive(self, sender: Process, machine: Machine, message: Message) -> None:
+        if self.trace is not None:
+            self._note(machine, "<- %s: %s", sender, message)
+        if isinstance(message, PreVoteResponse) and message.is_granted:
+            self.invariants.agreed_to[machine.name, message.asked].add(sender.name)
+        if isinstance(message, AppendResponse):
+            self.invariants.answered_at[machine.name][sender.name] = self.now
+        self.do(machine, partial(receive, sender, message))
 
     def _greet(self, machine: Machine, run: int, name: str, connected: int) -> None:
         """Let a machine and another one introduce themselves when it connects: again and again until it is welcome.
@@ -319,14 +337,22 @@ class Cluster:
         assert machine.node is not None
         process = machine.node.process
         run = other.run
-        introduction = machine.node.roster.introduce_to(other.name)
+        introduction = self._introduction(machine, other)
 
         def meet() -> None:
             if other.run == run:
-                self._note(other, "meets %s: %s", process, introduction)
-                self.do(other, lambda node, now: node.meet(process, introduction, now))
+                self._meet(other, process, introduction)
 
         self.at(self.now + self._delay(), meet)
+
+    def _introduction(self, machine: Machine, other: Machine) -> Introduction:
+        return machine.node.runs.introduce_to(other.name, machine.local(self.now))
+
+    def _meet(self, machine: Machine, sender: Process, introduction: Introduction) -> None:
+        self._note(machine, "meets %s: %s", sender, introduction)
+        if machine.node is not None:
+            self._consider(machine, Evidence(sender=sender, introduction=introduction))
+        self.do(machine, lambda node, now: node.meet(sender, introduction, now))
 
     @property
     def _loss(self) -> float:

@@ -178,9 +178,12 @@ class _Storage:
 
     def __init__(self, machine):
         self._machine = machine
+        self.member = machine.name
 
     def open(self):
         return self._machine.disk
+
+    load = open
 
     def save(self, ready):
         self._machine.disk = self._machine.disk.after(ready.hard_state, ready.snapshot, ready.entries)

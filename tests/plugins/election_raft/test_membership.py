@@ -7,7 +7,6 @@ import math
 from ipaddress import IPv4Interface, IPv6Interface, ip_address
 from itertools import count
 from pathlib import Path
-from random import Random
 from typing import Any
 
 import pytest
@@ -24,16 +23,14 @@ from cryptography.hazmat.primitives.serialization import (
 from kubevip import Interface, Machine, Outlook, Port, Socket
 from kubevip.errors import ElectionError
 from kubevip_election_raft._config import RaftConfig
-from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.cluster_view import ClusterView
-from kubevip_election_raft._consensus.values.entries import MemberRecord, Process, Saved
+from kubevip_election_raft._consensus.values.entries import MemberRecord, Process
 from kubevip_election_raft._consensus.values.messages import Introduction
-from kubevip_election_raft._consensus.values.timing import DEFAULT
 from kubevip_election_raft._group_file.content import AwaitedFileError, GroupFile
 from kubevip_election_raft._membership.discovery import discovery_of
 from kubevip_election_raft._membership.lookup import FoundCluster, NoCluster, look_up
 from kubevip_election_raft._membership.own_address import own_address
-from kubevip_election_raft._membership.rejoin import is_bootstrapped_again, is_obsolete, should_join_other_cluster
+from kubevip_election_raft._membership.rejoin import is_obsolete
 from kubevip_election_raft._membership.removals import GONE_SECONDS, Absences, find_deleted
 from kubevip_election_raft._membership.search import NoClusterError, search_cluster
 from kubevip_election_raft._tls.authority import new_authority
@@ -43,7 +40,7 @@ from kubevip_election_raft._tls.keys import KeysError, load_keys
 from kubevip_election_raft.plugin import RAFT
 
 from .certificates import make_own
-from .group import Group, initial_cluster
+from .group import Group
 from .test_guests import lead
 from .test_transport import NAMES, Peer, port
 
@@ -242,48 +239,6 @@ async def test_founder_waits_until_the_group_before_is_gone(tmp_path: Path, port
 
 
 @pytest.mark.parametrize(
-    ("voters", "disk_id", "has_state", "is_over"),
-    [
-        ({"n1": 1}, 2, True, True),
-        ({"n1": 1}, 1, True, False),  # it was away
-        ({"n1": 0}, 2, True, False),  # it was never heard
-        ({"n1": 1}, 2, False, False),  # it has not founded one yet
-        ({"n1": 1, "n2": 5, "n3": 6}, 2, True, False),  # the others are a majority
-        ({"n2": 1}, 2, True, False),
-    ],
-)
-def test_group_is_over_when_its_only_voter_founds_another(
-    voters: dict[str, int], disk_id: int, has_state: bool, is_over: bool
-) -> None:
-    records = [MemberRecord(name=name, disk_id=it) for name, it in voters.items()]
-    process = Process(name="n1", incarnation=1, disk_id=disk_id)
-    assert is_bootstrapped_again(records, process, Introduction(has_state=has_state)) is is_over
-
-
-@pytest.mark.parametrize(
-    ("voters", "is_over"),
-    [
-        ({"n2": 5}, True),  # both are configured as the first
-        ({"n1": 9, "n2": 5, "n3": 6}, True),  # it has lost its disk, and starts as the first again
-        ({"n1": 7, "n2": 5, "n3": 6}, False),  # this group, as it was or will be
-        ({"n1": 0, "n2": 0, "n3": 0}, False),  # others join this group after a recovery
-        ({"n1": 9}, False),  # the group that it had before, and nobody else votes in
-    ],
-)
-def test_founder_that_is_alone_joins_another_group(voters: dict[str, int], is_over: bool) -> None:
-    node = Node(
-        process=Process(name="n1", incarnation=1, disk_id=7),
-        initial=initial_cluster(("n1",)),
-        timing=DEFAULT,
-        saved=Saved(),
-        rng=Random(1),
-        now=0.0,
-    )
-    others = [MemberRecord(name=name, disk_id=disk_id) for name, disk_id in voters.items()]
-    assert should_join_other_cluster(node, others) is is_over
-
-
-@pytest.mark.parametrize(
     ("voters", "is_dead"),
     [
         ({"n1": 9}, True),
@@ -360,19 +315,3 @@ def test_only_the_majority_removes_deleted_nodes():
 def test_nodes_out_of_service_count_as_deleted():
     content = GroupFile(address="192.168.0.70", ca_key="/k", deleted=("n2",), out_of_service=("n3",))
     assert content.view_for(0).deleted == {"n2", "n3"}
-
-
-@pytest.mark.parametrize(
-    ("epoch", "index", "known", "is_outdated"),
-    [
-        (4, 90, ["n1"], True),
-        (6, 1, ["n9"], False),  # the API server was restored from a backup
-        (5, 3, ["n1", "n9"], False),
-        (5, 3, ["n8", "n9"], True),
-        (5, 8, ["n9"], False),
-        (5, 0, [], False),
-    ],
-)
-def test_state_is_outdated_by_epoch_or_replaced_voters(epoch, index, known, is_outdated):
-    content = GroupFile(address="192.168.0.70", ca_key="/k", epoch=5, voters=("n1", "n2", "n3"), voters_index=7)
-    assert content.outdates(epoch, index, known) is is_outdated

@@ -1,4 +1,4 @@
-"""Reinstalled members over real sockets: the greeting, the status, and the state on the disk."""
+"""Reinstalled, restored and cloned members over real sockets: the greeting, the status, and the state on the disk."""
 
 import shutil
 from contextlib import asynccontextmanager
@@ -12,6 +12,7 @@ from tests.waiting import until
 
 from kubevip.errors import ElectionError
 from kubevip_election_raft import _leader_requests
+from kubevip_election_raft._consensus import resets
 from kubevip_election_raft._consensus.state import lost_disks
 from kubevip_election_raft._membership.rejoin import SupersededError
 from kubevip_election_raft.plugin import RAFT
@@ -58,9 +59,12 @@ class Machine:
             self.stand.grace_seconds = 0.0
             await self.stand.run(election)
 
-    async def reinstall(self):
+    async def stop(self):
         self._scope.cancel()
         await self._ended.wait()
+
+    async def reinstall(self):
+        await self.stop()
         shutil.rmtree(self.directory)
         self.incarnation = 0
 
@@ -146,3 +150,55 @@ async def test_second_machine_of_a_name_disturbs_nobody(tmp_path):
         assert machines["n3"].stand.terms == terms
         assert twin.status()["waiting"].startswith("waiting to be replaced")
         assert twin.stand.terms == []
+
+
+@pytest.mark.parametrize("reboots", [0, 2])
+async def test_member_with_an_old_disk_joins_as_a_new_one(tmp_path, reboots):
+    async with cluster(tmp_path, insecure=False) as (machines, tg):
+        await until(lambda: machines["n1"].status()["leader"])
+        machine = next(it for it in machines.values() if it.name != machines["n1"].status()["leader"])
+        shutil.copytree(machine.directory, tmp_path / "snapshot")
+        incarnation = machine.incarnation
+        await let_each_hold(machines)
+        for _ in range(reboots):
+            await machine.stop()
+            await tg.start(machine.run)
+            await until(lambda: is_whole(machines))
+        await machine.reinstall()
+        shutil.copytree(tmp_path / "snapshot", machine.directory)
+        machine.incarnation = incarnation
+        await tg.start(machine.run)
+        await until((machine.directory / machine.name / "raft" / "state.old").exists)
+        await until(lambda: is_whole(machines))
+        await let_each_hold(machines)
+
+
+async def test_clone_does_not_disturb_the_original(tmp_path, monkeypatch):
+    monkeypatch.setattr(resets, "COPY_SECONDS", 1.0)
+    async with cluster(tmp_path, insecure=False) as (machines, tg):
+        await let_each_hold(machines)
+        original = machines["n3"]
+        terms = original.stand.terms
+        clone = Machine(tmp_path / "clone", "n3", moved(original.settings, "n3"))
+        shutil.copytree(original.directory, clone.directory)
+        clone.incarnation = original.incarnation
+        await tg.start(clone.run)
+        await until(lambda: "a second machine uses the name n3" in str(machines["n1"].status()["warnings"]))
+        await clone.stop()
+        assert original.stand.holds
+        assert original.stand.terms == terms
+        assert not (original.directory / "n3" / "raft" / "state.old").exists()
+        await let_each_hold(machines)
+
+
+async def test_quorum_leaves_out_a_member_that_raft_ignores(tmp_path, monkeypatch):
+    monkeypatch.setattr(resets, "_is_behind", lambda *_: False)  # as in an earlier release
+    async with cluster(tmp_path, insecure=True) as (machines, tg):
+        await machines["n3"].stop()
+        machines["n3"].incarnation = 0
+        await tg.start(machines["n3"].run)
+        for name in ("n1", "n2"):
+            status = machines[name].status
+            await until(lambda status=status: status()["quorum"] == "2/3")
+            await until(lambda status=status: "older disk" in status()["members"][2]["problem"])
+            assert status()["quorum"] == "2/3"

@@ -114,8 +114,8 @@ class Peer:
     def check_compatibility(self, introduction):
         return ""
 
-    def has_other_disk(self, sender):
-        return False
+    def check_process(self, sender):
+        return ""
 
     @asynccontextmanager
     async def running(self) -> AsyncGenerator[None]:

@@ -24,6 +24,7 @@ from attrs import frozen
 from kubevip import Host, Latest
 from kubevip_election_raft._config import RaftConfig, is_live_change
 from kubevip_election_raft._consensus.node import Node
+from kubevip_election_raft._consensus.resets import Evidence
 from kubevip_election_raft._consensus.values.entries import Process
 from kubevip_election_raft._consensus.values.initial_cluster import InitialCluster
 from kubevip_election_raft._consensus.values.messages import Introduction, Message
@@ -42,12 +43,7 @@ from kubevip_election_raft._membership.key_rotation import KeyRotation, find_rot
 from kubevip_election_raft._membership.locator import Locator
 from kubevip_election_raft._membership.own_keys import OwnKeys, find_keys
 from kubevip_election_raft._membership.quorum_watch import watch_quorum
-from kubevip_election_raft._membership.rejoin import (
-    Rejoin,
-    is_bootstrapped_again,
-    is_obsolete,
-    should_join_other_cluster,
-)
+from kubevip_election_raft._membership.rejoin import Rejoin, is_obsolete
 from kubevip_election_raft._membership.removals import remove_lost
 from kubevip_election_raft._membership.search import watch_for_others
 from kubevip_election_raft._membership.start_state import StartState, begin, own_member
@@ -113,9 +109,7 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
         member = _Member(start, storage, calibration, clock, rng)
         stack.callback(host.drained_backends.text.follow(lambda _: member.transport.ping_all()))
         host.on_reconfigure(member.reconfigure)
-        stack.push_async_callback(
-            member.rejoin.reset_state, storage, start_state.identity.process.name, start_state.listed
-        )
+        stack.push_async_callback(member.rejoin.reset_state, storage, start_state.listed)
         async with create_task_group() as tg:
             member.start(tg, stack)
             yield member.election
@@ -156,7 +150,7 @@ class _Member:
         self._identity = identity = start.state.identity
         self._node = node = self._make_node(calibration, rng)
         self._driver = Driver(node, clock=clock, disk=storage, send=self._send, changed=self._note_state)
-        self.rejoin = Rejoin(is_in_kubernetes=start.link is not None)
+        self.rejoin = Rejoin(node, clock.now, is_in_kubernetes=start.link is not None)
 
         self._goodbye = GoodbyeAction(
             start.host.will, identity.own, None if start.before is None else start.before.secret
@@ -289,35 +283,37 @@ class _Member:
 
     def on_disconnected(self, peer: str) -> None:
         self.election.lost(peer)
+        if peer in self._node.members:  # the other members refuse its next process while this one seems to hear it
+            self.transport.ping_all()
 
     def on_later_epoch(self, peer: str, epoch: int) -> None:
-        self.rejoin.note_epoch(peer, epoch)
+        self.rejoin.consider(Evidence(peer=peer, peer_epoch=epoch))
 
-    def on_ping(self, peer: str, ping: Ping) -> None:
-        self._gossip.hear(peer, ping)
+    def on_ping(self, sender: Process, ping: Ping) -> None:
+        self._gossip.hear(sender.name, ping)
+        if self._node.runs.record_ping(sender, ping.running, self._clock.now()):
+            self.transport.ping_all()
 
     def make_ping(self) -> Ping:
         ping = Ping(config=self._start.host.config_digest(), secret_hash=self._goodbye.secret_hash)
         return self._gossip.complete(ping, self._clock.now())
 
     def introduce_to(self, peer: str) -> Introduction:
-        return self._node.roster.introduce_to(peer)
+        return self._node.runs.introduce_to(peer, self._clock.now())
 
     def check_compatibility(self, introduction: Introduction | None) -> str:
         return self._node.roster.check_compatibility(introduction)
 
-    def has_other_disk(self, sender: Process) -> bool:
-        return self._node.roster.has_other_disk(sender)
+    def check_process(self, sender: Process) -> str:
+        return self._node.runs.find_refusal(sender, self._clock.now())
 
     def on_introduction(self, sender: Process, introduction: Introduction, source: str) -> None:
-        """Pass an introduction to the node, after checking whether it shows that either side's cluster is obsolete."""
+        """Pass an introduction to the node, after checking whether it shows that either side's state is obsolete."""
+        if not source:
+            self.rejoin.consider(Evidence(sender=sender, introduction=introduction))
         if self._start.finds_itself and not source and introduction.has_state:
             self._locator.note_records(it for it in introduction.records if it.name == sender.name)
-            if is_bootstrapped_again(self._node.records, sender, introduction):
-                self.rejoin.note_founder(sender.name)
-            elif should_join_other_cluster(self._node, introduction.members):
-                self.rejoin.note_other_cluster(sender.name)
-            elif is_obsolete(self._identity.process, introduction):
+            if is_obsolete(self._identity.process, introduction):
                 return  # the sender will learn about the current cluster
         self.election.met(sender, introduction, source)
 

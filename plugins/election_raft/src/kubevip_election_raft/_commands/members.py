@@ -16,7 +16,9 @@ from typing import TYPE_CHECKING, Any
 from kubevip.errors import ElectionError, NoDaemonError
 from kubevip.status import aligned
 from kubevip_election_raft._config import DEFAULT_PORT
-from kubevip_election_raft._consensus.values.epoch import count_of, members_of, recovered
+from kubevip_election_raft._consensus.resets import Reason, Reset, state_after
+from kubevip_election_raft._consensus.values.epoch import count_of, members_of
+from kubevip_election_raft._disk.reset import reset_state
 from kubevip_election_raft._disk.storage import Storage, owner_of
 
 if TYPE_CHECKING:
@@ -89,10 +91,11 @@ def _recover(args: argparse.Namespace, client: Client) -> int:
     cluster, own = owner_of(directory)
     storage = Storage(directory, cluster=cluster, member=own)
     keep = [name.strip() for name in str(args.keep).split(",") if name.strip()]
+    reset = Reset(Reason.RECOVERY, keep=tuple(keep))
     with storage.locked():
         saved = storage.load()
         try:
-            new = recovered(saved, own=own, keep=keep, rng=SystemRandom())
+            new = state_after(reset, saved, own=own, rng=SystemRandom())
         except ValueError as error:
             raise ElectionError(f"{storage.path}: {error}") from None
         given_up = [record.name for record in members_of(saved) if record.name not in keep]
@@ -105,7 +108,7 @@ def _recover(args: argparse.Namespace, client: Client) -> int:
             print("Only witnesses are kept, so the addresses stay down until you add a member with `kubevip raft add`.")
         if not args.yes and _answer(own) != own:
             raise ElectionError("not confirmed; nothing was changed")
-        aside = storage.replace(new, f"state.epoch-{count_of(saved.hard_state.epoch)}")
+        aside = reset_state(storage, reset)
     client.record_offline_command(f"kubevip raft recover --keep {','.join(keep)}")
     print(f"Epoch {count_of(new.hard_state.epoch)}; the old state is kept in {aside}. Start the daemon now.")
     return 0

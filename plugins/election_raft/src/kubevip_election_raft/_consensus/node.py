@@ -22,7 +22,7 @@ caller must do the following:
 
 A node passes events between these parts, each of which has its own state:
 
-- `Roster` knows the members. `Raft` elects a leader among them, and replicates the log.
+- `Roster` knows the members, and `Runs` accepts one process for each. `Raft` elects a leader, and replicates the log.
 - `Leases` requests promises for the groups that the log places here, and gives promises to other members.
 - On the leader, `Placing` decides where groups go, and `MemberChanges` decides who the members are.
 """
@@ -48,6 +48,7 @@ from kubevip_election_raft._consensus.state.lost_disks import LostDisks
 from kubevip_election_raft._consensus.state.outbox import Outbox
 from kubevip_election_raft._consensus.state.overload import Overload
 from kubevip_election_raft._consensus.state.roster import Roster
+from kubevip_election_raft._consensus.state.runs import Runs
 from kubevip_election_raft._consensus.state.voter import Voter
 from kubevip_election_raft._consensus.values import messages as wire
 from kubevip_election_raft._consensus.values.addresses import AddressMap, write_sorted_lines
@@ -102,7 +103,8 @@ class Node:
         self.voter = Voter(hard_state=hard_state, log=log, promise_seconds=timing.promise_seconds, now=now)
         self.raft = Raft(self.roster, log, self.voter, self.outbox, self, timing, rng)
         self.leases = Leases(self.roster, log, self.voter, self.outbox, timing)
-        self.lost_disks = LostDisks(self.roster, self.voter, now, has_certificates=has_certificates)
+        self.runs = Runs(self.roster, self.voter.promises)
+        self.lost_disks = LostDisks(self.roster, self.runs, self.voter, now, has_certificates=has_certificates)
         self.placing: Placing | None = None  # only while this member leads
         self.member_changes: MemberChanges | None = None  # only while this member leads
         self._awake_since = now
@@ -278,6 +280,7 @@ class Node:
     def disconnected(self, peer: str, now: float) -> Ready:
         """Handle the end of a connection with `peer`. The peer may still run, so no promise is shortened."""
         self._begin_step(now)
+        self.runs.record_disconnect(peer)
         self.raft.on_disconnected(peer, now)
         return self._finish_step(now)
 
@@ -469,14 +472,16 @@ class Node:
             if is_append and not is_far_ahead and self.roster.may_lead(sender):
                 self._dispatch(sender, message, now)
             return
-        is_newest = peer.process is None or not sender.is_earlier_run_of(peer.process)
+        is_newest = not peer.newest.is_later_than(sender)
         if isinstance(message, wire.Goodbye):
             is_newest = is_newest and (peer.process is None or sender.disk_id == peer.process.disk_id)
             if is_newest:
                 peer.record_contact(sender, now)
+                self.runs.record_message(sender, message, now)
             self._on_goodbye(sender, now, is_newest=is_newest)
         elif is_newest and not is_far_ahead:
             is_restarted = peer.record_contact(sender, now)
+            self.runs.record_message(sender, message, now)
             if is_restarted and self.placing is not None and self.placing.placer.held[sender.name] > 0:
                 self.placing.place_and_send(now)
             self._dispatch(sender, message, now)

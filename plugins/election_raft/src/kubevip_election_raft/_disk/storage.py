@@ -17,7 +17,6 @@ import errno
 import fcntl
 import hashlib
 import json
-import logging
 import math
 import os
 from collections.abc import Generator, Iterator
@@ -34,8 +33,6 @@ from kubevip.errors import ElectionError, Permanent
 from kubevip_election_raft._consensus.values.entries import Entry, HardState, Saved, SetGuests, SetMembers, Snapshot
 from kubevip_election_raft._consensus.values.ready import Ready
 from kubevip_election_raft._serialization import ShapeError, parse, to_json
-
-logger = logging.getLogger("kubevip.raft")
 
 #: The format of a block, and that of one that names non-voters: a release that does not know them has to refuse it.
 FORMAT = 2
@@ -78,7 +75,7 @@ class Storage:
         self._directory = directory
         self.path = directory / "state"
         self._cluster = cluster
-        self._member = member
+        self.member = member
         self._saved = Saved()
         self._end: int | None = None  # where the next block goes; None before the file was read, and without one
         self._size = 0
@@ -193,21 +190,12 @@ class Storage:
         self._end = None  # read it again before the next save
         return kept
 
-    def set_aside_of_others(self) -> None:
-        """Move a state file of another cluster or member to `state.old`, and begin without any.
+    def is_of_other_owner(self) -> bool:
+        """Return whether there is a state file of another cluster or member.
 
-        :raises StorageError: when the file is damaged.
-        :raises ElectionError: when the disk refuses.
+        :raises StorageError: when the file is damaged, or cannot be read.
         """
-        try:
-            if not self.path.exists() or self.owner(self.path.read_bytes()) == (self._cluster, self._member):
-                return
-            kept = link_aside(self.path, self._directory / "state.old")
-            self.path.unlink()
-            self._sync_directory()
-        except OSError as error:
-            raise ElectionError(f"cannot move {self.path} away: {error.strerror}") from error
-        logger.warning("%s was of another cluster or node name; it is kept in %s", self.path, kept)
+        return self.path.exists() and owner_of(self._directory) != (self._cluster, self.member)
 
     def measure_sync_seconds(self) -> float:
         """Return how long a save takes here (99th percentile, or the worst of fewer than a hundred).
@@ -252,18 +240,11 @@ class Storage:
         self._size = len(whole) + ROOM_BYTES
 
     def _first_block(self, saved: Saved) -> bytes:
-        return _encode_block(_Block(cluster=self._cluster, member=self._member, **asdict(saved, recurse=False)))
+        return _encode_block(_Block(cluster=self._cluster, member=self.member, **asdict(saved, recurse=False)))
 
     def _create(self, path: Path, block: bytes) -> None:
         """Make the file with one block and room for more: written, synced, renamed, its directory synced."""
         save_file(path, block + bytes(ROOM_BYTES))
-
-    def _sync_directory(self) -> None:
-        directory = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        try:
-            os.fsync(directory)
-        finally:
-            os.close(directory)
 
     def _cut_off(self, data: bytes, end: int) -> None:
         """Overwrite the remains of an interrupted save with zeros."""
@@ -348,7 +329,7 @@ class Storage:
             raise StorageError(f"{self.path} holds what this version does not know ({error})") from None
 
     def _check_owner(self, cluster: str, member: str) -> None:
-        for what, theirs, ours in (("cluster", cluster, self._cluster), ("member", member, self._member)):
+        for what, theirs, ours in (("cluster", cluster, self._cluster), ("member", member, self.member)):
             if theirs != ours:
                 raise StorageError(
                     f"{self.path} belongs to {what} {theirs!r}, and this is {what} {ours!r}: correct the "
@@ -365,7 +346,7 @@ class Storage:
         return StorageError(
             f"{self.path} is damaged (its checksum does not match). It held this member's vote, which must not be "
             "guessed, and a backup has an older one: move the file away, start this member without it, and on another "
-            f"member run `kubevip raft replace {self._member or 'NAME'}`"
+            f"member run `kubevip raft replace {self.member or 'NAME'}`"
         )
 
 

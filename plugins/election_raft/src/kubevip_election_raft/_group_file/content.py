@@ -6,12 +6,13 @@ docs/explanation/raft.md lists its fields.
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 
 from attrs import field, frozen
 
 from kubevip.errors import Awaited, ElectionError
+from kubevip_election_raft._consensus.resets import RecordedEpoch
 from kubevip_election_raft._consensus.values.cluster_view import ClusterView, RecordedVoters
 from kubevip_election_raft._serialization import ShapeError, parse
 
@@ -54,17 +55,10 @@ class GroupFile:
             recorded=RecordedVoters(index=self.voters_index, names=names) if self.needs_record else None,
         )
 
-    def outdates(self, epoch: int, index: int, known: Collection[str]) -> bool:
-        """Return whether a member's saved state is obsolete.
-
-        It is obsolete if the next epoch has started, or if every voter in it has been replaced, because the member
-        would search for those voters forever.
-
-        :param index: the index of the entry that set the `known` voters.
-        """
-        if epoch != self.epoch:
-            return epoch < self.epoch
-        return bool(known and self.voters) and index < self.voters_index and set(known).isdisjoint(self.voters)
+    @property
+    def recorded(self) -> RecordedEpoch:
+        """The epoch and its voters."""
+        return RecordedEpoch(epoch=self.epoch, voters=self.voters, voters_index=self.voters_index)
 
 
 def read_group_file(path: Path) -> GroupFile:

@@ -24,6 +24,7 @@ from anyio import CapacityLimiter, create_task_group, sleep, to_thread
 from kubevip import save_file
 from kubevip.errors import Awaited, ElectionError
 from kubevip_election_raft._consensus.node import Node
+from kubevip_election_raft._consensus.resets import Evidence, OwnState, find_reset
 from kubevip_election_raft._consensus.state.recording import list_names_to_record
 from kubevip_election_raft._consensus.values.epoch import count_of
 from kubevip_election_raft._consensus.values.ready import Role
@@ -92,11 +93,11 @@ class GroupLink:
             return SUSPENDED
         if content.address != self._opened_with.address:
             return f"this node has the address {content.address} now"
-        if content.epoch > (self._opened_with.epoch if node is None else node.epoch):
-            return f"epoch {count_of(content.epoch)} has started, and this member joins it"
-        if node is not None and content.outdates(node.epoch, node.raft.log.members()[0], node.members):
-            return "all voters that this member knows have been replaced, so it joins the cluster again"
-        return ""
+        if node is None:  # it is still searching for the cluster
+            return f"epoch {count_of(content.epoch)} has started" if content.epoch > self._opened_with.epoch else ""
+        # The member finds the same reset when it opens again, and carries it out then.
+        reset = find_reset(OwnState.of_node(node), Evidence(recorded=content.recorded))
+        return "" if reset is None else f"{reset}, so this member joins the cluster again"
 
     async def _write_report(self) -> None:
         report: dict[str, object] = {"key": self._key_digest, "epoch": self._opened_with.epoch}

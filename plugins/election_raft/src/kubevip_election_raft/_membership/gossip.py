@@ -3,6 +3,8 @@
 These are the groups of virtual IPs that a member is *unfit* for, so that it could not take them over, and the backends
 that an operator has drained. From the first, a holder learns which of its groups have no *spare*: another member that
 could take over right now. A member's *offers* have its fitness for each group, where 0 means unfit.
+
+A ping also lists the voters that its sender hears, which keeps a copy of a voter out (see `runs`).
 """
 
 from __future__ import annotations
@@ -41,7 +43,7 @@ class Gossip:
         unfit = (ALL_GROUPS,) if is_unable or len(unfit) > MAX_UNFIT_GROUPS else unfit
         text = self._drained.text.value
         drained = tuple([text[at : at + PIECE_LENGTH] for at in range(0, len(text), PIECE_LENGTH)])
-        return evolve(ping, unfit=unfit, drained=drained)
+        return evolve(ping, unfit=unfit, drained=drained, running=self._node.runs.list_running_voters(now))
 
     def hear(self, peer: str, ping: Ping) -> None:
         """Record the facts from a peer's ping."""

@@ -21,7 +21,9 @@ from attrs import evolve, frozen
 
 from kubevip import Host, __version__
 from kubevip_election_raft._config import RaftConfig
+from kubevip_election_raft._consensus.resets import Reason, Reset
 from kubevip_election_raft._consensus.values.entries import MemberRecord, Process
+from kubevip_election_raft._disk.reset import reset_state
 from kubevip_election_raft._disk.storage import Storage, StorageError, owner_of
 from kubevip_election_raft._machine.peer_tracker import endpoint_of
 from kubevip_election_raft._membership.lookup import FoundCluster, NoCluster, look_up
@@ -170,10 +172,8 @@ def _resume(
 def _finish(host: Host, keys: OwnKeys, previous: Path) -> None:
     """Move the state to the new key's cluster if CARRY_OVER says so, and delete the previous keys. May block."""
     directory = host.state_dir / "raft"
-    if (previous / CARRY_OVER).exists() and (cluster := owner_of(directory)[0]) != keys.cluster:
+    if (previous / CARRY_OVER).exists() and owner_of(directory)[0] != keys.cluster:
         storage = Storage(directory, cluster=keys.cluster, member=host.node_name)
         with storage.locked():
-            saved = Storage(directory, cluster=cluster, member=host.node_name).load(read_only=True)
-            storage.replace(saved, "state.old")
-        logger.info("the cluster continues with the new key")
+            reset_state(storage, Reset(Reason.NEW_KEY))
     shutil.rmtree(previous, ignore_errors=True)

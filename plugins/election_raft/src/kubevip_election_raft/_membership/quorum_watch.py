@@ -8,6 +8,7 @@ from anyio import sleep
 
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.promise.readiness import PROBE_INTERVAL_SECONDS
+from kubevip_election_raft._consensus.resets import Evidence
 from kubevip_election_raft._machine.driver import Driver
 from kubevip_election_raft._membership.rejoin import Rejoin
 
@@ -25,8 +26,7 @@ async def watch_quorum(driver: Driver, rejoin: Rejoin, changed: Callable[[], Non
     was_ready = False
     while True:
         driver.do(Node.check_readiness)
-        if node.is_cluster_lost(clock()):
-            rejoin.note_lost_cluster()
+        rejoin.consider(Evidence(are_disks_lost=node.is_cluster_lost(clock())))
         is_ready = node.leases.readiness.is_ready(clock())
         if is_ready != was_ready:
             changed()

@@ -17,10 +17,11 @@ from attrs import evolve
 
 from kubevip.errors import Awaited, ElectionError
 from kubevip_election_raft._consensus.node import Node
+from kubevip_election_raft._consensus.resets import Evidence
 from kubevip_election_raft._consensus.values.entries import MemberRecord
 from kubevip_election_raft._group_file.content import GroupFile
 from kubevip_election_raft._membership.lookup import FoundCluster, NoCluster, look_up
-from kubevip_election_raft._membership.rejoin import Rejoin, should_join_other_cluster
+from kubevip_election_raft._membership.rejoin import Rejoin
 from kubevip_election_raft._tls.keyring import Keyring
 from kubevip_election_raft._wire.identity import Identity
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
@@ -111,12 +112,8 @@ async def watch_for_others(
         if len(node.members) > 1 or node.non_voters:
             continue
         found = await look_up_all(at, identity, keyring)
-        if (
-            isinstance(found, FoundCluster)
-            and found.epoch >= node.epoch
-            and should_join_other_cluster(node, found.members)
-        ):
-            rejoin.note_other_cluster(found.answered_by)
+        if isinstance(found, FoundCluster):
+            rejoin.consider(Evidence(peer=found.answered_by, found_voters=found.members, found_epoch=found.epoch))
 
 
 async def look_up_all(

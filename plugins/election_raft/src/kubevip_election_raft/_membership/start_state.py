@@ -10,8 +10,6 @@ from a lost quorum. Saved state of an earlier epoch is moved aside.
 
 from __future__ import annotations
 
-import logging
-from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 from random import Random
@@ -21,6 +19,7 @@ from attrs import evolve, frozen
 
 from kubevip import Host, __version__
 from kubevip_election_raft._config import RaftConfig
+from kubevip_election_raft._consensus.resets import Evidence, OwnState, find_reset
 from kubevip_election_raft._consensus.values.entries import (
     OPENINGS_PER_PROCESS,
     HardState,
@@ -28,10 +27,10 @@ from kubevip_election_raft._consensus.values.entries import (
     Process,
     Saved,
 )
-from kubevip_election_raft._consensus.values.epoch import count_of, members_of, without_state
+from kubevip_election_raft._consensus.values.epoch import members_of
 from kubevip_election_raft._consensus.values.ready import Ready
+from kubevip_election_raft._disk.reset import reset_state
 from kubevip_election_raft._disk.storage import Storage
-from kubevip_election_raft._group_file.content import GroupFile
 from kubevip_election_raft._machine.peer_tracker import endpoint_of
 from kubevip_election_raft._membership.discovery import Discovery
 from kubevip_election_raft._membership.own_address import own_address
@@ -40,14 +39,12 @@ from kubevip_election_raft._membership.search import search_cluster
 from kubevip_election_raft._wire.identity import Identity
 from kubevip_election_raft._wire.tcp.sockets import NoAddressError
 
-logger = logging.getLogger("kubevip.raft")
-
 #: The size of the number that a member draws when its state file is made; large enough that no two are alike.
 DISK_ID_BITS = 48
 
-#: By state directory, how often this process has opened (started) a member. Each opening gets its own incarnation,
-#: because peers would otherwise compare its sequence numbers with the higher numbers of the previous opening.
-_openings: Counter[Path] = Counter()
+#: By state directory, the number of the next opening (start) of a member in this process. Each opening gets its own
+#: incarnation, because peers would otherwise compare its sequence numbers with those of the previous opening.
+_openings: dict[Path, int] = {}
 
 
 @frozen(kw_only=True)
@@ -97,18 +94,20 @@ async def begin(
     # The names differ if the certificates are derived from a shared key, because the cluster's name then includes the
     # derived CA. A state file of another cluster or node name is then moved to `state.old`. If the names are equal, an
     # operator has chosen the name, and also decides what happens to such a file.
-    if keys.cluster != config.cluster:
-        await to_thread.run_sync(storage.set_aside_of_others)
-    saved = await to_thread.run_sync(storage.open)
-    if group_file is not None:
-        saved = await to_thread.run_sync(_set_aside_if_outdated, storage, saved, group_file)
+    is_of_other_owner = keys.cluster != config.cluster and await to_thread.run_sync(storage.is_of_other_owner)
+    saved = Saved() if is_of_other_owner else await to_thread.run_sync(storage.open)
+    evidence = Evidence(is_of_other_owner=is_of_other_owner, recorded=group_file.recorded if group_file else None)
+    reset = find_reset(OwnState.of_saved(host.node_name, saved), evidence)
+    if reset is not None:
+        await to_thread.run_sync(reset_state, storage, reset)
+        saved = await to_thread.run_sync(storage.open)
     disk_id = saved.hard_state.disk_id or rng.getrandbits(DISK_ID_BITS) or 1
     if not saved.hard_state.disk_id:  # save a new disk id before any peer learns it
         saved = await _save(storage, saved, evolve(saved.hard_state, disk_id=disk_id))
     own = own_member(config, host.node_name) if discovery is None else _find_own_record(config, host, discovery, saved)
     assert own is not None  # `open_instance` has checked that
     identity = Identity(
-        process=Process(name=own.name, incarnation=_next_incarnation(host, before), disk_id=disk_id),
+        process=Process(name=own.name, incarnation=_next_incarnation(host, before, rng), disk_id=disk_id),
         cluster=keys.cluster,
         own=endpoint_of(own),
         software=__version__,
@@ -155,35 +154,24 @@ def _find_own_record(config: RaftConfig, host: Host, discovery: Discovery, saved
     )
 
 
-def _set_aside_if_outdated(storage: Storage, saved: Saved, group_file: GroupFile) -> Saved:
-    """Return the state to start with. In Kubernetes the state on the disk is only a cache. May block."""
-    state = saved.snapshot.state.after(saved.entries)
-    epoch = saved.hard_state.epoch
-    if not group_file.outdates(epoch, state.members_index, [member.name for member in state.members]):
-        return saved
-    fresh = without_state(saved, epoch=group_file.epoch)
-    kept = storage.replace(fresh, f"state.epoch-{count_of(epoch)}")
-    if state.members:
-        logger.info(
-            "this member joins epoch %d as a new member; its old state is in %s", count_of(group_file.epoch), kept
-        )
-    return storage.open()
-
-
 async def _save(storage: Storage, saved: Saved, hard_state: HardState) -> Saved:
     await to_thread.run_sync(storage.save, Ready(hard_state=hard_state))
     return saved.after(hard_state, None, ())
 
 
-def _next_incarnation(host: Host, before: Process | None) -> int:
+def _next_incarnation(host: Host, before: Process | None, rng: Random) -> int:
     """Return the incarnation of the member that is being opened, and count the opening.
 
-    The result is `host.incarnation * OPENINGS_PER_PROCESS`, plus the number of earlier openings in this process. So it
-    grows with each new process, and with each opening inside one process.
+    The result is `host.incarnation * OPENINGS_PER_PROCESS`, plus the number of the opening in this process. So it
+    grows with each new process, and with each opening inside one process. The first opening has a random number, so
+    that two machines that start from copies of one disk are two processes, and never share a grant or a promise.
 
-    An upgrade keeps the process and `host.incarnation`, but the new version starts with an empty `_openings`. The count
-    is then taken from the remainder of `before.incarnation`, so the member gets the same incarnation again.
+    An upgrade keeps the process and `host.incarnation`, but the new version starts with an empty `_openings`. The
+    number is then taken from the remainder of `before.incarnation`, so the member gets the same incarnation again.
     """
-    opened = _openings[host.state_dir] if before is None else before.incarnation % OPENINGS_PER_PROCESS
-    _openings[host.state_dir] = opened + 1
-    return host.incarnation * OPENINGS_PER_PROCESS + opened
+    if before is not None:
+        opening = before.incarnation % OPENINGS_PER_PROCESS
+    else:
+        opening = _openings.get(host.state_dir) or rng.randrange(OPENINGS_PER_PROCESS // 2)
+    _openings[host.state_dir] = opening + 1
+    return host.incarnation * OPENINGS_PER_PROCESS + opening

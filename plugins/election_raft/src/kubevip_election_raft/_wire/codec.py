@@ -86,14 +86,15 @@ class Welcome:
 class Ping:
     """Keep-alive; also the first message after the greeting.
 
-    `config` names the sender's configuration, for people. `secret_hash`: see `death_notices`. `unfit` and `drained`:
-    see `_membership.gossip`.
+    `config` names the sender's configuration, for people. `secret_hash`: see `death_notices`. `unfit`, `drained` and
+    `running`: see `_membership.gossip`.
     """
 
     config: str = ""
     secret_hash: str = ""
     unfit: tuple[str, ...] = field(default=(), metadata=LEFT_OUT_WHEN_EMPTY)
     drained: tuple[str, ...] = field(default=(), metadata=LEFT_OUT_WHEN_EMPTY)
+    running: tuple[Process, ...] = field(default=(), metadata=LEFT_OUT_WHEN_EMPTY)
 
 
 Payload = Message | Hello | Welcome | Ping

@@ -11,7 +11,6 @@ from collections.abc import Mapping
 
 from attrs import frozen
 
-from kubevip_election_raft._consensus.values.entries import Process
 from kubevip_election_raft._consensus.values.epoch import count_of
 from kubevip_election_raft._consensus.values.messages import Introduction
 from kubevip_election_raft._wire.codec import Frame, Hello, Welcome
@@ -72,7 +71,7 @@ class Greeting:
             return objection
         if answer.introduction is not None and sender.name == link.name:
             self._handler.on_introduction(sender, answer.introduction, "")
-        refusal = answer.refusal or self._compare_disks(sender)
+        refusal = answer.refusal or self._handler.check_process(sender)
         link.software = answer.software
         link.is_refused = bool(refusal)
         link.takes_notes = answer.takes_notes
@@ -96,7 +95,9 @@ class Greeting:
             introduction = None if refusal else self._handler.introduce_to(frame.sender.name)
         else:
             introduction = self._exchange_introductions(frame, rejection, "" if proven is not None else source)
-            refusal = refusal or self._compare_disks(frame.sender)
+            # The introduction comes first, because it may name newer members. A refused machine neither counts as a
+            # live voter nor displaces the connection of a voter that still runs.
+            refusal = refusal or self._handler.check_process(frame.sender)
         return Welcome(
             refusal=refusal,
             newest=identity.versions[-1],
@@ -149,14 +150,6 @@ class Greeting:
         answer = self._handler.introduce_to(frame.sender.name)  # first, before the sender's introduction changes it
         self._handler.on_introduction(frame.sender, hello.introduction, source if is_stranger else "")
         return answer
-
-    def _compare_disks(self, sender: Process) -> str:
-        """Return a refusal if `sender` has the name of a voter but another disk, and "" otherwise.
-
-        Call this after handling its introduction, which may name newer members. The machine is refused so that it
-        neither counts as a live voter nor displaces the connection of a voter that still runs.
-        """
-        return f"{sender.name} has another disk than the cluster knows" if self._handler.has_other_disk(sender) else ""
 
     def _compare_epochs(self, frame: Frame) -> str:
         """Return a refusal if an authenticated peer is in another epoch, and "" otherwise."""

@@ -39,8 +39,8 @@ class TransportHandler(Protocol):
         """Handle the news that `peer` is in a later epoch, so the cluster was recovered without this member."""
         ...
 
-    def on_ping(self, peer: str, ping: Ping) -> None:
-        """Handle a ping from `peer`."""
+    def on_ping(self, sender: Process, ping: Ping) -> None:
+        """Handle a ping from `sender`."""
         ...
 
     def make_ping(self) -> Ping:
@@ -55,6 +55,6 @@ class TransportHandler(Protocol):
         """Return why this member cannot work with the sender of `introduction`, or "" if it can."""
         ...
 
-    def has_other_disk(self, sender: Process) -> bool:
-        """Return whether `sender` has the name of a voter, but another disk id than the log records for that voter."""
+    def check_process(self, sender: Process) -> str:
+        """Return why raft ignores `sender` although it has a member's name, as for a lost disk or a copy; else ""."""
         ...

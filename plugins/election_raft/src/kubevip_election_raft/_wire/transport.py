@@ -127,6 +127,7 @@ class Transport:
         self.links = {name: self._new_link(name, endpoint) for name, endpoint in peers.items()}
         self._heard_at: dict[str, float] = {}
         self._incoming: dict[str, Connection] = {}
+        self._senders: dict[str, Process] = {}  # of the incoming connections
         self._admission = Admission(self._addresses, clock)
         self._peer_hashes = SecretHashes()
         self._tasks: TaskGroup | None = None
@@ -144,7 +145,10 @@ class Transport:
         return self._keyring.warnings
 
     def heard_at(self, peer: str) -> float:
-        """Return when bytes of `peer` were last received, a reading of `clock`; minus infinity for never."""
+        """Return when bytes of `peer` were last received, a reading of `clock`; minus infinity for never.
+
+        A process whose messages raft ignores has no connection, so it is not heard.
+        """
         return self._heard_at.get(peer, -math.inf)
 
     def send(self, to: str, message: Payload) -> None:
@@ -381,6 +385,7 @@ class Transport:
         if older is not None:
             older.hang_up()  # its reader ends, and the new connection replaces it
         self._incoming[sender.name] = connection
+        self._senders[sender.name] = sender
         link = self.links.get(sender.name)
         if link is not None:
             link.wake_up()  # the peer is up, so reconnect at once
@@ -403,6 +408,7 @@ class Transport:
             logger.warning("connection from peer=%s ended: %s", sender.name, error)
         if self._incoming.get(sender.name) is connection:
             del self._incoming[sender.name]
+            del self._senders[sender.name]
             if sender.name in self.links:
                 self._handler.on_disconnected(sender.name)
 
@@ -431,7 +437,7 @@ class Transport:
             if link is not None:
                 link.config = message.config
             self._peer_hashes.learn(sender, message.secret_hash)
-            self._handler.on_ping(sender.name, message)
+            self._handler.on_ping(sender, message)
             return None
         return None if isinstance(message, Hello | Welcome) else message
 
@@ -454,6 +460,8 @@ class Transport:
             for name, connection in self._incoming.items():
                 if self._clock() - self.heard_at(name) > SILENCE_SECONDS:
                     connection.hang_up()
+                elif self._handler.check_process(self._senders[name]):  # the next greeting tells it why
+                    self.hang_up(name)
 
     async def _watch_keys(self) -> None:
         """Load changed certificates, and then reconnect, because a peer that was trusted before may no longer be.

@@ -64,7 +64,7 @@ class Progress:
     beat_at: float = -math.inf
     retries: int = 0
     has_caught_up: bool = False
-    disk_id: int = 0  # of the last answer
+    process: Process | None = None  # of the last answer
     disk: DiskLag = field(factory=DiskLag)
 
 
@@ -309,9 +309,12 @@ class Leader:
         """Record a response of this term, and return whether the status of the follower's disk has changed."""
         follower = self.followers[sender.name]
         peer = self._roster.peers[sender.name]
-        if follower.disk_id not in (0, sender.disk_id):  # a non-voter was reinstalled
-            follower.disk = DiskLag()
-        follower.disk_id = sender.disk_id
+        before = follower.process
+        if before is not None and before is not sender and before != sender:
+            follower.matched = 0  # a member of an earlier release does not notice that its disk was restored
+            if before.member != sender.member:  # a non-voter was reinstalled
+                follower.disk = DiskLag()
+        follower.process = sender
         disk = follower.disk
         is_non_voter = sender.name in self._non_voters
         was_hung = disk.is_hung

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from kubevip_election_raft._consensus.state.introductions import ASKING_SECONDS, Membership, ReceivedIntroduction
 from kubevip_election_raft._consensus.state.roster import Roster
+from kubevip_election_raft._consensus.state.runs import Runs
 from kubevip_election_raft._consensus.state.voter import Voter
 from kubevip_election_raft._consensus.values.entries import MemberRecord
 
@@ -28,8 +29,9 @@ class LostDisks:
     :param has_certificates: whether members prove their names. An address alone is no proof.
     """
 
-    def __init__(self, roster: Roster, voter: Voter, now: float, *, has_certificates: bool) -> None:
+    def __init__(self, roster: Roster, runs: Runs, voter: Voter, now: float, *, has_certificates: bool) -> None:
         self._roster = roster
+        self._runs = runs
         self._voter = voter
         self._started_at = now
         self.has_certificates = has_certificates
@@ -122,9 +124,14 @@ class LostDisks:
         """Return whether the original member was still heard from after the other machine had connected."""
         peer = self._roster.peers[received.process.name]
         is_member_heard = peer.process is not None and peer.process.disk_id != received.process.disk_id
-        return is_member_heard and peer.heard_at > max(received.first_at, received.at - self.silence_seconds)
+        if is_member_heard and peer.heard_at > max(received.first_at, received.at - self.silence_seconds):
+            return True
+        has_waited = received.at > received.first_at + self.silence_seconds
+        return has_waited and self._runs.is_heard_by_others(received.process.name, received.at)
 
     def _is_former_member_gone(self, received: ReceivedIntroduction, promise_seconds: float) -> bool:
+        if self._runs.is_heard_by_others(received.process.name, received.at):
+            return False
         silent_since = max(self._roster.peers[received.process.name].heard_at, self._started_at)
         return received.at - silent_since >= max(self.silence_seconds, self._voter.longest_seconds, promise_seconds)
 

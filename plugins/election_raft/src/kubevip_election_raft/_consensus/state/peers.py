@@ -10,10 +10,47 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable
 
-from attrs import define
+from attrs import define, field
 
 from kubevip_election_raft._consensus.values.entries import Process
 from kubevip_election_raft._consensus.values.messages import NO_CANDIDATE, Offers
+
+
+@define(kw_only=True)
+class NewestRun:
+    """The newest process of a peer that this member has heard, or that another member reports (see `runs`).
+
+    `round` is that of its newest request for promises. `saved` is the term and the log index that any process with the
+    same disk has confirmed. `heard_at` counts pings, too.
+    """
+
+    process: Process | None = None
+    round: int = 0
+    saved: tuple[int, int] = (0, 0)
+    heard_at: float = -math.inf
+    is_connected: bool = False
+
+    def is_later_than(self, process: Process) -> bool:
+        """Return whether `process` is an earlier run of the same member."""
+        return self.process is not None and process is not self.process and process.is_earlier_run_of(self.process)
+
+    def advance_to(self, process: Process) -> None:
+        """Make `process` the newest run, unless a later one is known."""
+        if process == self.process or self.is_later_than(process):
+            return
+        if self.process is not None and self.process.member != process.member:
+            self.saved = (0, 0)
+        self.process = process
+        self.round = 0
+        self.is_connected = False
+
+    def record_contact(self, process: Process, now: float) -> None:
+        """Record a message or a ping of `process`, which is no earlier run."""
+        if process is not self.process:
+            self.advance_to(process)
+            self.process = process  # its next messages come with the same object
+        self.heard_at = now
+        self.is_connected = True
 
 
 @define(kw_only=True)
@@ -25,10 +62,11 @@ class Peer:
     - `promise_seconds`: the length of the promises that it requests; 0 if it never did.
     - `placed_at`: when a group was last placed on it. From then on it is expected to request promises.
     - `unheld`: the groups for which it gets no lease, according to its last request.
-    - `process`: its newest known run.
+    - `process`: the newest run that has sent a raft message.
     - `offers`: the last offers of that run. `offers_version` is the newest version known to exist.
     - `fitness`: its lowest fitness among the offers, or NO_CANDIDATE.
     - `fitness_with_non_voters`: its fitness to lead a cluster that has non-voters.
+    - `running_voters`: the voters that it hears, according to its last ping.
     """
 
     heard_at: float = -math.inf
@@ -42,6 +80,8 @@ class Peer:
     offers_version: int = 0
     fitness: int = NO_CANDIDATE
     fitness_with_non_voters: int = NO_CANDIDATE
+    newest: NewestRun = field(factory=NewestRun)
+    running_voters: tuple[Process, ...] = ()
     _earlier_run: tuple[Process | None, float] = None, -math.inf  # the one before `process`, and when it was heard last
 
     def record_contact(self, process: Process, now: float) -> bool:

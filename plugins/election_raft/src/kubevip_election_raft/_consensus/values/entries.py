@@ -44,7 +44,7 @@ LEFT_OUT_WHEN_EMPTY = {"left_out_when_empty": True}
 KEY = {"key": True}
 
 #: One process can open the election several times, and each opening needs a higher incarnation. A member's incarnation
-#: is therefore that of its process times this factor, plus the number of earlier openings.
+#: is therefore that of its process times this factor, plus the number of the opening.
 OPENINGS_PER_PROCESS = 1_000_000
 
 #: The disk id of a voter that is being replaced. No machine has it, so the voter's place in the quorum stays empty.

@@ -48,12 +48,29 @@ _FITNESS = within(NO_CANDIDATE, 100)
 
 
 @frozen(kw_only=True)
+class LastSeen:
+    """What a member knows about a peer's disk, so that the peer can tell whether that disk is old or a copy.
+
+    `process` is the newest run, and `round` is that of its newest `PromiseRequest`. The disk has confirmed the entry
+    `index` in `term`. `is_running` means that some member still hears `process`.
+    """
+
+    process: Process
+    round: int = field(default=0, validator=COUNT)
+    term: int = field(default=0, validator=COUNT)
+    index: int = field(default=0, validator=COUNT)
+    is_running: bool = False
+
+
+@frozen(kw_only=True)
 class Introduction:
     """The first message to each peer. It tells the peer what the sender knows about the cluster.
 
     If `has_state` is true, the sender has been part of a cluster. Then `members` is the newest list in its log, and
     `members_index` is the newest committed entry that set the members. Otherwise `members` is the list in its
     configuration.
+
+    `last_seen` describes the receiver, if the sender has heard of it.
 
     `guests` has the records of the sender and the receiver if they are non-voters. It is None if the sender's release
     does not support non-voters. A member of 0.3.0 that holds subgroups counts only the promises of voters that send
@@ -65,6 +82,7 @@ class Introduction:
     members_index: int = field(default=0, validator=COUNT)
     guests: tuple[MemberRecord, ...] | None = None
     knows_subgroups: bool = field(default=False, metadata=LEFT_OUT_WHEN_EMPTY)
+    last_seen: LastSeen | None = field(default=None, metadata=LEFT_OUT_WHEN_EMPTY)
 
     @property
     def records(self) -> tuple[MemberRecord, ...]:

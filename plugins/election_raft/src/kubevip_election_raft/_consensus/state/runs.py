@@ -1,0 +1,125 @@
+"""Accepts one process for each member, so that neither an old disk nor a copy of a disk takes part.
+
+A snapshot, a backup or a clone has the member's name, certificate and disk id. Only the peers can notice it, so each
+member remembers the newest run of every peer, and how far that peer's disk has come. It uses this in three ways:
+
+- It tells the peer in its introduction. A peer that is behind resets itself (see `resets`).
+- It refuses an earlier run. It also refuses a later run for as long as the known run still answers, because a restart
+  ends the previous process and a copy does not.
+- It tells the other members in its pings which voters it hears. So a copy is refused by the members that cannot reach
+  the original, too. If two members have each accepted one copy at the same moment, the later run stays.
+
+None of this is saved, and none of it depends on a machine's addresses or hardware.
+"""
+
+from __future__ import annotations
+
+from attrs import evolve
+
+from kubevip_election_raft._consensus.promise.voter_side import Promises
+from kubevip_election_raft._consensus.state.peers import NewestRun
+from kubevip_election_raft._consensus.state.roster import Roster
+from kubevip_election_raft._consensus.values import messages as wire
+from kubevip_election_raft._consensus.values.entries import Process
+
+#: A process whose connection has not ended counts as running for this long after its last message or ping.
+RUNNING_SECONDS = 3.0
+
+
+class Runs:
+    """One member's knowledge of the processes of its peers. The data is in `Peer.newest` and `Peer.running_voters`."""
+
+    def __init__(self, roster: Roster, promises: Promises) -> None:
+        self._roster = roster
+        self._promises = promises
+
+    # Events
+
+    def record_message(self, sender: Process, message: wire.Message, now: float) -> None:
+        """Record an accepted message, and the state that it proves to be on the sender's disk."""
+        newest = self._roster.peers[sender.name].newest
+        newest.record_contact(sender, now)
+        match message:
+            case wire.AppendResponse() if message.matched:
+                newest.saved = max(newest.saved, (message.term, message.matched))
+            case wire.PromiseRequest():
+                newest.round = max(newest.round, message.round)
+            case wire.AppendEntries() | wire.VoteResponse(is_granted=True):
+                newest.saved = max(newest.saved, (message.term, 0))
+            case wire.Goodbye():
+                newest.is_connected = False
+            case _:
+                pass
+
+    def record_ping(self, sender: Process, running: tuple[Process, ...], now: float) -> bool:
+        """Record which voters `sender` hears. Return whether the other members should learn of `sender` at once."""
+        roster = self._roster
+        peer = roster.peers.get(sender.name)
+        if peer is None or not roster.is_known(sender) or self._is_over(sender, peer.newest):
+            return False
+        is_new = sender != peer.newest.process or not _is_heard(peer.newest, now)
+        peer.newest.record_contact(sender, now)
+        peer.running_voters = running
+        for process in running:
+            if process.name in roster.peers and roster.has_known_disk(process):
+                roster.peers[process.name].newest.advance_to(process)
+        return is_new and sender.name in roster.members
+
+    def record_disconnect(self, name: str) -> None:
+        """Record that a connection with a peer has ended."""
+        if name in self._roster.peers:
+            self._roster.peers[name].newest.is_connected = False
+
+    # What to tell the peers
+
+    def introduce_to(self, name: str, now: float) -> wire.Introduction:
+        """Return the introduction for the peer `name`, with what this member knows of that peer's disk."""
+        introduction = self._roster.introduce_to(name)
+        peer = self._roster.peers.get(name)
+        if peer is None or peer.newest.process is None:
+            return introduction
+        term, index = peer.newest.saved
+        is_running = self._is_running(name, now)
+        seen = wire.LastSeen(
+            process=peer.newest.process, round=peer.newest.round, term=term, index=index, is_running=is_running
+        )
+        return evolve(introduction, last_seen=seen)
+
+    def list_running_voters(self, now: float) -> tuple[Process, ...]:
+        """Return the processes of the other voters that this member hears itself."""
+        runs = [self._roster.peers[name].newest for name in self._roster.other_voters]
+        return tuple([run.process for run in runs if run.process is not None and _is_heard(run, now)])
+
+    def find_refusal(self, sender: Process, now: float) -> str:
+        """Return why this member keeps no connection with `sender`, or "" if it does."""
+        name = sender.name
+        peer = self._roster.peers.get(name)
+        if self._roster.has_other_disk(sender):
+            return f"{name} has another disk than the cluster knows"
+        if peer is None:
+            return ""
+        if self._is_over(sender, peer.newest):
+            return f"{name} has an older disk than the cluster knows"
+        if sender != peer.newest.process and self._roster.is_known(sender) and self._is_running(name, now):
+            return f"another process of {name} still answers"
+        return ""
+
+    def is_heard_by_others(self, name: str, now: float) -> bool:
+        """Return whether another member hears the newest run of the voter `name`."""
+        peers = self._roster.peers
+        process = peers[name].newest.process
+        if process is None or not self._roster.is_known(process):
+            return False
+        return any(process in peer.running_voters and _is_heard(peer.newest, now) for peer in peers.values())
+
+    def _is_running(self, name: str, now: float) -> bool:
+        newest = self._roster.peers[name].newest
+        is_member = newest.process is not None and self._roster.is_known(newest.process)
+        return (is_member and _is_heard(newest, now)) or self.is_heard_by_others(name, now)
+
+    def _is_over(self, sender: Process, newest: NewestRun) -> bool:
+        return newest.is_later_than(sender) or self._promises.is_dead(sender)
+
+
+def _is_heard(run: NewestRun, now: float) -> bool:
+    return run.is_connected and now <= run.heard_at + RUNNING_SECONDS

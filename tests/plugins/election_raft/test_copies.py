@@ -1,0 +1,102 @@
+"""Old disks and copies of disks: the schedules of `copies`, and the cases that they leave out."""
+
+from copy import deepcopy
+
+import pytest
+
+from kubevip_election_raft._consensus import resets
+from kubevip_election_raft._consensus.resets import Evidence, OwnState, Reason, find_reset
+from kubevip_election_raft._consensus.state.log import Log
+from kubevip_election_raft._consensus.state.runs import RUNNING_SECONDS, Runs
+from kubevip_election_raft._consensus.values.entries import Entry, MemberRecord, NoOp, Process, SetMembers, Snapshot
+
+from .cluster import ViolationError
+from .copies import EPISODES, WithCopies
+from .group import Group
+
+
+@pytest.mark.computing
+@pytest.mark.parametrize("episode", EPISODES)
+@pytest.mark.parametrize("seed", range(4))
+def test_cluster_survives_the_episode(episode, seed):
+    WithCopies(seed, episodes=[episode]).run()
+
+
+@pytest.mark.computing
+@pytest.mark.parametrize(
+    ("episode", "owner", "rule", "broken", "complaint"),
+    [
+        ("roll_back", resets, "_is_behind", lambda *_: False, "although the network is good"),
+        ("clone_stopped", Runs, "list_running_voters", lambda *_: (), "holds|both lead|entry|committed"),
+        ("clone_running", Runs, "is_heard_by_others", lambda *_: False, "displaced"),
+        ("return_late", Log, "find_committed_members_index", lambda log: log.agreed.members_index, "nobody leads"),
+    ],
+    ids=EPISODES,
+)
+def test_simulator_finds_a_missing_rule(monkeypatch, episode, owner, rule, broken, complaint):
+    monkeypatch.setattr(owner, rule, broken)
+
+    def play():
+        for seed in range(60):
+            WithCopies(seed, episodes=[episode]).run()
+
+    with pytest.raises(ViolationError, match=complaint):
+        play()
+
+
+def find_reason(group, node, peer):
+    introduction = group[peer].runs.introduce_to(node.process.name, group.now)
+    reset = find_reset(OwnState.of_node(node), Evidence(sender=group[peer].process, introduction=introduction))
+    return reset and reset.reason
+
+
+def test_snapshot_with_memory_is_noticed_without_a_new_entry():
+    group = Group()
+    group.elect()
+    snapshot = deepcopy(group["n2"])
+    assert find_reason(group, snapshot, "n3") is None
+    group.do("n2", lambda node, now: node.check_readiness(now))
+    group.stabilize()
+    assert find_reason(group, snapshot, "n3") is Reason.OLD_DISK
+    assert find_reason(group, group["n2"], "n3") is None
+
+
+def test_next_process_waits_only_while_the_last_one_answers():
+    group = Group()
+    group.elect()
+    known = group["n2"].process
+    restarted = Process(name="n2", incarnation=known.incarnation + 1, disk_id=known.disk_id)
+    runs = group["n1"].runs
+    assert runs.find_refusal(known, group.now) == ""
+    assert runs.find_refusal(restarted, group.now) == "another process of n2 still answers"
+    assert runs.find_refusal(restarted, group.now + RUNNING_SECONDS + 0.1) == ""  # after a power cut
+    group.do("n1", lambda node, now: node.disconnected("n2", now))
+    assert runs.find_refusal(restarted, group.now) == ""
+    runs.record_ping(restarted, (), group.now)
+    assert runs.find_refusal(known, group.now + 60) == "n2 has an older disk than the cluster knows"
+
+
+def test_leader_sends_lost_entries_again_after_a_restart():
+    """A member of an earlier release does not reset itself after a rollback."""
+    group = Group()
+    group.elect()
+    old_disk = group.members["n2"].disk
+    group["n1"].move("g", "n3", group.now)
+    group.advance(0.5)
+    group.crash("n2")
+    group.members["n2"].disk = old_disk
+    group.restart("n2")
+    group.advance(0.5)
+    assert group["n2"].raft.log.last_index == group["n1"].raft.log.last_index
+
+
+@pytest.mark.parametrize(
+    ("terms", "committed"),
+    [([1], 0), ([1, 1], 2), ([1, 1, 1], 3), ([1, 2], 0), ([1, 1, 2], 2), ([1, 2, 2], 3)],
+)
+def test_later_list_proves_a_list_committed(terms, committed):
+    """The first entry of a term proves nothing, because a new leader does not know what is committed."""
+    members = SetMembers(members=(MemberRecord(name="n1"),))
+    lists = [Entry(term=term, index=index, command=members) for index, term in enumerate(terms, 2)]
+    log = Log(Snapshot(), [Entry(term=1, index=1, command=NoOp()), *lists])
+    assert log.find_committed_members_index() == committed
