@@ -555,7 +555,7 @@ def test_simulator_finds_keepers_that_speak_too_early(world: type[World]) -> Non
 
 def test_simulator_finds_voters_that_know_members_by_name(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Process, "member", property(lambda process: (process.name, 0)))
-    with pytest.raises(ViolationError, match="cannot hold|resets itself for nothing"):
+    with pytest.raises(ViolationError, match=r"cannot hold|resets itself for nothing"):
         for seed in range(0, 100, 2):
             World(seed).run()
 
