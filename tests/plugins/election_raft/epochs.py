@@ -178,6 +178,11 @@ class InKubernetes(World):
             self.pods[machine.name].kill()
         self.close_member(machine)
 
+    def reinstall(self, name):
+        """Empty the disk of a machine that is off."""
+        self.machines[name].lose_disk()
+        shutil.rmtree(self._directory / name)
+
     def open_member(self, machine, start):
         self._starts[machine.name] = start
         self._epoch_of_disk[machine.disk_id] = start.identity.epoch
@@ -272,8 +277,7 @@ class InKubernetes(World):
         """Let a deleted machine join again, with or without its disk. Its kubelet needs the API server for that."""
         for name in sorted(self.machines.keys() - self.registered - self.without_api)[:1]:
             if self.rng.random() < 0.5:
-                self.machines[name].lose_disk()
-                shutil.rmtree(self._directory / name)
+                self.reinstall(name)
             self._note(self.machines[name], "registers")
             self.join(name)
             self._just_registered.add(self.pods[name])

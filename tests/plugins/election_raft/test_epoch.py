@@ -38,12 +38,13 @@ from kubevip_election_raft._consensus.values.ready import Ready
 from kubevip_election_raft._consensus.values.timing import ALONE_PROMISE_SECONDS, DEFAULT
 from kubevip_election_raft._disk.storage import Storage, StorageError
 from kubevip_election_raft._election import RaftElection
+from kubevip_election_raft._group_file.link import GroupFileChangedError, open_link
 from kubevip_election_raft._membership.rejoin import SupersededError
 from kubevip_election_raft._wire.codec import Frame, FrameError, Ping
 from kubevip_election_raft.plugin import COMMAND, RAFT
 
 from .group import Group
-from .members import Stand, config, host, moved
+from .members import Rig, Stand, config, host, moved
 from .test_newcomers import ask_for_vote, newcomer
 
 N1 = Process(name="n1", incarnation=1, disk_id=11)
@@ -416,3 +417,27 @@ async def test_kept_members_find_each_other_at_new_addresses(tmp_path: Path) -> 
 def _disk_ids(member: _Member) -> int:
     driver = member.election._driver if member.election is not None else None
     return sum(record.disk_id > 0 for record in driver.node.records) if driver is not None else 0
+
+
+@pytest.mark.process
+@pytest.mark.anyio
+@pytest.mark.parametrize(("epoch", "needs_probes"), [(0, False), (EPOCH_STEP, True)])
+async def test_member_of_a_new_epoch_probes_its_addresses(tmp_path: Path, epoch: int, *, needs_probes: bool) -> None:
+    """A machine of the old epoch may still run, although its Node is deleted."""
+    rig = Rig(tmp_path, 1)
+    storage = Storage(host(tmp_path, "n1").state_dir / "raft", cluster=rig.config.cluster, member="n1")
+    with storage.locked():
+        storage.replace(Saved(hard_state=HardState(epoch=epoch)), "unused")
+    async with rig.running():
+        await until(lambda: rig.holders)
+        assert rig.stands["n1"].last.needs_probes is needs_probes
+
+
+@pytest.mark.anyio
+async def test_suspended_member_does_not_open(tmp_path: Path) -> None:
+    """The agent may have found the lock free a moment ago, and be recording that this member has stopped."""
+    file = tmp_path / "group.json"
+    file.write_text('{"address": "192.0.2.1", "ca_key": "group.key", "suspended": true}')
+    with pytest.raises(GroupFileChangedError, match="has told the API server that it has stopped"):
+        async with open_link(file, "digest"):
+            pytest.fail("the member runs")

@@ -147,6 +147,50 @@ def test_late_write_cannot_declare_a_running_voter_stopped(settled):
     assert world.machines["n3"].node.state.leader
 
 
+@pytest.mark.parametrize(("promise_seconds", "wait_seconds"), [(0.0, 3.0), (8.0, 8.0)])
+def test_first_node_of_an_epoch_waits_for_the_old_leases(settled, promise_seconds, wait_seconds):
+    world = settled(3)
+    for machine in world.machines.values():
+        machine.promise_seconds = promise_seconds
+        world.do(machine, world.offers_of(machine))
+    wait(world, 2)
+    for name in ("n1", "n2"):
+        world._delete(world.machines[name])
+    while not world.record.epoch:
+        assert world.now < 60
+        wait(world, 0.05)
+    wait(world, wait_seconds - 0.05)
+    assert holders(world) == []
+    wait(world, 2 * wait_seconds)
+    assert holders(world) == ["n3"]
+
+
+def test_returning_voters_ask_the_api_before_they_vote(settled):
+    """They have a quorum of the old epoch, cannot reach the new one, and their first request fails."""
+    world = settled(3)
+    for name in ("n1", "n2"):
+        world._delete(world.machines[name])
+    wait(world, 10)
+    world.leave_alone_with_api(world.machines["n3"])
+    world.join("n1", "n2")
+    wait(world, 0.5)
+    world.without_api.clear()
+    wait(world, 5)
+    assert holders(world) == ["n3"]
+
+
+def test_reinstalled_founder_bootstraps_no_second_cluster(settled):
+    world = settled(3)
+    founder = world.machines["n1"]
+    world.crash(founder)
+    world.reinstall("n1")
+    world.leave_alone_with_api(founder)
+    world.start(founder)
+    wait(world, 10)
+    assert founder.node is None
+    assert len(holders(world)) == 1
+
+
 def test_only_voter_passes_its_vote_on_without_the_api(settled):
     world = settled(2)
     world.without_api = set(world.machines)

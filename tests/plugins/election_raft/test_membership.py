@@ -215,7 +215,9 @@ async def test_only_the_first_machine_founds_a_group(tmp_path: Path, port: int) 
 
     with pytest.raises(NoClusterError, match=r"no member of the cluster answers at 127\.0\.0\.1:\d+ \(refused\)"):
         await search(is_first=False)
+    began = next(times)
     assert (await search(is_first=True)).members == (own,)
+    assert next(times) - began == 8.0  # it asks again after 2 s, and bootstraps after 4 s
     async with peer("n1", port, tmp_path, key).running():
         found = await search(is_first=True)
     assert [record.name for record in found.members] == ["n1", "n3"]  # without itself, it founds nothing

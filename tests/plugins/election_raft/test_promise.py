@@ -12,10 +12,13 @@ from kubevip_election_raft._consensus.promise.holder_side import Holder
 from kubevip_election_raft._consensus.promise.voter_side import Promises
 from kubevip_election_raft._consensus.state.log import Log
 from kubevip_election_raft._consensus.state.voter import Voter
+from kubevip_election_raft._consensus.values.continuation import Promised
 from kubevip_election_raft._consensus.values.entries import Grant, HardState, Placement, Process, Snapshot
 from kubevip_election_raft._consensus.values.messages import Claim, PromiseRequest, PromiseResponse, Refusal
 from kubevip_election_raft._consensus.values.ready import Failover
 from kubevip_election_raft._consensus.values.timing import CLOCK_RATIO, Timing
+
+from .group import Group
 
 A1 = Process(name="a", incarnation=1)
 A2 = Process(name="a", incarnation=2)
@@ -210,12 +213,42 @@ def test_voter_forgets_a_long_promise_when_it_is_over() -> None:
     assert voter.hard_state.promise_seconds == P
 
 
+def test_voter_keeps_the_length_of_a_promise_through_an_upgrade() -> None:
+    voter = voter_that_starts(HardState(promise_seconds=1.2), 100.0)
+    voter.resume([Promised(group="g", to=A1, grant=grant(1), until=101.0)], silent_until=0.0)
+    voter.settle(100.0)
+    assert voter.hard_state.promise_seconds == 1.2
+    voter.settle(101.0)
+    assert voter.hard_state.promise_seconds == P
+
+
 def test_long_promise_is_saved_before_it_is_given_after_silence() -> None:
     voter = voter_that_starts(HardState(promise_seconds=P), 0.0)
     voter.promise(A1, ask(1, seconds=2.0), {}, P / 2)
     voter.settle(P)
     assert len(voter.promises.answer_due_requests({}, P)) == 1
     assert voter.hard_state.promise_seconds == 2.0
+
+
+def test_voter_sends_a_longer_promise_only_after_the_save() -> None:
+    group = Group(3)
+    group.elect()
+    request = PromiseRequest(round=1000, seconds=2.0, claims=group["n1"].leases.holder.claims)
+    ready = group["n2"].receive_messages(group["n1"].process, [request], group.now)
+    assert ready.hard_state.promise_seconds == 2.0
+    assert ready.early == ()
+    assert [type(sent.message) for sent in ready.messages] == [PromiseResponse]
+
+
+def test_holder_counts_its_own_longer_promise_only_after_the_save() -> None:
+    group = Group(3)
+    group.elect()
+    holder = group["n1"]
+    saving = holder.lengthen(2.0, group.now)
+    holder.receive_messages(group["n2"].process, [answer(holder.leases.holder.round)], group.now)
+    assert group.lease("n1") < group.now + P
+    holder.saved(saving, group.now)
+    assert group.lease("n1") == pytest.approx(group.now + 2.0 / CLOCK_RATIO)
 
 
 def holder_of_three(*, is_committed: bool = True) -> Holder:

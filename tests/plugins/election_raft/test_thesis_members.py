@@ -12,6 +12,7 @@ from kubevip_election_raft._consensus.values.entries import (
 from kubevip_election_raft._consensus.values.messages import (
     Goodbye,
     PreVoteRequest,
+    PromiseRequest,
     PromiseResponse,
     VoteResponse,
 )
@@ -198,6 +199,20 @@ def test_4_1_holder_ignores_voters_that_know_newer_members() -> None:
         group.now = until - 0.001
         group.say(voter, "n1", answer)
     assert group.lease("n1") == until
+
+
+def test_4_1_voter_names_its_newest_members_in_each_promise() -> None:
+    group = Group(3)
+    group.elect()
+    group.advance(2 * P)
+    change(group, "n3", is_removal=True)
+    assert change(group, "n3", is_removal=True) == ""
+    group.deliver(group.take(to="n2"))
+    index, _ = group["n2"].raft.log.members()
+    assert index > group["n2"].raft.log.commit
+    group.take()
+    group.say("n1", "n2", PromiseRequest(round=1000, seconds=P, claims=group["n1"].leases.holder.claims))
+    assert [sent.message.members_index for sent in group.take(sender="n2")] == [index]
 
 
 def test_4_1_holder_counts_only_committed_members() -> None:

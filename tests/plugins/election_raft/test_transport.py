@@ -20,6 +20,7 @@ from tests.waiting import until
 from kubevip.errors import ElectionError
 from kubevip.testing import free_port
 from kubevip_election_raft._consensus.values.entries import MemberRecord
+from kubevip_election_raft._consensus.values.epoch import EPOCH_STEP
 from kubevip_election_raft._consensus.values.messages import (
     Introduction,
     Message,
@@ -63,6 +64,7 @@ class Peer:
         *,
         cluster: str = "rack-7",
         incarnation: int = 1,
+        epoch: int = 0,
         keyring: Keyring | None = None,
         versions: tuple[int, ...] = VERSIONS,
     ) -> None:
@@ -77,6 +79,7 @@ class Peer:
             cluster=cluster,
             own=self.endpoints[name],
             software="0.1.0",
+            epoch=epoch,
             versions=versions,
         )
         self.transport = Transport(
@@ -284,6 +287,18 @@ async def test_link_knows_why_it_has_no_connection(port: int) -> None:
         await until(lambda: one.problem("n3") == "this is n2, not n3")
         await until(lambda: other_cluster.problem("n1") == "wrong cluster")
     assert one.received == []
+
+
+async def test_members_of_two_epochs_refuse_each_other(port: int) -> None:
+    old = Peer("n1", port)
+    recovered = Peer("n2", port, epoch=EPOCH_STEP)
+    later: set[tuple[str, int]] = set()
+    old.on_later_epoch = lambda peer, epoch: later.add((peer, epoch))
+    async with old.running(), recovered.running():
+        await until(lambda: old.problem("n2") == "the cluster was recovered without it")
+        await until(lambda: recovered.problem("n1").startswith("epoch 0 is over"))
+    assert later == {("n2", EPOCH_STEP)}
+    assert old.met == recovered.met == []
 
 
 async def talk(port: int, *data: bytes, source: str = "127.0.0.9", wait: bool = True) -> bytes:

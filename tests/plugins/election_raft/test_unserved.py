@@ -131,6 +131,17 @@ def test_member_may_wait_for_a_long_promise_to_another():
     assert list(describe_lease_failures(group["n1"])) == []
 
 
+@pytest.mark.parametrize(("promise_seconds", "timeout_seconds"), [(0.18, 2.0), (1.2, 2.4), (6.0, 12.0)])
+def test_member_gets_two_promises_of_time_for_its_lease(promise_seconds, timeout_seconds):
+    dog = watchdog.Watchdog(0.0)
+    unserved = {"g": Placement(process=Process(name="n2", incarnation=1), grant=Grant(term=1, index=1))}
+    for now in (0.0, timeout_seconds - 0.01):
+        dog.review(unserved, promise_seconds, now)
+        assert dog.overdue == {}
+    dog.review(unserved, promise_seconds, timeout_seconds)
+    assert dog.overdue == unserved
+
+
 def test_probation_doubles_when_the_member_fails_again():
     process = Process(name="n2", incarnation=1)
     dog = watchdog.Watchdog(0.0)

@@ -2,6 +2,7 @@
 
 import fcntl
 import json
+from contextlib import ExitStack, closing
 from hashlib import sha256
 from types import SimpleNamespace
 
@@ -15,8 +16,8 @@ from kubevip import Health
 from kubevip_k8s import EVENTS, MERGE_PATCH, NODES
 from kubevip_k8s.testing import SECRETS, Fail
 from kubevip_source_k8s._group import files
-from kubevip_source_k8s._objects.quorum.epoch import EPOCH_STEP, EpochRecord
-from kubevip_source_k8s._objects.quorum.group import RECORD, record_of
+from kubevip_source_k8s._objects.quorum.epoch import EPOCH_STEP, EpochRecord, EpochRules, MemberReport, Nodes
+from kubevip_source_k8s._objects.quorum.group import RECORD, record_of, record_patch
 from kubevip_source_k8s._objects.quorum.group_file import DELETION_TAINTS, OUT_OF_SERVICE_TAINT, read_node
 
 pytestmark = pytest.mark.anyio
@@ -138,6 +139,45 @@ async def test_stop_is_not_recorded_unless_it_is_safe(cluster, tmp_path, obstacl
     await node.agent.record_stop()
     election.close()
     assert (record(cluster).stopped, node.file["suspended"]) == (set(), False)
+
+
+async def test_stop_is_not_recorded_if_the_election_opens_again(cluster, tmp_path, monkeypatch):
+    """It takes its lock and reads the group file just before the agent writes `suspended`."""
+    node = Node(cluster, tmp_path, "n1")
+    async with running(node):
+        (await record_voters(node)).close()
+    suspend = files.GroupFiles.suspend
+    with ExitStack() as stack:
+
+        async def open_and_suspend(group_files):
+            stack.enter_context(closing(Election(node)))
+            await suspend(group_files)
+
+        monkeypatch.setattr(files.GroupFiles, "suspend", open_and_suspend)
+        await node.agent.record_stop()
+    assert (record(cluster).stopped, node.file["suspended"]) == (set(), True)
+
+
+async def test_deleted_node_that_still_runs_finds_an_epoch_at_once(cluster, tmp_path):
+    node = Node(cluster, tmp_path, "n1")
+    async with running(node):
+        with closing(await record_voters(node)):
+            cluster.delete(NODES, "", "n1")
+            await sleep(2)
+            secret = cluster.get(SECRETS, "kube-system", "kubevip-services")
+            patch = record_patch(secret, EpochRecord(epoch=EPOCH_STEP, voters=frozenset({"n3"})))
+            await cluster.api().request("PATCH", SECRET, body=patch, content_type=MERGE_PATCH, timeout_seconds=1)
+            await sleep(0.6)
+            assert node.file["epoch"] == EPOCH_STEP
+
+
+@pytest.mark.parametrize(("stopped", "count"), [({"n1", "n2"}, 0), ({"n1", "n2", "n3"}, 1)])
+def test_epoch_needs_every_node_if_no_voters_are_recorded(stopped, count):
+    """Any one of them may be the only voter."""
+    before = EpochRecord(stopped=frozenset(stopped))
+    nodes = Nodes(names=frozenset(ADDRESSES))
+    decision = EpochRules("n1", 0.0).decide(before, MemberReport(), nodes, is_suspended=False, now=60.0, chance=0.0)
+    assert decision.record.epoch // EPOCH_STEP == count
 
 
 async def test_record_is_cleared_after_an_earlier_release_ran(cluster, tmp_path):
