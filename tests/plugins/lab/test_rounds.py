@@ -98,7 +98,7 @@ def choose(monkeypatch):
     [
         ((), {"upgrade", "rollback"}),
         (("--upgrade-from", sys.executable), set()),
-        (("--election", "etcd"), {"upgrade", "rollback", "recover"}),
+        (("--election", "etcd"), {"upgrade", "rollback", "recover", "clone"}),
     ],
 )
 def test_chaos_plays_all_actions_that_apply(choose, options, left_out):

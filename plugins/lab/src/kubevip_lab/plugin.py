@@ -31,7 +31,7 @@ TIMINGS = ("default", "fast", "relaxed")
 ACTION_NAMES = (
     *("faults", "failover", "move", "drain", "restart", "reboot", "edit", "reload", "flush", "delete-interface"),
     *("new-address", "add", "remove", "reinstall", "replace", "reinstall-quorum", "recover", "upgrade", "rollback"),
-    *("dead-vlan", "stranger"),
+    *("snapshot", "clone", "dead-vlan", "stranger"),
 )
 
 INTRODUCTIONS = {
@@ -366,7 +366,7 @@ def _choose_actions(args: argparse.Namespace) -> list[str]:
     """
     needs: dict[str, str] = {}
     if args.election != "raft":
-        needs["recover"] = "--election raft"
+        needs |= dict.fromkeys(("recover", "clone"), "--election raft")
     if args.upgrade_from is None:
         needs |= dict.fromkeys(("upgrade", "rollback"), "--upgrade-from")
     named: list[str] = args.action or []

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from attrs import evolve
 
 from kubevip_lab._chaos.checks import plan_edit
+from kubevip_lab._chaos.copies import restore_snapshot, run_clone
 from kubevip_lab._chaos.network_faults import add_stranger, kill_vlan
 from kubevip_lab._network.host import DEVICE, SECOND_DEVICE
 from kubevip_lab._network.lab import other_address
@@ -34,34 +35,14 @@ def promises_no_refusal(cluster: Cluster, action: str) -> bool:
     return action in ("edit", "reload")
 
 
-def move_address(cluster: Cluster, address: int, node: str) -> None:
-    """Make `node` the holder of the virtual IP with this index. VRRP has no such command, so the other nodes drain."""
-    vip = cluster.monitor.vips[address]
-    holders = cluster.monitor.find_holders(vip)
-    if holders == [node]:
-        return
-    others = cluster.list_others([node])
-    is_vrrp = cluster.setup.election == "vrrp"
-    if is_vrrp:
-        for other in others:
-            cluster.run(other, "drain")
-    else:
-        cluster.run_until_accepted((holders or others)[0], "move", cluster.name_group(address), node)
-    cluster.wait_for(lambda: "" if cluster.monitor.find_holders(vip) == [node] else f"{node} does not answer for {vip}")
-    cluster.wait_until_served()
-    if is_vrrp:
-        for other in others:
-            cluster.run(other, "drain", "--undo")
-
-
 def _move(cluster: Cluster, planned: Round) -> None:
-    move_address(cluster, planned.address, planned.nodes[0])
+    cluster.move_address(planned.address, planned.nodes[0])
 
 
 def _fail_over(cluster: Cluster, planned: Round) -> None:
     """Prove that each member can hold, and that the other members have a quorum without it."""
     for node in planned.nodes:
-        move_address(cluster, planned.address, node)
+        cluster.move_address(planned.address, node)
         cluster.power_off([node])
         cluster.wait_until_served(without=[node])
         cluster.power_on([node])
@@ -113,7 +94,7 @@ def _delete_interface(cluster: Cluster, planned: Round) -> None:
     node = planned.nodes[0]
     for device in (SECOND_DEVICE, DEVICE):
         if planned.is_holder:
-            move_address(cluster, planned.address, node)
+            cluster.move_address(planned.address, node)
         cluster.report_line(f"deleting the interface {device} of {node}")
         network.delete_device(node, device)
         cluster.wait_until_served(without=planned.nodes)
@@ -275,6 +256,8 @@ ACTIONS: Mapping[str, Callable[[Cluster, Round], None]] = {
     "replace": partial(_reinstall, is_new_hardware=True),
     "reinstall-quorum": _reinstall_quorum,
     "recover": _recover,
+    "snapshot": restore_snapshot,
+    "clone": run_clone,
     "upgrade": _change_version,
     "rollback": _change_version,
 }

@@ -17,7 +17,7 @@ from attrs import define, evolve, field
 
 from kubevip.control import Client
 from kubevip.errors import KubevipError
-from kubevip_lab._chaos.actions import ACTIONS, move_address, promises_no_refusal
+from kubevip_lab._chaos.actions import ACTIONS, promises_no_refusal
 from kubevip_lab._chaos.checks import plan_balancers
 from kubevip_lab._chaos.cluster import Cluster
 from kubevip_lab._chaos.report import ChaosReport, Outcome
@@ -154,7 +154,7 @@ class Chaos:
         cluster = self.cluster
         try:
             if planned.is_holder:
-                move_address(cluster, planned.address, planned.nodes[0])
+                cluster.move_address(planned.address, planned.nodes[0])
             if planned.action == "faults":
                 self._inject_faults(planned)
             else:

@@ -155,6 +155,25 @@ class Cluster:
                 raise KubevipError(error)
             self.monitor.watch_holders(_RETRY_SECONDS)
 
+    def move_address(self, address: int, node: str) -> None:
+        """Make `node` the holder of the virtual IP with this index. With VRRP, the other nodes drain for that."""
+        vip = self.monitor.vips[address]
+        holders = self.monitor.find_holders(vip)
+        if holders == [node]:
+            return
+        others = self.list_others([node])
+        is_vrrp = self.setup.election == "vrrp"
+        if is_vrrp:
+            for other in others:
+                self.run(other, "drain")
+        else:
+            self.run_until_accepted((holders or others)[0], "move", self.name_group(address), node)
+        self.wait_for(lambda: "" if self.monitor.find_holders(vip) == [node] else f"{node} does not answer for {vip}")
+        self.wait_until_served()
+        if is_vrrp:
+            for other in others:
+                self.run(other, "drain", "--undo")
+
     def upgrade(self, node: str) -> None:
         """Hot-upgrade a machine's running daemon to the version that is now installed there."""
         self.run_until_accepted(node, "reload", "--upgrade")

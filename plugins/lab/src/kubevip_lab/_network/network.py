@@ -45,6 +45,7 @@ _SETTINGS = {
 
 _ETH_P_ARP = 0x0806
 _IFA_F_NODAD = 0x02  # linux/if_addr.h: skip duplicate address detection
+_NUD_PERMANENT = 0x80  # linux/neighbour.h
 _BRIDGE = "switch"
 _SECOND_BRIDGE = "switch2"
 _TABLE = "lab"
@@ -183,6 +184,17 @@ class Network:
                 address = ip_address(message.get_attr("IFA_ADDRESS"))
                 if address not in (host.address, host.ipv6_address) and not address.is_link_local:
                     inside.addr("del", index=message["index"], address=str(address), prefixlen=message["prefixlen"])
+
+    def pin_neighbour(self, name: str, neighbour: Host) -> None:
+        """Make the host send all packets for the neighbour's IP address to that neighbour, whatever ARP says."""
+        with _translate_errors(f"pin a neighbour of {name}"), self.hosts[name].netlink() as inside:
+            device = inside.link_lookup(ifname=DEVICE)[0]
+            inside.neigh("set", ifindex=device, dst=str(neighbour.address), lladdr=neighbour.mac, state=_NUD_PERMANENT)
+
+    def forget_neighbour(self, name: str, neighbour: Host) -> None:
+        """Undo `pin_neighbour`."""
+        with _translate_errors(f"forget a neighbour of {name}"), self.hosts[name].netlink() as inside:
+            inside.neigh("del", ifindex=inside.link_lookup(ifname=DEVICE)[0], dst=str(neighbour.address))
 
     def flush_firewall(self, name: str) -> None:
         """Delete all of the host's tables in nf_tables, by the request that `nft flush ruleset` sends."""
