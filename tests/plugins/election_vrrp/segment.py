@@ -99,6 +99,7 @@ class Segment:
     def start(self, name: str, config: VrrpConfig, *, handed_over=None, vips=(VIP,), **placement) -> Node:
         node = self.nodes[name] = Node(name)
         node.vips = list(vips)
+        node.records = []
         candidacy = Candidacy(
             group="web",
             report=node.reports.append,
@@ -115,7 +116,9 @@ class Segment:
 
         async def run() -> None:
             with node.scope:
-                async with self.open(name, config, will=will, handed_over=handed_over) as node.election:
+                async with self.open(
+                    name, config, will=will, record=node.records.append, handed_over=handed_over
+                ) as node.election:
                     await node.election.campaign(candidacy)
 
         self.tasks.start_soon(run)

@@ -102,7 +102,10 @@ class Candidate:
                             await sleep_forever()
             except get_cancelled_exc_class():
                 if self.router.state is State.HOLDER:
-                    self._send(GOODBYE, self.config.interval_seconds, is_silenced=self._is_sole_holder)
+                    is_planned = candidacy.may_lead()  # otherwise a failed check has ended the candidacy
+                    self._send(
+                        GOODBYE, self.config.interval_seconds, is_silenced=self._is_sole_holder, is_planned=is_planned
+                    )
                 raise
 
     @property
@@ -165,6 +168,7 @@ class Candidate:
                     interval_seconds=advertisement.interval_seconds,
                     wins_tie=wins_tie,
                     silenced_after=read_before if is_silenced else -math.inf,
+                    is_planned=advertisement.is_planned,
                 )
                 self.router.hear(heard, now)
 
@@ -208,8 +212,14 @@ class Candidate:
             return others[0].name
         return next((it.name for it in others if it.address == source), str(source))
 
-    def _send(self, priority: int, interval_seconds: float, *, is_silenced: bool = False) -> bool:
-        return all([port.send(priority, interval_seconds, is_silenced=is_silenced) for port in self.ports])
+    def _send(
+        self, priority: int, interval_seconds: float, *, is_silenced: bool = False, is_planned: bool = False
+    ) -> bool:
+        is_planned |= priority == GOODBYE and self._candidacy.is_drained.value
+        sent = [
+            port.send(priority, interval_seconds, is_silenced=is_silenced, is_planned=is_planned) for port in self.ports
+        ]
+        return all(sent)
 
     def _report_following(self) -> None:
         # Yielding to another holder is not a fault, although it leaves no time to withdraw the addresses first.

@@ -156,19 +156,27 @@ class Port:
             self._set_problem("")
         return has_carrier
 
-    def make_packets(self, priority: int, interval_seconds: float, *, is_silenced: bool = False) -> list[Packet]:
+    def make_packets(
+        self, priority: int, interval_seconds: float, *, is_silenced: bool = False, is_planned: bool = False
+    ) -> list[Packet]:
         """Return an advertisement for each destination; none while there is no socket."""
         if self.site is None:
             return []
         advertisement = evolve(
-            self.advertisement, priority=priority, interval_seconds=interval_seconds, is_silenced=is_silenced
+            self.advertisement,
+            priority=priority,
+            interval_seconds=interval_seconds,
+            is_silenced=is_silenced,
+            is_planned=is_planned,
         )
         return [encode(advertisement, self.site.source, destination) for destination in self.site.destinations]
 
-    def send(self, priority: int, interval_seconds: float, *, is_silenced: bool = False) -> bool:
+    def send(
+        self, priority: int, interval_seconds: float, *, is_silenced: bool = False, is_planned: bool = False
+    ) -> bool:
         """Send an advertisement; return False if the socket is broken."""
         errors: list[OSError] = []
-        packets = self.make_packets(priority, interval_seconds, is_silenced=is_silenced)
+        packets = self.make_packets(priority, interval_seconds, is_silenced=is_silenced, is_planned=is_planned)
         for packet in packets:
             try:
                 assert self._link is not None  # there is a site

@@ -82,11 +82,12 @@ class Reporter:
             self._candidacy.report(leading)
             return
         leader = first.node if first is not None and first != self._participant.mine else None
+        plan = None if leader is None else self._find_plan(leader)
         if leader is not None:
             self._previous_holder = first
         leader = leader or self._rival
         if self._lease is not None or leader != self._leader:
-            self._follow(leader)
+            self._follow(leader, cause=plan)
 
     def hand_over(self, why: str) -> None:
         """Start handing the group over to the next candidate."""
@@ -114,22 +115,29 @@ class Reporter:
         self._cause = Cause(why=why, kind=kind, stood_at=current_time())
         self._previous_holder = None
 
+    def _find_plan(self, holder: str) -> Cause | None:
+        """Return why `holder` has the group, if an operator has moved it or drained its previous holder."""
+        previous = self._previous_holder
+        if self._participant.move_to == holder:
+            return Cause(why="moved", kind="moved")
+        if previous is not None and previous.is_drained:
+            return Cause(why=f"{previous.node} was drained", kind="drained")
+        return None
+
     def _find_cause(self) -> tuple[str, str]:
         """Return why this node became the holder, as a `Cause` kind and a message."""
         participant = self._participant
         previous = self._previous_holder
-        if participant.move_to == participant.node:
-            return "moved", "moved"
+        if plan := self._find_plan(participant.node):
+            return plan.kind, plan.why
         if previous is None:
             return ("returned", "its lease had run out") if self._cause.why else ("first", "first")
-        if previous.is_drained:
-            return "drained", f"{previous.node} was drained"
         if participant.mine is not None and previous.coverage < participant.mine.coverage:
             return "unfit", f"{previous.node} is unfit"
         return "lost", f"{previous.node} is gone"
 
-    def _follow(self, leader: str | None, valid_until: float = -math.inf) -> None:
+    def _follow(self, leader: str | None, valid_until: float = -math.inf, cause: Cause | None = None) -> None:
         """Report that this node does not hold the group. `leader` is the node that does, if it is known."""
         self._lease = None
         self._leader = leader
-        self._candidacy.report(Following(leader=leader, valid_until=valid_until))
+        self._candidacy.report(Following(leader=leader, valid_until=valid_until, cause=cause))

@@ -9,10 +9,12 @@ from __future__ import annotations
 
 import math
 
+from attrs import evolve
+
 from kubevip import Cause
 from kubevip_election_k8s._election.groups import Clock
 from kubevip_election_k8s._lease.candidate import Candidate
-from kubevip_election_k8s._lease.transfer import read_move_request
+from kubevip_election_k8s._lease.transfer import MoveRequest, read_move_request
 from kubevip_netfilter.clock import in_loop_time
 
 
@@ -26,10 +28,21 @@ class CauseTracker:
         self._previous_holder: str | None = None  # the previous holder's node
         self.latest: Cause | None = None
         """Why this node last took the Lease; None if it never tried."""
+        self.of_other: Cause | None = None
+        """Why the current holder took the Lease, if that is another node and the Lease was released for it."""
+        self._release: MoveRequest | None = None  # the request in the Lease, while it has no holder
 
     def note_holder(self) -> None:
         """Remember the current holder, if there is one."""
-        self._previous_holder = self._candidate.holder_node or self._previous_holder
+        holder = self._candidate.holder_node
+        previous = self._previous_holder
+        if not holder:
+            self._release = read_move_request(self._candidate.seen)
+            return
+        if holder != previous:
+            self.of_other = _explain_release(previous, self._release, holder) if previous and self._release else None
+        self._previous_holder = holder
+        self._release = None
 
     def note_acquisition(self, now: float) -> None:
         """Record the cause when this node is about to acquire the Lease."""
@@ -39,35 +52,15 @@ class CauseTracker:
         if seen is None or seen.record is None or previous is None:
             self.latest = Cause(why="first", kind="first", stood_at=stood_at)
             return
-        request = read_move_request(seen)
         if previous == self._node and seen.holder:
-            kind = "restarted"
-            why = "restarted"
+            cause = Cause(why="restarted", kind="restarted")
         elif previous == self._node:
-            kind = "returned"
-            why = "nobody else took it"
+            cause = Cause(why="nobody else took it", kind="returned")
         elif seen.holder:
-            kind = "lost"
-            why = f"{previous} is silent"
-        elif request.is_of_drain:
-            kind = "drained"
-            why = f"{previous} was drained"
-        elif request.fitness is not None:
-            kind = "unfit"
-            why = f"{previous} is unfit"
-        elif request.to == self._node:  # by `kubevip move`, or by `failBack`
-            kind = "moved"
-            why = f"{previous} handed it over on request"
+            cause = Cause(why=f"{previous} is silent", kind="lost")
         else:
-            kind = "stopped"
-            why = f"{previous} let go"
-        self.latest = Cause(
-            why=why,
-            kind=kind,
-            silent_since=in_loop_time(seen.since, self._clock.now),
-            stood_at=stood_at,
-            may_be_fault=kind == "stopped",  # after a crash, the parent process releases it the same way
-        )
+            cause = _explain_release(previous, read_move_request(seen), self._node)
+        self.latest = evolve(cause, silent_since=in_loop_time(seen.since, self._clock.now), stood_at=stood_at)
 
     def note_return(self, now: float) -> None:
         """Record the cause when this node holds the Lease again, because no other node took it after it expired."""
@@ -78,3 +71,15 @@ class CauseTracker:
             self.latest = Cause(
                 why="its lease had run out", kind="returned", silent_since=silent_since, stood_at=stood_at
             )
+
+
+def _explain_release(previous: str, request: MoveRequest, holder: str) -> Cause:
+    """Return why `holder` has the Lease that `previous` has released with this request."""
+    if request.is_of_drain:
+        return Cause(why=f"{previous} was drained", kind="drained")
+    if request.fitness is not None:
+        return Cause(why=f"{previous} is unfit", kind="unfit")
+    if request.to == holder:  # by `kubevip move`, or by `failBack`
+        return Cause(why=f"{previous} handed it over on request", kind="moved")
+    # After a crash, the parent process releases the Lease in the same way.
+    return Cause(why=f"{previous} let go", kind="stopped", may_be_fault=True)

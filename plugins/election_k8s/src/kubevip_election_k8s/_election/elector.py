@@ -329,4 +329,4 @@ class Elector:
         seen = self.candidate.seen
         if seen is not None and seen.record is not None and seen.holder and not self.candidate.is_ours:
             self._candidacies.follows_foreign = seen.record.is_foreign
-        self._candidacies.report_all(now, self._cause.latest)
+        self._candidacies.report_all(now, self._cause.latest if self.candidate.is_ours else self._cause.of_other)

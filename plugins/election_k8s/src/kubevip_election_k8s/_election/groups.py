@@ -149,7 +149,7 @@ class Candidacies:
         if report.term is not None or leader != report.leader:
             report.term = None
             report.leader = leader
-            report.candidacy.report(Following(leader=leader))
+            report.candidacy.report(Following(leader=leader, cause=cause))
 
 
 def _preference(node: str, placement: Placement) -> int:

@@ -64,7 +64,8 @@ def _combine(reported: Sequence[Leading | Following]) -> Leading | Following:
     """Return the group's leadership: it ends with the first Lease that ends, and its term is the newest."""
     held = [it for it in reported if isinstance(it, Leading)]
     if len(held) < len(reported):
-        return Following(leader=next(it.leader for it in reported if isinstance(it, Following)))
+        following = next(it for it in reported if isinstance(it, Following))
+        return Following(leader=following.leader, cause=following.cause)
     return evolve(
         held[0],
         term=max(it.term for it in held),

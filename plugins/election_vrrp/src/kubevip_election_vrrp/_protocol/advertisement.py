@@ -29,6 +29,7 @@ _TRAILER_BYTES = 8
 #: 9568 5.2.6 requires senders to clear these bits and receivers to ignore them. So keepalived and routers never set the
 #: flag, and treat a goodbye that has it like any other.
 _SILENCED = 0x8000
+_PLANNED = 0x4000  # the next bit, for `Advertisement.is_planned`
 _CHECKSUMS: tuple[Checksum, ...] = ("keepalived", "rfc9568", "keepalived-1.3")
 
 
@@ -41,7 +42,7 @@ class Advertisement:
     """The fields of an advertisement. `addresses` are packed; `authentication` and `password` belong to version 2.
 
     `is_silenced` is kubevip's extension to a version 3 goodbye (priority 0). It says that the sender held all
-    addresses, and no longer answers for them.
+    addresses, and no longer answers for them. `is_planned` says that the sender was stopped or drained.
     """
 
     version: int
@@ -53,6 +54,7 @@ class Advertisement:
     password: bytes = field(default=b"", repr=False)
     checksum: Checksum = "keepalived"
     is_silenced: bool = False
+    is_planned: bool = False
 
 
 @frozen(kw_only=True)
@@ -75,6 +77,8 @@ def encode(advertisement: Advertisement, source: IPAddress, destination: IPAddre
         timing = round(advertisement.interval_seconds * 100)
         if advertisement.is_silenced:
             timing |= _SILENCED
+        if advertisement.is_planned:
+            timing |= _PLANNED
     fields = (
         advertisement.version << 4 | _ADVERTISEMENT,
         advertisement.router_id,
@@ -115,6 +119,7 @@ def decode(packet: Packet, expected: Checksum = "keepalived") -> Advertisement:
     if not interval_seconds:
         raise Malformed("interval 0")
     authentication = timing >> 8 if version == 2 else NO_AUTHENTICATION
+    flags = timing & 0xF000 if version == 3 and priority == 0 else 0
     return Advertisement(
         version=version,
         router_id=router_id,
@@ -124,7 +129,8 @@ def decode(packet: Packet, expected: Checksum = "keepalived") -> Advertisement:
         authentication=authentication,
         password=payload[end:].rstrip(b"\0") if authentication == PASS else b"",
         checksum=checksum,
-        is_silenced=version == 3 and priority == 0 and timing & 0xF000 == _SILENCED,
+        is_silenced=flags in (_SILENCED, _SILENCED | _PLANNED),
+        is_planned=flags in (_PLANNED, _SILENCED | _PLANNED),
     )
 
 

@@ -79,7 +79,7 @@ class PeerAdvertisement:
     """A valid advertisement from a peer. `wins_tie` means that its source address is higher than this node's.
 
     `silenced_after` is set for a goodbye whose sender no longer answers for the addresses. The sender stopped answering
-    no earlier than this time.
+    no earlier than this time. `is_planned` is set for the goodbye of a node that was stopped or drained.
     """
 
     sender: str
@@ -87,6 +87,7 @@ class PeerAdvertisement:
     interval_seconds: float
     wins_tie: bool = False
     silenced_after: float = -math.inf
+    is_planned: bool = False
 
 
 @frozen(kw_only=True)
@@ -237,10 +238,10 @@ class Router:
         self.holder = None
         self.failover = Failover(
             kind="stopped",
-            why=f"{advertisement.sender} gave it up",
+            why=f"{advertisement.sender} {'was stopped or drained' if advertisement.is_planned else 'gave it up'}",
             silent_since=now,
             vacant_until=self._vacant_until(advertisement),
-            may_be_fault=True,  # a stop, a drain, a crash and a failed check all send the same goodbye
+            may_be_fault=not advertisement.is_planned,
         )
         self.due = now + self._skew(advertisement.interval_seconds)
         if not self.rank.is_fit and holder_priority >= self.rank.priority:
