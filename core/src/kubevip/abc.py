@@ -209,7 +209,7 @@ class SupportsOutages(Protocol):
         ...
 
     def has_answered(self, vip: VirtualIP, since: float) -> bool | None:
-        """Return whether another node has answered for `vip` after the time `since`; None if you cannot find out.
+        """Return whether the node elected at the time `since` has answered for `vip`; None if you cannot find out.
 
         The core records a failover to another node only when this method no longer returns False for every address.
         """

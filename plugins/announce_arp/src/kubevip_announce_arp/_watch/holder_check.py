@@ -34,6 +34,8 @@ class Observed:
     """The MAC address of the machine that replied last, or announced the address."""
     is_member: bool = False
     """Whether `replier` has announced the address as a member of the election."""
+    replier_since: float = -math.inf
+    """Since when `replier` is that machine."""
     answered_at: float = -math.inf
     missed_at: float = math.inf
     """When the first request since `answered_at` was not answered by the holder."""
@@ -76,6 +78,18 @@ class HolderCheck:
         if was_down:
             self._changed(address)
 
+    def note_answer(self, address: IPAddress, replier: bytes, at: float, *, is_member: bool) -> None:
+        """Note that a holder has replied for an address, or has announced it."""
+        before = self.observed[address]
+        since = before.replier_since if before.replier == replier else at
+        self.reset(address, Observed(replier, is_member, since, answered_at=at, probed_at=before.probed_at))
+
+    def has_new_holder(self, address: IPAddress, since: float) -> bool:
+        """Return whether the holder that was elected at the time `since` has answered for an address."""
+        observed = self.observed[address]
+        # The previous holder's last frames may be read late. Or this node has learned of the election late.
+        return observed.replier_since >= since or observed.answered_at >= since + INTERVAL_SECONDS
+
     def dismiss(self, address: IPAddress) -> None:
         """Stop suspecting an address that this node has assigned, and keep the times for the outage's estimate."""
         self._suspects.pop(address, None)
@@ -104,7 +118,7 @@ class HolderCheck:
             is_member = observed.is_member and observed.replier in repliers
             if is_member or (repliers and asked_at > observed.probed_at + _PROBED_SECONDS):
                 replier = observed.replier if is_member else repliers[0]
-                self.reset(address, Observed(replier, is_member, asked_at, probed_at=observed.probed_at))
+                self.note_answer(address, replier, asked_at, is_member=is_member)
                 continue
             if observed.replier:
                 self._silent_since.setdefault(observed.replier, asked_at)

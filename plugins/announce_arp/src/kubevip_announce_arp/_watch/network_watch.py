@@ -106,7 +106,7 @@ class NetworkWatch:
         """Note that another member has announced an address."""
         watched = self._watched.get(address)
         if watched is not None:
-            watched.link.holders.reset(address, Observed(hardware_address, is_member=True, answered_at=current_time()))
+            watched.link.holders.note_answer(address, hardware_address, current_time(), is_member=True)
 
     def has_answered(self, address: IPAddress, since: float) -> bool | None:
         """Return whether another node has answered for an address after `since`; None if this node cannot tell."""
@@ -118,7 +118,7 @@ class NetworkWatch:
             or watched.local.value != _HEALTHY
         ):
             return None
-        return watched.link.holders.observed[address].answered_at >= since
+        return watched.link.holders.has_new_holder(address, since)
 
     def end_outage(self, address: IPAddress, presumed: float | None) -> float | None:
         """Note that this node has an address now; return when it had stopped answering, as `SupportsOutages` does."""
