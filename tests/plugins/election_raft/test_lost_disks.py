@@ -13,6 +13,7 @@ from kubevip_election_raft._consensus.values.entries import NO_DISK, Grant, Proc
 from kubevip_election_raft._consensus.values.messages import Introduction, PromiseResponse
 from kubevip_election_raft._consensus.values.ready import Failover
 from kubevip_election_raft._consensus.values.timing import DEFAULT
+from kubevip_election_raft._report.cluster_records import ClusterRecords
 from kubevip_election_raft._report.notices import describe_others
 from kubevip_election_raft._report.remedies import describe_lost_quorum
 from kubevip_election_raft._wire.death_notices import SecretHashes, hash_secret
@@ -289,3 +290,16 @@ def test_member_names_no_recovery_while_another_one_runs(is_in_kubernetes):
     now = site.machines["n1"].local(site.now)
     advice = describe_lost_quorum(site["n1"], now, is_in_kubernetes=is_in_kubernetes, answering=["n3"])
     assert advice.startswith("this member has no quorum, although kubevip runs on n3. Check the firewalls")
+
+
+def test_history_records_a_bootstrap_and_a_replaced_member():
+    site = Site()
+    rows = []
+    records = ClusterRecords(site["n1"], rows.append)
+    Liveness(site).try_each_member()
+    records.update()
+    site.reinstall("n3")
+    site.wait(REJOIN_SECONDS)
+    records.update()
+    records.update()
+    assert [(row.cause, row.member) for row in rows] == [("bootstrapped", "n1"), ("replaced", "n3")]

@@ -17,6 +17,7 @@ from attrs import frozen
 from kubevip.errors import KubevipError
 from kubevip.status import HistoryRow, problems_of, read_row
 from kubevip_lab._chaos.audit import NOTICE_SECONDS, find_outages, find_untruth
+from kubevip_lab._network.lab import other_address
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -72,9 +73,12 @@ class Auditor:
     def _read_history(self, node: str) -> list[HistoryRow]:
         """Return a node's records, with times on the monotonic clock."""
         offset = monotonic() - time.time()  # noqa: TID251 -- the records have wall-clock times
+        hosts = self.monitor.lab.network.hosts.values()
+        names = {str(address): host.name for host in hosts for address in (host.address, other_address(host.address))}
         records = list[HistoryRow]()
         for line in (self.kubevip.state[node] / "history.jsonl").read_text().splitlines():
             with suppress(ValueError):  # a power failure has left an incomplete line
                 record = read_row(HistoryRow, json.loads(line))
-                records.append(record._replace(time=record.time + offset))
+                holder = names.get(record.holder or "", record.holder)  # VRRP may name a node by its address
+                records.append(record._replace(time=record.time + offset, holder=holder))
         return records
