@@ -1,6 +1,7 @@
 """Old disks and copies of disks: the schedules of `copies`, and the cases that they leave out."""
 
 from copy import deepcopy
+from random import Random
 
 import pytest
 
@@ -9,10 +10,12 @@ from kubevip_election_raft._consensus.resets import Evidence, OwnState, Reason, 
 from kubevip_election_raft._consensus.state.log import Log
 from kubevip_election_raft._consensus.state.runs import RUNNING_SECONDS, Runs
 from kubevip_election_raft._consensus.values.entries import Entry, MemberRecord, NoOp, Process, SetMembers, Snapshot
+from kubevip_election_raft.plugin import RAFT
 
 from .cluster import ViolationError
 from .copies import EPISODES, WithCopies
 from .group import Group
+from .members import config, host
 
 
 @pytest.mark.computing
@@ -59,6 +62,28 @@ def test_snapshot_with_memory_is_noticed_without_a_new_entry():
     group.stabilize()
     assert find_reason(group, snapshot, "n3") is Reason.OLD_DISK
     assert find_reason(group, group["n2"], "n3") is None
+
+
+def test_snapshot_with_memory_is_noticed_by_a_confirmed_entry():
+    group = Group()
+    group.elect()
+    snapshot = deepcopy(group["n2"])
+    assert find_reason(group, snapshot, "n1") is None
+    group["n1"].move("g", "n3", group.now)
+    group.advance(0.5)
+    assert find_reason(group, snapshot, "n1") is Reason.OLD_DISK
+    assert find_reason(group, group["n2"], "n1") is None
+
+
+@pytest.mark.process
+@pytest.mark.anyio
+async def test_two_machines_with_one_start_count_are_two_processes(tmp_path):
+    incarnations = set()
+    for machine in ("original", "copy"):
+        (tmp_path / machine).mkdir()
+        async with RAFT.open(config(1), host(tmp_path / machine, "n1", rng=Random(machine))) as election:
+            incarnations.add(election._driver.node.process.incarnation)
+    assert len(incarnations) == 2
 
 
 def test_next_process_waits_only_while_the_last_one_answers():

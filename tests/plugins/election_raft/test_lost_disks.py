@@ -9,7 +9,7 @@ from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.promise.holder_side import Holder
 from kubevip_election_raft._consensus.state.introductions import Membership
 from kubevip_election_raft._consensus.state.lost_disks import SILENCE_SECONDS
-from kubevip_election_raft._consensus.values.entries import NO_DISK, Grant, Process
+from kubevip_election_raft._consensus.values.entries import NO_DISK, Grant, MemberRecord, Process
 from kubevip_election_raft._consensus.values.messages import Introduction, PromiseResponse
 from kubevip_election_raft._consensus.values.ready import Failover
 from kubevip_election_raft._consensus.values.timing import DEFAULT
@@ -19,6 +19,7 @@ from kubevip_election_raft._report.remedies import describe_lost_quorum
 from kubevip_election_raft._wire.death_notices import SecretHashes, hash_secret
 from kubevip_election_raft._wire.goodbye import MAGIC, SECRET_BYTES
 
+from .group import initial_cluster
 from .liveness import Liveness
 from .simulator import World
 from .weather import Weather
@@ -135,6 +136,33 @@ def test_next_leader_completes_an_interrupted_replacement():
     Liveness(site).try_each_member()
 
 
+def test_leader_waits_for_all_leases_between_its_two_steps():
+    site = Site()
+    site.lead("n1")
+    (holder,) = (machine for machine in site.machines.values() if site.holds(machine, "g1"))
+    site.do(holder, lambda node, now: node.lengthen(10.0, now))
+    site.wait(0.2)
+    lost = "n2" if holder.name == "n3" else "n3"
+    site.reinstall(lost)
+    site.wait(10.0 + REJOIN_SECONDS)
+    assert site.disk_of(lost) == NO_DISK
+    site.wait(10.0)
+    assert site.disk_of(lost) == site.machines[lost].disk_id
+
+
+def test_machine_with_the_log_of_another_cluster_gets_no_vote():
+    site = Site()
+    site.lead("n1")
+    before = site.disk_of("n3")
+    site.crash(site.machines["n3"])
+    founder = Process(name="n3", incarnation=1, disk_id=4711)
+    introduction = Introduction(members=(MemberRecord(name="n3", disk_id=founder.disk_id),))
+    for _ in range(10):
+        site.do(site.machines["n1"], lambda node, now: node.meet(founder, introduction, now))
+        site.wait(1.0)
+    assert site.disk_of("n3") == before
+
+
 def test_second_machine_of_a_name_never_gets_its_vote():
     site = Site()
     site.lead("n1")
@@ -205,6 +233,18 @@ def test_survivor_keeps_its_state_when_the_files_differ():
     before = site.machines["n1"].disk_id
     introductions = site["n1"].roster.introductions
     introductions.listed = tuple(evolve(record, port=1) for record in introductions.listed)
+    site.reinstall("n2", "n3")
+    site.wait(3 * SILENCE_SECONDS)
+    assert site.machines["n1"].disk_id == before
+
+
+def test_survivor_keeps_its_state_when_the_files_omit_a_voter():
+    site = Site(4)
+    before = site.machines["n1"].disk_id
+    initial = initial_cluster(("n1", "n2", "n3"), asks=True)
+    site._options_of = lambda machine: {"initial": initial}
+    site["n1"].roster.introductions.listed = initial.voters
+    site.crash(site.machines["n4"])
     site.reinstall("n2", "n3")
     site.wait(3 * SILENCE_SECONDS)
     assert site.machines["n1"].disk_id == before

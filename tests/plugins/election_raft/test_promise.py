@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 
 import pytest
+from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -12,6 +13,7 @@ from kubevip_election_raft._consensus.promise.holder_side import Holder
 from kubevip_election_raft._consensus.promise.voter_side import Promises
 from kubevip_election_raft._consensus.state.log import Log
 from kubevip_election_raft._consensus.state.voter import Voter
+from kubevip_election_raft._consensus.values.addresses import write_sorted_lines
 from kubevip_election_raft._consensus.values.continuation import Promised
 from kubevip_election_raft._consensus.values.entries import Grant, HardState, Placement, Process, Snapshot
 from kubevip_election_raft._consensus.values.messages import Claim, PromiseRequest, PromiseResponse, Refusal
@@ -277,6 +279,50 @@ def test_lease_counts_from_the_oldest_request_of_its_majority() -> None:
     assert until(holder) == 10.00 + P / CLOCK_RATIO
     holder.answer("c", answer(2), 10.06)
     assert until(holder) == 10.05 + P / CLOCK_RATIO
+
+
+def holder_of_an_address() -> Holder:
+    """Return a holder that has sent its first request, and has its own promise."""
+    holder = Holder(A1, Timing(promise_seconds=P))
+    holder.set_voters("abc", 0, 0.0)
+    list_addresses(holder, "x")
+    holder.place(["g"], grant(5), TAKEOVER, is_committed=True, now=10.0)
+    holder.answer("a", answer(holder.ask(10.0).round), 10.0)
+    return holder
+
+
+def list_addresses(holder: Holder, addresses: str) -> None:
+    holder.addresses.set_listed({"g": [*addresses]})
+    holder.update_addresses(10.0)
+
+
+def withholding(round_: int, address: str) -> PromiseResponse:
+    return evolve(answer(round_), withheld=write_sorted_lines({"g": {address}}))
+
+
+def test_group_starts_without_an_address_that_is_withheld() -> None:
+    holder = holder_of_an_address()
+    holder.answer("b", withholding(1, "x"), 10.0)
+    assert until(holder) is not None
+    assert holder.addresses.usable.of("g") == set()
+
+
+def test_voter_that_withholds_a_held_address_renews_no_lease() -> None:
+    holder = holder_of_an_address()
+    holder.answer("b", answer(1), 10.0)
+    holder.answer("a", answer(holder.ask(10.05).round), 10.05)
+    holder.answer("c", withholding(2, "x"), 10.05)
+    assert until(holder) == 10.0 + P / CLOCK_RATIO
+
+
+def test_added_address_waits_for_a_quorum_of_its_own() -> None:
+    holder = holder_of_an_address()
+    holder.answer("b", answer(1), 10.0)
+    list_addresses(holder, "xy")
+    holder.answer("a", answer(holder.ask(10.05).round), 10.05)
+    assert holder.addresses.usable.of("g") == {"x"}
+    holder.answer("b", answer(2), 10.05)
+    assert holder.addresses.usable.of("g") == {"x", "y"}
 
 
 @pytest.mark.parametrize(
