@@ -180,6 +180,16 @@ def test_epoch_needs_every_node_if_no_voters_are_recorded(stopped, count):
     assert decision.record.epoch // EPOCH_STEP == count
 
 
+@pytest.mark.parametrize(("deleted", "count"), [(2, 0), (3, 1)])
+def test_epoch_needs_more_than_half_of_the_voters(deleted, count):
+    """If the record is one change behind, the other two of four can be a quorum of three voters."""
+    voters = ["n1", "n2", "n3", "n4"]
+    before = EpochRecord(index=7, voters=frozenset(voters))
+    nodes = Nodes(names=frozenset(voters[:-deleted]))
+    decision = EpochRules("n1", 0.0).decide(before, MemberReport(), nodes, is_suspended=False, now=60.0, chance=0.0)
+    assert decision.record.epoch // EPOCH_STEP == count
+
+
 async def test_record_is_cleared_after_an_earlier_release_ran(cluster, tmp_path):
     """After a rollback the record still says that the nodes have stopped, although they run."""
     node = Node(cluster, tmp_path, "n1")
