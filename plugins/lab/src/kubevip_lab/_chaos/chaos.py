@@ -83,6 +83,7 @@ class Chaos:
     first_members: tuple[str, ...]
     report_line: Callable[[str], None]
     _start: float = field(factory=monotonic)
+    _audited_since: float = field(factory=monotonic)
     _outcomes: list[Outcome] = field(factory=list[Outcome])
     _steps: list[Step] = field(factory=list["Step"])
     _ended: list[str] = field(factory=list[str])  # messages about daemons that exited unexpectedly
@@ -171,7 +172,9 @@ class Chaos:
             self._recovery_seconds = monotonic() - repaired
         try:
             cluster.wait_until_true()
-            cluster.check_histories(self._start)
+            if planned.action in ("upgrade", "rollback"):  # another version has written the earlier records
+                self._audited_since = monotonic()
+            cluster.check_histories(self._audited_since)
         except KubevipError as error:
             return str(error)
         return ""
