@@ -24,9 +24,6 @@ if TYPE_CHECKING:
 #: A round waits this long for its replies. Rounds begin at `INTERVAL_SECONDS`, and at once after a missed reply.
 REPLY_SECONDS = 0.4
 INTERVAL_SECONDS = 1.0
-#: A link has failed after this many rounds without a reply, which is 2 to 3 s after the fault. Counting rounds instead
-#: of seconds keeps a pause of this process from looking like a fault.
-MAX_MISSES = 5
 
 _AF_PACKET = 17  # the socket module names it on Linux only
 _MAX_READS = 256  # frames; the kernel drops those that do not fit into a socket's buffer, which holds about as many
@@ -35,15 +32,19 @@ _ROUTES_BYTES = 4096  # default routes come first, and a router may have a milli
 
 
 class Rounds:
-    """Counts the consecutive rounds without a reply."""
+    """Counts the consecutive rounds without a reply. Unlike a timeout, a count is not misled by a frozen process.
 
-    def __init__(self) -> None:
+    :param max_misses: after this many, the neighbours have failed.
+    """
+
+    def __init__(self, max_misses: int) -> None:
         self.misses = 0
+        self._max_misses = max_misses
 
     @property
     def has_failed(self) -> bool:
         """Whether so many rounds got no reply that lost frames cannot explain it."""
-        return self.misses >= MAX_MISSES
+        return self.misses >= self._max_misses
 
     @property
     def pause_seconds(self) -> float:

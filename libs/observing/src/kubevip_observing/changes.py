@@ -105,7 +105,8 @@ def read_groups(answer: Mapping[str, object]) -> dict[str, GroupState]:
         # The addresses stop answering as soon as the leadership ends, but with thousands of addresses the status lists
         # them as held for some seconds longer.
         held = next((vip for vip in group_vips if vip.is_held and group.is_leading), None)
-        other_holder = None if group.leader == status.node else group.leader
+        is_down = all(vip.health.down_reason for vip in group_vips)
+        other_holder = None if group.leader == status.node or is_down else group.leader
         states[name] = GroupState(
             addresses=tuple(sorted(vip.address for vip in group_vips)),
             is_held=held is not None,

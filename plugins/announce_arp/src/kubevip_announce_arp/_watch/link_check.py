@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from kubevip_netfilter.frames import Claim
     from kubevip_netfilter.neighbours import Received
 
+_MAX_MISSES = 4  # 1.6 to 2.6 s after the fault
 _MAX_KNOWN = 3  # peers, and as many other machines
 #: The further neighbours that one round asks. Switches with ARP inspection allow a port only 15 requests a second.
 _ASKED_AT_ONCE = 2
@@ -39,7 +40,7 @@ class LinkCheck:
     """
 
     def __init__(self, vips: Container[IPAddress]) -> None:
-        self.rounds = Rounds()
+        self.rounds = Rounds(_MAX_MISSES)
         self.has_begun = False
         self.gateway: IPAddress | None = None
         self.peers: dict[bytes, IPAddress | None] = {}
@@ -61,7 +62,7 @@ class LinkCheck:
         """Yield the frames of the next round."""
         turn = self._turn
         is_searching = turn % _SEARCH_ROUNDS == 0
-        if self.rounds.misses or turn == 0 or (is_searching and not self.has_begun):
+        if self.rounds.misses % 2 or turn == 0 or (is_searching and not self.has_begun):
             yield requests.greet(HELLO)
         elif self._owes_greeting:
             yield requests.greet(HERE)

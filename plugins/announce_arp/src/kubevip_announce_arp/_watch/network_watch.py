@@ -160,7 +160,8 @@ class NetworkWatch:
         link.check.gateway = read_default_gateways().get(device.name)
         frames = [*link.check.make_requests(requests)]
         asked: list[tuple[IPAddress, Observed]] = []
-        for address, observed in link.holders.choose() if link.check.has_begun else ():
+        is_asking = link.check.has_begun and not link.check.rounds.has_failed
+        for address, observed in link.holders.choose() if is_asking else ():
             frame = requests.ask_for(address, b"" if observed.misses else observed.replier)
             if self._is_held(address):
                 link.holders.dismiss(address)

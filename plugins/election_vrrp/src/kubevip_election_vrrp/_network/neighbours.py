@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from kubevip import IPAddress, Machine
 
 _AF_PACKET = 17  # the socket module names it on Linux only
+_MAX_MISSES = 5  # 3 s after the last request that the gateway has answered
 
 
 def find_gateway(machine: Machine, gateway: IPv4Address | str) -> tuple[str, IPv4Address, IPv4Address]:
@@ -55,7 +56,7 @@ async def watch_gateway(
     :param keep_open: as in `Host`.
     :raises OSError: when the interface has no raw socket.
     """
-    rounds = Rounds()
+    rounds = Rounds(_MAX_MISSES)
     async with open_neighbour_sockets(device, keep_open) as sockets:
         while not rounds.has_failed:
             received = await sockets.ask([frames.arp_request(gateway, sockets.hardware_address, source)])
