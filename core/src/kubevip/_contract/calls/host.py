@@ -8,6 +8,7 @@ cleanup actions for a crash (`Will`), and read the state that it saved before an
 from __future__ import annotations
 
 from contextlib import asynccontextmanager
+from functools import cache
 from typing import TYPE_CHECKING, Any, Protocol
 
 from attrs import field, frozen
@@ -15,6 +16,7 @@ from attrs import field, frozen
 from kubevip._contract.drained import DrainedBackends
 from kubevip._contract.machine import Machine
 from kubevip._contract.notes import Notes
+from kubevip._contract.toolbox.latest import Latest
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
@@ -49,6 +51,10 @@ class Will(Protocol):
         A later call with the same `order` and `function` replaces the payload, and the payload None removes the action.
         Registering an action is cheap and never blocks.
         """
+
+
+def _make_shared_value(name: str) -> Latest[Mapping[str, object]]:
+    return Latest({})
 
 
 async def _no_status() -> Mapping[str, object]:
@@ -147,6 +153,11 @@ class Host:
     """`record(row)` adds a record to `kubevip history`, and sends it to all observers as an event.
 
     The record's `kind` must be "member" or "split-brain". The core sets its `time`.
+    """
+    shared: Callable[[str], Latest[Mapping[str, object]]] = field(factory=lambda: cache(_make_shared_value))
+    """`shared(name)` returns a value through which the plugins of one process pass each other JSON-compatible data.
+
+    All plugins get the same `Latest` for one name. Its value is empty until a plugin sets it.
     """
 
 
