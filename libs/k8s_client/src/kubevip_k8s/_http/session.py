@@ -8,9 +8,11 @@ closed after its last request has ended, so that an open watch is not interrupte
 from __future__ import annotations
 
 import logging
+import socket
+import sys
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
 
 from anyio import CancelScope, Event, current_time, move_on_after, sleep, sleep_forever
@@ -32,6 +34,9 @@ if TYPE_CHECKING:
 logger = logging.getLogger("kubevip.k8s")
 
 CONNECT_SECONDS = 5.0
+#: The kernel probes a connection after this much silence, and ends it after DEAD_SECONDS without an answer.
+KEEPALIVE_SECONDS = 3
+DEAD_SECONDS = 8
 #: The interval at which the files are checked, and the pause after a failed reading.
 POLL_SECONDS = 5.0
 RETRY_SECONDS = 1.0
@@ -198,11 +203,23 @@ class Sessions:
                 await self._is_refused.wait()
 
 
+def _make_socket(address: tuple[Any, ...]) -> socket.socket:  # Any: a result of getaddrinfo
+    """Return a socket whose kernel notices a dead server, because a quiet watch gives no sign of that."""
+    family, kind, protocol, *_ = address
+    made = socket.socket(family, kind, protocol)
+    made.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    if sys.platform == "linux":
+        made.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_SECONDS)
+        made.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 1)
+        made.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 1000 * DEAD_SECONDS)
+    return made
+
+
 def _open(context: ssl.SSLContext) -> aiohttp.ClientSession:
     import aiohttp
 
     return aiohttp.ClientSession(
-        connector=aiohttp.TCPConnector(ssl=context, limit=0, keepalive_timeout=30.0),
+        connector=aiohttp.TCPConnector(ssl=context, limit=0, keepalive_timeout=30.0, socket_factory=_make_socket),
         timeout=aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_SECONDS),
         cookie_jar=aiohttp.DummyCookieJar(),
         auto_decompress=False,  # compression is never asked for, so the bounds on size hold
