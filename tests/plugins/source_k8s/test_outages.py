@@ -62,6 +62,20 @@ async def test_each_outage_and_its_end_is_reported(cluster: FakeCluster) -> None
     assert [f"{it['reason']}: {it['note']}" for it in described] == events(cluster)
 
 
+async def test_outage_is_reported_although_its_reason_keeps_changing(cluster: FakeCluster) -> None:
+    cluster.put(SERVICES, service())
+    reasons: dict[str, str] = {}
+    async with following(cluster, **explaining(reasons)) as node:
+        node.status.set(led_by(None))
+        for reason in ("no quorum", "the election is closed", "a new epoch starts"):
+            reasons["services"] = reason
+            await sleep(4)
+        node.status.set(led_by("n2"))
+        await sleep(10)
+    kinds = [it.partition(":")[0] for it in events(cluster)]
+    assert (kinds[0], kinds[-1]) == ("NoHolder", "AddressHeld")
+
+
 async def test_local_service_is_told_why_no_node_holds_it(cluster: FakeCluster) -> None:
     shown = {"status": {"loadBalancer": {"ingress": [{"ip": VIP}]}}}
     cluster.put(SERVICES, service(policy="Local") | shown)

@@ -34,14 +34,6 @@ _MAX_NODES = 3
 
 
 @frozen(kw_only=True)
-class _Outage:
-    """Why an address has no holder, and since when this node has seen that reason."""
-
-    reason: str
-    since: float
-
-
-@frozen(kw_only=True)
 class _Finding:
     """The `holder` of an address if it is known; or the `reason` why it has none."""
 
@@ -61,7 +53,7 @@ class OutageReports:
         self._translator = translator
         self._publication = publication
         self._why_nobody_leads = why_nobody_leads
-        self._outages: dict[IPAddress, _Outage] = {}
+        self._outages: dict[IPAddress, float] = {}  # since when this node has known no holder
         self._seen = Snapshot()
         self._down: dict[str, str] = {}  # by virtual IP: why it is down, even if a node is elected
         self._reported: dict[IPAddress, dict[Hashable, str]] = {}  # the reason that each object was told last
@@ -110,9 +102,7 @@ class OutageReports:
         if not reason:
             self._outages.pop(address, None)
             self._report_end(address, finding.holder)
-        elif (outage := self._outages.get(address)) is None or outage.reason != reason:
-            self._outages[address] = _Outage(reason=reason, since=current_time())
-        elif current_time() >= outage.since + OUTAGE_SECONDS:
+        elif current_time() >= self._outages.setdefault(address, current_time()) + OUTAGE_SECONDS:
             self._report_outage(address, reason)
 
     def _explain_other(self, address: IPAddress) -> str:
