@@ -407,6 +407,7 @@ elections:
     first: true
     address: 10.0.1.3
     maxVoters: 3
+    manifest: $absent
     caKey & pki: [$key, null]
 - of: election vrrp
   at: elections.vrrp

@@ -23,8 +23,9 @@ from kubevip_election_raft._consensus.values.initial_cluster import InitialClust
 from kubevip_election_raft._membership.lookup import FoundCluster, NoCluster
 from kubevip_k8s import NODES, SECRETS
 from kubevip_k8s.testing import FakeCluster
-from kubevip_source_k8s._objects.quorum.epoch import EpochRecord
 from kubevip_source_k8s._objects.quorum.group import SEED_BYTES, new_founding, new_secret, record_of
+from kubevip_source_k8s._objects.quorum.group_file import CONTROL_PLANE_LABEL, OUT_OF_SERVICE_TAINT
+from kubevip_source_k8s._objects.quorum.record import EpochRecord
 
 from .faults import World
 from .pods import Pod, PodLoop
@@ -40,7 +41,7 @@ HARMS = (
 RECOVERY_SECONDS = 60.0
 
 #: The voters change as soon as there is any reason.
-IMPATIENT = Delays(lost_seconds=0.4, down_seconds=0.4, ready_seconds=0.05, settled_seconds=0.3, review_seconds=0.05)
+IMPATIENT = Delays(lost_seconds=0.4, ready_seconds=0.05, settled_seconds=0.3, review_seconds=0.05)
 
 #: The event loop of the Pods gets a turn this often, so each `await` takes this long.
 TURN_SECONDS = 0.005
@@ -50,7 +51,7 @@ SECRET = ("kube-system", "kubevip-services")
 
 def draw_weather(rng):
     return Weather(
-        members=rng.choice((2, 3, 4, 5)), seconds=30.0, faults_per_second=0.6, slow=0.1, groups=1, harms=HARMS
+        members=rng.choice((2, 2, 3, 4, 5)), seconds=30.0, faults_per_second=0.6, slow=0.1, groups=1, harms=HARMS
     )
 
 
@@ -69,6 +70,8 @@ class InKubernetes(World):
         self.record = EpochRecord()
         self.registered = set()
         self.cordoned = set()
+        self.control_plane = set()
+        self.out_of_service = set()
         self.without_api = set()
         self.lagging_watches = set()
         self._directory = Path(mkdtemp(prefix="kubevip-epochs-"))
@@ -142,10 +145,11 @@ class InKubernetes(World):
 
     def _put_node(self, name):
         status = {"addresses": [{"type": "InternalIP", "address": self._addresses[name]}]}
-        metadata = {"name": name, "creationTimestamp": "2030-01-01T00:00:00Z"}
-        self.api_server.put(
-            NODES, {"metadata": metadata, "spec": {"unschedulable": name in self.cordoned}, "status": status}
-        )
+        labels = {CONTROL_PLANE_LABEL: ""} if name in self.control_plane else {}
+        metadata = {"name": name, "creationTimestamp": "2030-01-01T00:00:00Z", "labels": labels}
+        taints = [{"key": OUT_OF_SERVICE_TAINT}] if name in self.out_of_service else []
+        spec = {"unschedulable": name in self.cordoned, "taints": taints}
+        self.api_server.put(NODES, {"metadata": metadata, "spec": spec, "status": status})
 
     def _read_record(self):
         record = record_of(self.api_server.get(SECRETS, *SECRET)) or EpochRecord()

@@ -1,7 +1,7 @@
 """The Pods of the Kubernetes simulation. They run the real agent, the real link, and the real start of a member.
 
-That code is asynchronous, so it runs on an event loop that has the simulation's clock. The agent and the link talk
-through real files and a real lock. Only four things are replaced: worker threads, the state file, the request by which
+That code is asynchronous, so it runs on an event loop that has the simulation's clock. The agent keeps real
+files. Only four things are replaced: worker threads, the state file, the request by which
 a machine looks for a member, and the connection to the API server, which is a `FakeCluster`.
 """
 
@@ -9,14 +9,16 @@ import asyncio  # noqa: TID251 -- the simulation runs the event loop turn by tur
 import os
 from contextlib import asynccontextmanager, contextmanager
 from contextvars import ContextVar
-from functools import partial
+from functools import cache, partial
 from hashlib import sha256
+from inspect import CORO_CREATED, getcoroutinestate
 from random import Random
 from types import SimpleNamespace
 from unittest.mock import patch
 
 from anyio import create_task_group, sleep, sleep_forever, to_thread
 
+from kubevip import Latest
 from kubevip._runtime import supervise
 from kubevip_election_raft._config import RaftConfig
 from kubevip_election_raft._group_file.content import AwaitedFileError
@@ -52,7 +54,8 @@ class PodLoop(asyncio.SelectorEventLoop):
         with self.replacing_io():
             while tasks := asyncio.all_tasks(self):
                 for task in tasks:
-                    task.cancel()
+                    if getcoroutinestate(task.get_coro()) != CORO_CREATED:  # else its coroutine is never awaited
+                        task.cancel()
                 self.take_turn()
         self.close()
 
@@ -91,7 +94,11 @@ class Pod:
         self.has_reported = False  # whether the agent has finished a round
         self._file = directory / "group.json"
         self._host = SimpleNamespace(
-            node_name=machine.name, state_dir=directory, incarnation=incarnation, handed_over=None
+            node_name=machine.name,
+            state_dir=directory,
+            incarnation=incarnation,
+            handed_over=None,
+            shared=cache(lambda name: Latest({})),
         )
         self._stop_requested = asyncio.Event()
         self._close_seconds = 0.0
@@ -127,7 +134,7 @@ class Pod:
             K8sGroupConfig(file=self._file),
             node=self.machine.name,
             rng=Random(self.world.rng.random()),
-            incarnation=self._host.incarnation,
+            shared=self._host.shared,
         )
         async with create_task_group() as tg:
             tg.start_soon(self._supervise_member)
@@ -154,7 +161,7 @@ class Pod:
         """Make the calls of `open_instance`, with a simulated member instead of one that has sockets."""
         config = RaftConfig(group_file=self._file)
         discovery = await await_discovery(config, self._host)
-        async with open_link(self._file, sha256(discovery.ca_key.read_bytes()).hexdigest()) as link:
+        async with open_link(self._file, self._host, sha256(discovery.ca_key.read_bytes()).hexdigest()) as link:
             start = await begin(
                 config,
                 self._host,
@@ -165,7 +172,8 @@ class Pod:
                 clock=self.world.loop.time,
             )
             await self.pause(0.01)
-            link.attach(self.world.open_member(self.machine, start))
+            node = self.world.open_member(self.machine, start)
+            link.attach(node, partial(self.world.do, self.machine), lambda: self.machine.local(self.world.now))
             try:
                 await sleep_forever()
             finally:

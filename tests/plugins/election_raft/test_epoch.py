@@ -17,6 +17,7 @@ from tests.waiting import until
 from kubevip import Leading
 from kubevip.control import Client
 from kubevip.errors import ElectionError, NoDaemonError
+from kubevip.testing import make_host
 from kubevip_election_raft._config import RaftConfig
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.state.introductions import Membership
@@ -435,9 +436,9 @@ async def test_member_of_a_new_epoch_probes_its_addresses(tmp_path: Path, epoch:
 
 @pytest.mark.anyio
 async def test_suspended_member_does_not_open(tmp_path: Path) -> None:
-    """The agent may have found the lock free a moment ago, and be recording that this member has stopped."""
+    """The agent may have found it closed a moment ago, and be recording that this member has stopped."""
     file = tmp_path / "group.json"
     file.write_text('{"address": "192.0.2.1", "ca_key": "group.key", "suspended": true}')
     with pytest.raises(GroupFileChangedError, match="has told the API server that it has stopped"):
-        async with open_link(file, "digest"):
+        async with open_link(file, make_host(tmp_path), "digest"):
             pytest.fail("the member runs")

@@ -6,6 +6,7 @@ import pytest
 from attrs import evolve
 from tests.stages import two_quick
 
+from kubevip_election_raft._consensus.state.third_vote import ThirdVote
 from kubevip_election_raft._consensus.values.epoch import count_of
 from kubevip_election_raft._group_file.content import GroupFile
 from kubevip_election_raft._report.remedies import describe_lost_quorum
@@ -199,6 +200,94 @@ def test_only_voter_passes_its_vote_on_without_the_api(settled):
     assert (world.machines["n2"].node.members, holders(world)) == (("n2",), ["n2"])
 
 
+def watch_holders(world, seconds):
+    """Return who held the group in turn; "" stands for nobody."""
+    seen = []
+    for _ in range(round(seconds / 0.05)):
+        wait(world, 0.05)
+        now = "".join(holders(world))
+        seen += [now] if now not in seen[-1:] else []
+    return seen
+
+
+@pytest.mark.parametrize(("lost", "left"), [("n1", "n2"), ("n2", "n1")])
+def test_either_node_of_a_pair_may_fail(settled, lost, left):
+    world = settled(2)
+    world.crash(world.machines[lost])
+    wait(world, 14)
+    assert watch_holders(world, 20) == [left]
+    world.start(world.machines[lost])
+    wait(world, 15)
+    world.crash(world.machines[left])
+    wait(world, 14)
+    assert holders(world) == [lost]
+
+
+@pytest.mark.parametrize("fault", ["the API server", "the partner"])
+def test_pair_keeps_its_holder_without_one_of_three_votes(settled, fault):
+    world = settled(2)
+    wait(world, 15)
+    revision = world.record.revision
+    wait(world, 20)
+    assert world.record.revision == revision, "a healthy pair writes nothing"
+    if fault == "the API server":
+        world.without_api = {"n1", "n2"}
+    else:
+        world._blocked |= {("n1", "n2"), ("n2", "n1")}
+    assert watch_holders(world, 30) == ["n1"]
+
+
+def test_voter_of_a_pair_stops_when_it_is_alone(settled):
+    world = settled(2)
+    world.leave_alone_with_api(world.machines["n2"])
+    assert watch_holders(world, 20) == ["n1", "", "n2"]
+
+
+def test_simulator_finds_a_voter_that_ignores_its_lease(settled, monkeypatch):
+    world = settled(2)
+    monkeypatch.setattr(ThirdVote, "may_promise", lambda *_: True)
+    world.leave_alone_with_api(world.machines["n2"])
+    with pytest.raises(ViolationError, match="before the lease of"):
+        wait(world, 20)
+
+
+def test_only_server_needs_neither_its_agent_nor_the_api(settled):
+    world = settled(2)
+    world.control_plane.add("n1")
+    world._put_node("n1")
+    wait(world, 2)
+    world.crash(world.machines["n2"])
+    world.without_api = {"n1"}
+    assert watch_holders(world, 20) == ["n1"]
+
+
+def test_stopped_voters_return_without_the_one_that_outlived_them(settled):
+    world = settled(3)
+    for name in ("n1", "n2"):
+        world.pods[name].stop(close_seconds=0.5)
+    wait(world, 20)
+    assert world.record.voters == {"n3"}
+    world.crash(world.machines["n3"])
+    for name in ("n1", "n2"):
+        world.start(world.machines[name])
+    wait(world, 40)
+    assert holders(world) in (["n1"], ["n2"])
+
+
+def test_taint_does_not_count_on_a_node_that_runs(settled):
+    world = settled(3)
+    world._blocked |= {pair for name in ("n1", "n2") for pair in (("n3", name), (name, "n3"))}
+    world.out_of_service |= {"n1", "n2"}
+    world.lagging_watches.add("n3")
+    for name in ("n1", "n2"):
+        world._put_node(name)
+    wait(world, 1)
+    world.without_api = {"n1", "n2"}
+    world.lagging_watches.clear()
+    wait(world, 20)
+    assert (world.record.running, world.record.epoch) == ({"n1", "n2"}, 0)
+
+
 def test_pair_is_recorded_again_when_its_second_node_is_replaced(settled):
     world = settled(3, joined=2)
     world._delete(world.machines["n2"])
@@ -215,9 +304,10 @@ def _remove(node, member, now):
 
 
 def shrink_behind_a_partition(world):
-    """n1 and n2 lose n3 and the API server. n2 stops, and is deleted: n3 has evidence against two of three voters."""
+    """n1 and n2 lose n3 and the API server. n2 leaves, and is deleted: n3 has evidence against two of three voters."""
     world.leave_alone_with_api(world.machines["n3"])
     wait(world, 2)
+    world.do(world.machines["n2"], lambda node, now: node.mark_offers(now, is_stale=False, is_removed=True))
     stop(world, "n2")
     world._delete(world.machines["n2"])
     wait(world, 15)
@@ -231,7 +321,7 @@ def test_voters_stay_within_one_change_of_the_record(settled):
 
 def test_simulator_finds_voters_that_run_ahead_of_the_record(settled, monkeypatch):
     view_for = GroupFile.view_for
-    monkeypatch.setattr(GroupFile, "view_for", lambda file, epoch: evolve(view_for(file, epoch), recorded=None))
+    monkeypatch.setattr(GroupFile, "view_for", lambda *arguments: evolve(view_for(*arguments), recorded=None))
     with pytest.raises(ViolationError, match="before the lease of"):
         shrink_behind_a_partition(settled(3))
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from kubevip_election_raft._consensus.choices.placement import UNFIT_MOVE_SECONDS, LiveMember, Placer
+from kubevip_election_raft._consensus.choices.placement import UNFIT_MOVE_SECONDS, Condition, LiveMember, Placer
 from kubevip_election_raft._consensus.values.entries import Entry, Place, Placed, Process
 from kubevip_election_raft._consensus.values.messages import Offer, Offers
 
@@ -90,7 +90,7 @@ def test_group_fails_back_only_when_both_files_agree(other: tuple[str, ...]) -> 
 def test_group_fails_back_only_after_an_overload_has_ended() -> None:
     placer = held_by_n1()
     there = stands(100, 100, 100, prefer=("n2",), fail_back=5.0)
-    overloaded = mark(there, "n2", is_overloaded=True)
+    overloaded = mark(there, "n2", condition=Condition.OVERLOADED)
     assert placer.decide(overloaded, is_there, 100.0) == placer.decide(overloaded, is_there, 200.0) == ()
     assert placer.decide(there, is_there, 201.0) == ()
     assert placer.decide(there, is_there, 206.0) == (Placed(group="g", process=PROCESSES["n2"], why="preferred"),)
@@ -99,7 +99,7 @@ def test_group_fails_back_only_after_an_overload_has_ended() -> None:
 @pytest.mark.parametrize("holder", ["none", "dead", "stopping", "unfit"])
 @pytest.mark.parametrize(("fitness", "to"), [(100, "n3"), (25, "n2")])
 def test_overloaded_member_gets_a_group_as_last_resort(holder: str, fitness: int, to: str) -> None:
-    there = mark(stands(0, 100, fitness, prefer=("n2",)), "n2", is_overloaded=True)
+    there = mark(stands(0, 100, fitness, prefer=("n2",)), "n2", condition=Condition.OVERLOADED)
     there = mark(there, "n1", is_leaving=holder == "stopping")
     if holder == "dead":
         del there["n1"]
@@ -109,7 +109,7 @@ def test_overloaded_member_gets_a_group_as_last_resort(holder: str, fitness: int
 
 
 def test_hung_holder_gives_no_group_to_an_overloaded_member() -> None:
-    there = mark(mark(stands(100, 100, 0), "n1", has_hung_disk=True), "n2", is_overloaded=True)
+    there = mark(mark(stands(100, 100, 0), "n1", condition=Condition.HUNG_DISK), "n2", condition=Condition.OVERLOADED)
     assert held_by_n1().decide(there, is_there, 100.0) == ()
 
 

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from itertools import permutations
 from random import Random
 from types import SimpleNamespace
 
 import pytest
 
+from kubevip_election_raft._consensus.choices.placement import STALE_SECONDS
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.state.introductions import Membership
 from kubevip_election_raft._consensus.values.cluster_view import ClusterView
@@ -220,19 +222,65 @@ def test_only_voter_passes_its_vote_on_when_it_stops(joined_seconds) -> None:
     assert group.leaders == group.holders == ["n2"]
 
 
-@pytest.mark.parametrize(("down", "stopping", "left"), [("n3", "n2", "n1"), ("n3", "n1", "n2"), ("n1", "n2", "n3")])
-def test_voter_passes_its_vote_on_while_another_is_down(down, stopping, left):
+def grow_to_three():
     group = Group(1, max_voters=5)
     group.elect()
     group.invite("n2", "n3")
     group.advance(5)
-    group.crash(down)
-    group.advance(6)
-    group.offer(stopping, is_leaving=True)
+    return group
+
+
+def mark(group, name, *, is_stale=False, is_removed=False):
+    group.do(name, lambda node, now: node.mark_offers(now, is_stale=is_stale, is_removed=is_removed))
+
+
+@pytest.mark.parametrize("order", list(permutations(("n1", "n2", "n3"))), ids="".join)
+def test_any_two_return_after_all_stopped_in_turn(order):
+    group = grow_to_three()
+    for name in order:
+        group.offer(name, is_leaving=True)
+        group.advance(8)
+        group.crash(name)
+    for name in order[:2]:
+        group.restart(name)
+    group.advance(3)
+    assert len(group.holders) == 1
+
+
+@pytest.mark.parametrize("order", list(permutations(("n1", "n2", "n3"))), ids="".join)
+def test_cluster_shrinks_to_one_when_members_are_removed(order):
+    group = grow_to_three()
+    for name in order[:2]:
+        mark(group, name, is_removed=True)
+        group.offer(name, is_leaving=True)
+        group.advance(3)
+        group.crash(name)
+        group.advance(5)
+    assert group.leaders == group.holders == [order[2]]
+
+
+@pytest.mark.parametrize("is_cordoned", [False, True])
+def test_stale_holder_gives_its_groups_to_a_member_with_the_api(is_cordoned):
+    group = grow_to_three()
+    [holder] = group.holders
+    for name in group.members:
+        group[name].roster.cluster = ClusterView(draining=frozenset([holder] * is_cordoned))
+    mark(group, holder, is_stale=True)
     group.advance(1)
-    group.crash(stopping)
-    group.advance(2)
-    assert group.leaders == group.holders == [left]
+    assert (group.holders == [holder]) != is_cordoned
+    group.advance(STALE_SECONDS)
+    assert group.holders not in ([], [holder])
+
+
+def test_nothing_moves_when_all_lose_the_api_at_different_times():
+    group = grow_to_three()
+    [holder] = group.holders
+    others = [name for name in group.members if name != holder]
+    for names, is_stale in (([holder], True), (others, True), (others, False), ([holder], False)):
+        for name in names:
+            mark(group, name, is_stale=is_stale)
+        group.advance(10)
+        assert group.holders == [holder]
 
 
 def test_voter_that_stays_away_is_replaced_by_a_guest() -> None:

@@ -32,7 +32,7 @@ from kubevip_election_raft._membership.lookup import FoundCluster, NoCluster, lo
 from kubevip_election_raft._membership.own_address import own_address
 from kubevip_election_raft._membership.rejoin import is_obsolete
 from kubevip_election_raft._membership.removals import GONE_SECONDS, Absences, find_deleted
-from kubevip_election_raft._membership.search import NoClusterError, search_cluster
+from kubevip_election_raft._membership.search import TOGETHER_SECONDS, NoClusterError, search_cluster
 from kubevip_election_raft._tls.authority import new_authority
 from kubevip_election_raft._tls.derived_keys import derive_authority, write_keys
 from kubevip_election_raft._tls.keyring import Keyring
@@ -224,17 +224,20 @@ async def test_only_the_first_machine_founds_a_group(tmp_path: Path, port: int) 
 
 
 @pytest.mark.anyio
-async def test_founder_waits_until_the_group_before_is_gone(tmp_path: Path, port: int) -> None:
-    """The Secret was deleted, and another node has not noticed it yet."""
+async def test_founder_waits_a_while_for_a_node_with_another_key(tmp_path: Path, port: int) -> None:
+    """The Secret was deleted, and another node has not noticed it yet. It may never notice."""
     old, new = (peer(name, port, tmp_path, shared(tmp_path)) for name in ("n1", "n2"))
     own = MemberRecord(name="n2")
     times = count(step=5.0)
     asks = ([new.endpoints["n1"], new.endpoints["n3"]], new.identity, new.transport._keyring, own)
     how = {"is_first": True, "clock": lambda: next(times), "group_file": GroupFile(address="", ca_key="")}
     async with old.running():
-        with pytest.raises(NoClusterError, match=r"127\.0\.0\.1:\d+ has the key of another cluster"):
-            await search_cluster(*asks, **how)
+        began = next(times)
+        assert (await search_cluster(*asks, **how)).members == (own,)
+        assert next(times) - began > TOGETHER_SECONDS
+    began = next(times)
     assert (await search_cluster(*asks, **how)).members == (own,)
+    assert next(times) - began <= TOGETHER_SECONDS
 
 
 # The end of a group

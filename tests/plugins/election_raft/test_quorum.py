@@ -74,16 +74,23 @@ def play(members: list[Member], most: int) -> tuple[list[str], list[Member]]:
         ("a votes 2021, b 2024, c 2022, d 2023", "+c +d"),
         ("a votes 2021, b votes 2024, c votes 2022, d 2023", "+d -b"),
         ("a votes 2021, b votes 2024, c votes 2022, d", ""),
-        # one whose stop would cost the quorum
+        # one that stops: only the only voter, and one that leaves for good, lose their vote
         ("a votes stopping, b new", "+b -a"),
         ("a votes, b votes stopping, c votes", ""),
-        ("a votes, b votes stopping, c votes silent", "-c -b"),
-        ("a votes, b votes stopping, c votes lost, d new", "-c -b"),
+        ("a votes, b votes stopping, c votes silent", ""),
+        ("a votes, b votes stopping, c votes lost, d new", "-c +d"),
         ("a votes, b votes stopping, c votes stopping", ""),
-        ("a votes, b votes, c votes, d votes stopping, e votes silent", ""),
-        ("a votes, b votes, c votes stopping, d votes silent, e votes silent", "-d -e"),
-        # the control plane first, then one in each zone
-        ("a votes, b, c, d control, e control, f control", "+d +e +f +b"),
+        ("a votes, b votes, c votes stopping, d votes silent, e votes silent", ""),
+        ("a votes, b votes, c votes stopping deleted", "-c -b"),
+        # only the control plane if it has three machines; otherwise it comes first, then one in each zone
+        ("a votes, b, c, d control, e control, f control", "+d +e +f -a"),
+        ("a votes control, b votes control, c votes control, d, e", ""),
+        ("a votes control, b votes control, c votes control, d votes, e votes", "-d -e"),
+        ("a votes control, b votes control, c votes control lost, d, e", ""),
+        ("a votes control, b votes control, c votes control draining, d, e", ""),
+        ("a votes control, b votes control, c votes control deleted silent, d", "-c +d"),
+        ("a votes control, b votes control, c votes, d control new", "+d -c"),
+        ("a votes control, b control, c control silent, d", "+b +d"),
         ("a votes z1, b z1, c z2, d z2 silent", "+c +b"),
         ("a votes z1, b votes z1, c votes z2, d z3", "+d -b"),
         ("a votes z1, b votes z1, c votes z2, d z3 new", ""),
@@ -116,7 +123,9 @@ def test_changes_come_to_an_end(members: list[Member], most: int) -> None:
     assert len(voters) % 2 == 1
     assert len(voters) <= most
     if any(it.away_seconds >= DELAYS.lost_seconds for it in voters):
-        assert all(it.votes or it.here_seconds < 1 for it in after)
+        is_control_plane_only = sum(it.is_control_plane for it in voters) >= 3
+        candidates = [it for it in after if it.is_control_plane or not is_control_plane_only]
+        assert all(it.votes or it.here_seconds < 1 for it in candidates)
 
 
 def test_change_is_a_value() -> None:

@@ -60,6 +60,7 @@ def described(monkeypatch: pytest.MonkeyPatch) -> Any:
             **status.describe_members(node, transport, endpoints, 100.0),
             **status.describe_waiting(node, transport, endpoints, 100.0),
             "warnings": status.list_warnings(node, transport, endpoints["n1"], 100.0, finds_itself=False),
+            "lost": status.describe_lost_voters(node, transport, 100.0),
             "unreachable": status.list_unreachable(node, transport, 100.0),
         }
 
@@ -93,6 +94,12 @@ def test_status_names_the_missing_members_without_a_leader(
     assert said["waiting"].startswith("waiting for 1 of n2 at ")
     members = [{"name": name, "address": "None", "why": "no answer"} for name in ("n2", "n3")]
     assert said["missing"] == {"for": 1, "members": members}
+
+
+def test_status_names_the_command_that_frees_a_lost_vote(described: Any) -> None:
+    assert described("n1", n2=99.9, n3=80.0)["lost"] == ""
+    assert described("n1", n2=99.9, n3=60.0)["lost"].endswith("run: kubevip raft remove n3")
+    assert described(None, n2=60.0, n3=60.0)["lost"] == ""  # the command needs a quorum
 
 
 def test_status_shows_guests_apart_from_the_quorum(described: Any) -> None:

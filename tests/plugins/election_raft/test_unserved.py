@@ -154,7 +154,7 @@ def test_probation_doubles_when_the_member_fails_again():
         lengths.append(dog.on_probation[process].seconds)
         now = dog.on_probation[process].ends_at
     assert lengths == [10, 20, 40, 80, 160, 320, 600, 600]
-    assert dog.failed_at(evolve(process, incarnation=2)) < 0, "a restart may have fixed it"
+    assert evolve(process, incarnation=2) not in dog.on_probation, "a restart may have fixed it"
 
 
 @pytest.mark.parametrize("cause", [ignore_requests, reach_only_the_leader, lose_the_answers])

@@ -15,6 +15,7 @@ from anyio import create_task_group, sleep
 from tests.waiting import until_thread_is_done
 
 from kubevip import Health, Level
+from kubevip.testing import make_host
 from kubevip_k8s import MERGE_PATCH, NODES
 from kubevip_k8s.testing import SECRETS, Delay, Fail, FakeCluster
 from kubevip_source_k8s._config import K8sGroupConfig
@@ -45,7 +46,8 @@ class Node:
         self.folder, self.reports = folder / name, list[Health]()
         self.folder.mkdir(exist_ok=True)
         config = K8sGroupConfig(file=self.folder / "group.json")
-        self.agent = GroupAgent(cluster.api(), config, node=name, rng=Random(1))
+        self.shared = make_host(self.folder).shared
+        self.agent = GroupAgent(cluster.api(), config, node=name, rng=Random(1), shared=self.shared)
 
     @property
     def file(self) -> Any:

@@ -1,7 +1,5 @@
-"""The agent `k8s-group` keeps the record of the epoch. The test plays the election, through its files."""
+"""The agent `k8s-group` keeps the record of the epoch. The test plays the election."""
 
-import fcntl
-import json
 from contextlib import ExitStack, closing
 from hashlib import sha256
 from types import SimpleNamespace
@@ -18,7 +16,8 @@ from kubevip_k8s.testing import SECRETS, Fail
 from kubevip_source_k8s._group import files
 from kubevip_source_k8s._objects.quorum.epoch import EPOCH_STEP, EpochRecord, EpochRules, MemberReport, Nodes
 from kubevip_source_k8s._objects.quorum.group import RECORD, record_of, record_patch
-from kubevip_source_k8s._objects.quorum.group_file import DELETION_TAINTS, OUT_OF_SERVICE_TAINT, read_node
+from kubevip_source_k8s._objects.quorum.group_file import OUT_OF_SERVICE_TAINT, read_node
+from kubevip_source_k8s._objects.quorum.leaving import DELETION_TAINTS
 
 pytestmark = pytest.mark.anyio
 
@@ -51,16 +50,16 @@ class Election:
 
     def __init__(self, node):
         self._node = node
-        self._lock = (node.folder / "group.lock").open("w")
-        fcntl.flock(self._lock, fcntl.LOCK_SH)
+        self._report = node.shared(f"{node.folder / 'group.json'}#member")
+        self._report.set({**self._report.value, "is_running": True})
 
-    def report(self, *, has_leader):
+    def report(self, *, has_leader, **more):
         key = sha256(self._node.key.encode()).hexdigest()
         said = {"key": key, "voters": [*ADDRESSES], "voters_index": 7, "is_voter": True, "promise_seconds": 0.2}
-        (self._node.folder / "group.member").write_text(json.dumps({**said, "has_leader": has_leader}))
+        self._report.set({**said, "has_leader": has_leader, "is_running": True, **more})
 
     def close(self):
-        self._lock.close()
+        self._report.set({**self._report.value, "is_running": False})
 
 
 def record(cluster):
@@ -142,7 +141,7 @@ async def test_stop_is_not_recorded_unless_it_is_safe(cluster, tmp_path, obstacl
 
 
 async def test_stop_is_not_recorded_if_the_election_opens_again(cluster, tmp_path, monkeypatch):
-    """It takes its lock and reads the group file just before the agent writes `suspended`."""
+    """It reads the group file just before the agent publishes `suspended`."""
     node = Node(cluster, tmp_path, "n1")
     async with running(node):
         (await record_voters(node)).close()
@@ -200,6 +199,36 @@ async def test_record_is_cleared_after_an_earlier_release_ran(cluster, tmp_path)
     (second.folder / "group.json").write_text('{"address": "192.168.0.71"}')
     async with running(second):
         assert (record(cluster).voters, record(cluster).stopped, record(cluster).index) == (set(), set(), 7)
+
+
+async def test_stop_is_taken_back_for_a_node_that_was_rolled_back(cluster, tmp_path):
+    first = Node(cluster, tmp_path, "n1")
+    async with running(first):
+        (await record_voters(first)).close()
+    await first.agent.record_stop()
+    second = Node(cluster, tmp_path, "n2")
+    async with running(second):
+        election = Election(second)
+        election.report(has_leader=True)
+        await sleep(1)
+        assert record(cluster).stopped == {"n1"}
+        election.report(has_leader=True, older_members=["n1"])
+        await sleep(1)
+        assert record(cluster).stopped == set()
+
+
+async def test_node_that_runs_with_the_taint_says_so(cluster, tmp_path):
+    node = Node(cluster, tmp_path, "n1")
+    async with running(node):
+        await record_voters(node)
+        await taint(cluster, "n1")
+        await sleep(1)
+        assert record(cluster).running == {"n1"}
+        assert node.reports[-1].reason.endswith(f"Run: kubectl taint node n1 {OUT_OF_SERVICE_TAINT}-")
+        path = NODES.path(name="n1")
+        await cluster.api().request("PATCH", path, body={"spec": None}, content_type=MERGE_PATCH, timeout_seconds=1)
+        await sleep(1)
+        assert (record(cluster).running, node.reports[-1]) == (set(), Health())
 
 
 async def test_election_needs_no_record_without_the_right_to_it(cluster, tmp_path):

@@ -44,7 +44,7 @@ _PHRASES = {
     "drained": ("was drained",),
     "restarted": ("was restarted", "reopened its election"),
     "lost": ("was removed", "was reinstalled", "died", "is silent"),
-    "unfit": ("is unfit", "cannot hold all of it", "cannot write to its disk"),
+    "unfit": ("is unfit", "cannot hold all of it", "cannot write to its disk", "does not reach the API server"),
     "unserved": ("did not get the lease",),
     "returned": ("its lease had run out",),
 }

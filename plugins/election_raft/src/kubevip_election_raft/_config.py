@@ -131,6 +131,11 @@ class RaftConfig:
     machine derives its own certificate from that private key, so the machine needs no files in `pki`. On a Kubernetes
     control plane you can use `/etc/kubernetes/pki/ca.key`. `caKey` needs `join`, and the extra `keys`.
     """
+    manifest: Path | None = field(default=None, validator=_check_path)
+    """The absolute path of the static Pod's own manifest. If this file exists when kubevip starts and is gone when
+    kubevip stops, the machine gives up its vote and leaves the cluster. Without such evidence a stopped voter keeps its
+    vote. `manifest` needs `join`.
+    """
     group_file: Path | None = field(default=None, validator=_check_path)
     """The absolute path of a file in which another program lists the nodes, and names the private key with which the
     nodes authenticate each other. Use `groupFile` instead of `members` and `join`. In a Kubernetes cluster, the agent
@@ -177,8 +182,15 @@ class RaftConfig:
         if self.group_file is not None:
             if self.members or self.insecure or self.pki or self.first or self.address or self.ca_key:
                 raise ValueError("groupFile: excludes members, insecure, pki, first, address and caKey")
+            if self.manifest:
+                raise ValueError("groupFile: excludes manifest, because the Nodes say which machines have left")
             return
-        for key, value in (("first", self.first), ("address", self.address), ("caKey", self.ca_key)):
+        for key, value in (
+            ("first", self.first),
+            ("address", self.address),
+            ("caKey", self.ca_key),
+            ("manifest", self.manifest),
+        ):
             if value:
                 raise ValueError(f"{key}: belongs to a cluster that finds its members itself: also set join")
         self._check_members()

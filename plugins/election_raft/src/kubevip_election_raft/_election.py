@@ -13,9 +13,11 @@ from __future__ import annotations
 
 import logging
 import math
+import os
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from ipaddress import ip_address
+from pathlib import Path
 from random import Random
 from typing import Protocol
 
@@ -92,6 +94,8 @@ class RaftElection:
         secret: bytes = b"",
         locate: Callable[[IPAddress], Awaitable[str]] | None = None,
         before: PreviousMember | None = None,
+        view: Latest[Mapping[str, object]] | None = None,
+        manifest: Path | None = None,
     ) -> None:
         """Put the parts together; nothing happens before `run`.
 
@@ -99,6 +103,8 @@ class RaftElection:
         :param secret: the secret with which the keeper, the parent process, reports that this process has died.
         :param locate: asks at an address for a member, and returns its name; None if the configuration lists them.
         :param before: the handover from the previous version of kubevip.
+        :param view: says in its field `is_stale` whether this node cannot follow the Kubernetes API server.
+        :param manifest: see `RaftConfig.manifest`.
         """
         node = driver.node
         self._driver = driver
@@ -107,6 +113,8 @@ class RaftElection:
         self._clock = clock
         self._secret = secret
         self._locate = locate
+        self._view = view or Latest[Mapping[str, object]]({})
+        self._manifest = manifest if manifest is not None and os.path.exists(manifest) else None
         self._tasks: TaskGroup | None = None
         self._explanation = ""  # why no holder is known; cached, because thousands of groups may ask at once
         self._explanation_until = -math.inf
@@ -168,11 +176,23 @@ class RaftElection:
             tg.start_soon(self._offering.run)
             tg.start_soon(self._candidates.run)
             tg.start_soon(self._releases.run)
+            tg.start_soon(self._follow_view)
             tg.start_soon(
                 follow_contact, self._state, lambda: node.timing.promise_seconds, self._candidates.set_contact
             )
             await self._previous.run()
             self._offering.send_addresses_soon()
+
+    async def _follow_view(self) -> None:
+        view: object = None
+        while True:
+            view = await self._view.wait_for_change(view)
+            self._mark_offers()
+
+    def _mark_offers(self) -> None:
+        is_stale = self._view.value.get("is_stale") is True
+        is_removed = self._offering.is_leaving and self._manifest is not None and not os.path.exists(self._manifest)
+        self._driver.do(lambda node, now: node.mark_offers(now, is_stale=is_stale, is_removed=is_removed))
 
     def hand_over(self, seconds: float) -> AbstractAsyncContextManager[Callable[[], Handover]]:
         """Get promises of `seconds` for the groups that are held here; see `kubevip.abc.SupportsHandover`."""
@@ -206,10 +226,11 @@ class RaftElection:
         """Ask the leader to place all groups of this member elsewhere; return when nothing is held here any more.
 
         Returns early when no other member can take the groups, else within 1.1 s (3 s with 3,000 groups). From now on
-        this member keeps only the groups that no other can take. A voter that the quorum needs also passes its vote
-        on, within `VOTE_SECONDS` more.
+        this member keeps only the groups that no other can take. The only voter, or one that leaves for good, also
+        passes its vote on, within `VOTE_SECONDS` more.
         """
         self._offering.is_leaving = True
+        self._mark_offers()
         answer: Latest[OffersResponse | None] = Latest(None)
         held = self._count(self._driver.node.state)
         offers = self._offering.list_offers()

@@ -91,7 +91,7 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
         stack.enter_context(storage.locked())
         link = None
         if config.group_file is not None and keys.shared is not None:
-            link = await stack.enter_async_context(open_link(config.group_file, keys.shared.hex))
+            link = await stack.enter_async_context(open_link(config.group_file, host, keys.shared.hex))
             discovery = discovery_in(link.content, config.group_file)
         as_before = None if before is None else before.member.process
         start_state = await begin(config, host, discovery, keys, storage, rng=rng, clock=clock.now, before=as_before)
@@ -150,6 +150,8 @@ class _Member:
         self._identity = identity = start.state.identity
         self._node = node = self._make_node(calibration, rng)
         self._driver = Driver(node, clock=clock, disk=storage, send=self._send, changed=self._note_state)
+        if start.link is not None:
+            start.link.attach(node, self._driver.do, clock.now)
         self.rejoin = Rejoin(node, clock.now, is_in_kubernetes=start.link is not None)
 
         self._goodbye = GoodbyeAction(
@@ -223,8 +225,6 @@ class _Member:
         )
         if start.before is not None:
             node.resume(start.before.member, self._clock.now())
-        if start.link is not None:
-            start.link.attach(node)
         return node
 
     def _make_transport(self, rng: Random) -> Transport:
@@ -264,6 +264,8 @@ class _Member:
             secret=self._goodbye.secret,
             locate=self._locator.locate if self._start.finds_itself else None,
             before=self._start.before,
+            view=self._start.host.shared("kubernetes"),
+            manifest=self._start.config.manifest,
         )
 
     def _send(self, messages: Sequence[Outgoing]) -> None:

@@ -43,6 +43,7 @@ async def open_k8s(config: K8sSourceConfig, host: Host) -> AsyncGenerator[Config
                 disk_cache=disk_cache,
                 machine=host.machine,
                 why_nobody_leads=host.why_nobody_leads,
+                view=host.shared("kubernetes"),
             )
         else:
             yield ConfigMapSource(api, config, node=host.node_name, rng=host.rng)
@@ -91,7 +92,7 @@ async def open_group(config: K8sGroupConfig, host: Host) -> AsyncGenerator[Agent
     from kubevip_source_k8s._group.agent import GroupAgent
 
     async with open_api(config.access) as api:
-        agent = GroupAgent(api, config, node=host.node_name, rng=host.rng, incarnation=host.incarnation)
+        agent = GroupAgent(api, config, node=host.node_name, rng=host.rng, shared=host.shared)
         try:
             yield agent
         finally:

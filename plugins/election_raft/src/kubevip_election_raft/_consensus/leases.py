@@ -20,6 +20,7 @@ from kubevip_election_raft._consensus.promise.voter_side import AddressedRespons
 from kubevip_election_raft._consensus.state.log import Log
 from kubevip_election_raft._consensus.state.outbox import Outbox
 from kubevip_election_raft._consensus.state.roster import Roster
+from kubevip_election_raft._consensus.state.third_vote import ThirdVote
 from kubevip_election_raft._consensus.state.voter import Voter
 from kubevip_election_raft._consensus.values.addresses import Line
 from kubevip_election_raft._consensus.values.entries import Entry, Grant, GroupState, Placement, Process
@@ -81,6 +82,7 @@ class Leases:
         self._process = roster.process
         self._promises = voter.promises
         self.holder = Holder(roster.process, timing)
+        self.third_vote = ThirdVote(roster)
         self._cadence = Cadence()
         self.readiness = Readiness(roster.process.name, voter.silent_until)
         self.is_alone = False
@@ -147,7 +149,7 @@ class Leases:
         has_company = roster.members != (self._process.name,) or bool(roster.non_voters)
         if has_company:
             self._voter.end_being_alone()
-        is_alone = not has_company and len(agreed.members) == 1 and not agreed.guests
+        is_alone = not has_company and len(agreed.members) == 1 and not agreed.guests and roster.cluster.lease is None
         if is_alone != self.is_alone or roster.non_voters is not self._non_voters:
             self.is_alone = is_alone
             self._non_voters = roster.non_voters
@@ -302,6 +304,8 @@ class Leases:
 
     def _give_promise(self, to: Process, response: PromiseResponse, seconds: float, now: float) -> None:
         """Deliver a promise of at most `seconds`. If the disk records a shorter length, wait for the next save."""
+        if not self.third_vote.may_promise(now):
+            return
         is_safe = seconds <= self._outbox.safe_promise_seconds
         is_own = to.name == self._process.name
         if is_own and is_safe:

@@ -301,7 +301,7 @@ class MemberChanges:
         if not roster.max_voters or offers is None or not offers.is_leaving:
             return False
         voters = [self._describe(record, now) for record in roster.records]
-        return name in quorum.list_passing(voters, self._delays) and self._next_change(now) is not None
+        return name in quorum.list_passing(voters) and self._next_change(now) is not None
 
     def _find_asking(self, now: float) -> list[MemberRecord]:
         """Return the machines that ask to be members, and have proven their name or address."""
@@ -343,7 +343,7 @@ class MemberChanges:
             here_seconds=now - peer.here_since if peer is not None and is_here else 0.0,
             away_seconds=away_seconds,
             is_stopping=offers is not None and offers.is_leaving,
-            is_deleted=record.name in roster.cluster.deleted,
+            is_deleted=roster.is_deleted(record.name),
             is_draining=record.name in roster.cluster.draining,
             created=roster.cluster.created.get(record.name, ""),
         )

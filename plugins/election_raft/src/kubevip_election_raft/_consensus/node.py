@@ -52,6 +52,7 @@ from kubevip_election_raft._consensus.state.runs import Runs
 from kubevip_election_raft._consensus.state.voter import Voter
 from kubevip_election_raft._consensus.values import messages as wire
 from kubevip_election_raft._consensus.values.addresses import AddressMap, write_sorted_lines
+from kubevip_election_raft._consensus.values.cluster_view import ClusterView
 from kubevip_election_raft._consensus.values.continuation import Continuation
 from kubevip_election_raft._consensus.values.entries import (
     Command,
@@ -243,6 +244,7 @@ class Node:
         if now >= leader.beat_at:
             member_changes.record_disks(now)
             member_changes.replace_lost_disk(self.lost_disks, now)
+            self.leases.third_vote.follow_partner(leader)
             leader.beat(now)
             self.raft.compact()
             self.raft.hand_over_if_unfit(leader, now)
@@ -338,6 +340,23 @@ class Node:
             raft.give_up(now)
         elif raft.leader_name is not None:
             self.outbox.send((raft.leader_name,), evolve(roster.offers, request=request))
+        return self._finish_step(now)
+
+    def set_cluster(self, view: ClusterView, now: float) -> Ready:
+        """Use other facts from the Kubernetes API server from now on."""
+        self._begin_step(now)
+        self.roster.cluster = view
+        self.leases.follow_members()
+        if self.raft.leader is not None:
+            self.leases.third_vote.follow_partner(self.raft.leader)
+        return self._finish_step(now)
+
+    def mark_offers(self, now: float, *, is_stale: bool, is_removed: bool) -> Ready:
+        """Set these two fields of the offers, which the leader asks for when they have changed."""
+        self._begin_step(now)
+        self._set_offers(evolve(self.roster.offers, is_stale=is_stale, is_removed=is_removed))
+        if self.placing is not None:
+            self.placing.place_soon(now)
         return self._finish_step(now)
 
     def check_readiness(self, now: float) -> Ready:

@@ -21,7 +21,7 @@ from itertools import groupby
 from attrs import evolve
 
 from kubevip_election_raft._consensus.choices.disputes import Contender, Gatherer, choose_groups, find_disputed
-from kubevip_election_raft._consensus.choices.placement import LiveMember, Placer, split
+from kubevip_election_raft._consensus.choices.placement import Condition, LiveMember, Placer, split
 from kubevip_election_raft._consensus.choices.spreading import Spreader
 from kubevip_election_raft._consensus.choices.subgroups import select_offers
 from kubevip_election_raft._consensus.choices.watchdog import REVIEW_SECONDS, Watchdog
@@ -132,6 +132,7 @@ class Placing:
         placer = self.placer
         roster = self._roster
         placer.order = (*roster.members, *roster.non_voters)
+        placer.draining = roster.cluster.draining | roster.cluster.deleted
         placer.gone = self._find_gone(now)
         self._silence_at = None
         placer.unserved = self.watchdog.overdue
@@ -301,11 +302,11 @@ class Placing:
             live[name] = evolve(live[name], is_leaving=True, is_being_removed=True)
         for name, follower in self._leader.followers.items():
             if follower.disk.is_hung and name in live:
-                live[name] = evolve(live[name], has_hung_disk=True, is_overloaded=True)
+                live[name] = live[name].worsen(Condition.HUNG_DISK)
         for name, member in live.items():
-            failed_at = max(member.failed_at, self.watchdog.failed_at(member.process))
-            if failed_at > -math.inf:
-                live[name] = evolve(member, failed_at=failed_at, is_overloaded=True)
+            probation = self.watchdog.on_probation.get(member.process)
+            if probation is not None:
+                live[name] = evolve(member.worsen(Condition.FAILED), failed_at=probation.failed_at)
         for name in roster.witnesses & live.keys():  # the log decides, not the member's own file
             live[name] = evolve(live[name], offers=_NOTHING, preferring=(), split=SplitOffers())
         return select_offers(live, self.placer.wanted)

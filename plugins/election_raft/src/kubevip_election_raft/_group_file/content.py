@@ -6,14 +6,17 @@ docs/explanation/raft.md lists its fields.
 from __future__ import annotations
 
 import json
+import math
 from collections.abc import Mapping
 from pathlib import Path
 
+from anyio import to_thread
 from attrs import field, frozen
 
+from kubevip import Host
 from kubevip.errors import Awaited, ElectionError
 from kubevip_election_raft._consensus.resets import RecordedEpoch
-from kubevip_election_raft._consensus.values.cluster_view import ClusterView, RecordedVoters
+from kubevip_election_raft._consensus.values.cluster_view import ApiLease, ClusterView, RecordedVoters
 from kubevip_election_raft._serialization import ShapeError, parse
 
 SUSPENDED = "this node has told the API server that it has stopped, and waits until it can take that back"
@@ -43,22 +46,41 @@ class GroupFile:
     voters: tuple[str, ...] = ()
     voters_index: int = 0
     suspended: bool = False
-    incarnation: int = 0
+    needs_lease: bool = False
+    partner: str = ""
+    contact_seconds: float = 0.0
+    lease_until: float = 0.0  # on the clock of the event loop, so the agent passes it only in memory
 
-    def view_for(self, epoch: int) -> ClusterView:
-        """Return the facts for a member of `epoch`. The voters of another epoch are no record for it."""
+    def view_for(self, epoch: int, clock_offset: float = 0.0) -> ClusterView:
+        """Return the facts for a member of `epoch`. The voters of another epoch are no record for it.
+
+        :param clock_offset: by how much the member's clock is ahead of the event loop's.
+        """
+        until = self.lease_until + clock_offset if self.lease_until else -math.inf
+        lease = ApiLease(partner=self.partner, contact_seconds=self.contact_seconds, until=until)
         names = frozenset(self.voters if epoch == self.epoch else ())
         return ClusterView(
             deleted=frozenset((*self.deleted, *self.out_of_service)),
             draining=frozenset(self.draining),
             created=self.created,
             recorded=RecordedVoters(index=self.voters_index, names=names) if self.needs_record else None,
+            lease=lease if self.needs_lease else None,
         )
 
     @property
     def recorded(self) -> RecordedEpoch:
         """The epoch and its voters."""
         return RecordedEpoch(epoch=self.epoch, voters=self.voters, voters_index=self.voters_index)
+
+
+async def find_content(path: Path, host: Host) -> GroupFile:
+    """Return the content that the agent of this process has published, or else that of the file.
+
+    :raises ElectionError: as `read_group_file`.
+    """
+    published = host.shared(str(path))
+    saved = None if published.value else await to_thread.run_sync(read_group_file, path)
+    return saved if saved is not None and not published.value else parse(GroupFile, published.value)
 
 
 def read_group_file(path: Path) -> GroupFile:

@@ -1,39 +1,38 @@
 """Connects a raft member to `k8s-group`, the agent (background task) that talks to the Kubernetes API server.
 
-The two communicate through files. The agent writes the *group file*, which describes the Nodes and the current *epoch*.
-An epoch is the life of the raft cluster between two recoveries from a lost quorum. The member polls that file, and
-writes its own list of voters into a second file.
+The agent publishes the content of the *group file*, which describes the Nodes and the current epoch, and the member
+publishes a report of its voters. Both use `Host.shared`. The file itself serves a start without the API server, and a
+program other than the agent that writes it.
 
-To allow a recovery, the agent may declare on the API server that this member has stopped. It first writes `suspended`
-into the group file, and then waits until no process holds the lock file. The member first takes the lock, and then
-reads the group file. So in either order, no member runs while the declaration is in effect.
+To allow a recovery, the agent may declare on the API server that this member has stopped. It first publishes
+`suspended`, and then waits for a report without `is_running`. The member checks the one and reports the other in a
+single step. So in either order, no member runs while the declaration is in effect.
 """
 
 from __future__ import annotations
 
-import fcntl
-import json
-import logging
-import os
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
-from anyio import CapacityLimiter, create_task_group, sleep, to_thread
+from anyio import create_task_group, current_time, move_on_after, to_thread
 
-from kubevip import save_file
+from kubevip import Host
 from kubevip.errors import Awaited, ElectionError
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.resets import Evidence, OwnState, find_reset
 from kubevip_election_raft._consensus.state.recording import list_names_to_record
+from kubevip_election_raft._consensus.values.cluster_view import ClusterView
 from kubevip_election_raft._consensus.values.epoch import count_of
-from kubevip_election_raft._consensus.values.ready import Role
-from kubevip_election_raft._group_file.content import SUSPENDED, GroupFile, read_group_file
+from kubevip_election_raft._consensus.values.ready import Ready, Role
+from kubevip_election_raft._group_file.content import SUSPENDED, GroupFile, find_content, read_group_file
+from kubevip_election_raft._serialization import parse
 
-logger = logging.getLogger("kubevip.raft")
-
-#: The polling interval for the group file.
+#: The interval at which the member's report is brought up to date, and a file without an agent is read.
 POLL_SECONDS = 0.25
+
+#: Applies an action to the node, as `Driver.do` does.
+Do = Callable[[Callable[[Node, float], Ready]], None]
 
 
 class GroupFileChangedError(Awaited, ElectionError):
@@ -41,40 +40,55 @@ class GroupFileChangedError(Awaited, ElectionError):
 
 
 class GroupLink:
-    """The link of one opening of the member. `content` is the group file as it was last read."""
+    """The link of one opening of the member. `content` is the newest content of the group file."""
 
-    def __init__(self, path: Path, content: GroupFile, key_digest: str) -> None:
+    def __init__(self, path: Path, host: Host, content: GroupFile, key_digest: str) -> None:
         self.content = content
         self._path = path
+        self._published = host.shared(str(path))
+        self._report = host.shared(f"{path}#member")
+        self._seen = self._published.value
         self._opened_with = content
         self._key_digest = key_digest
         self._node: Node | None = None
-        self._reported: dict[str, object] = {}
+        self._do: Do = lambda action: None
+        self._clock: Callable[[], float] = current_time
         self._file_id = (0, 0)
-        self._limiter = CapacityLimiter(1)
 
-    def attach(self, node: Node) -> None:
-        """Follow the file for a member that has found its cluster."""
+    def attach(self, node: Node, do: Do, clock: Callable[[], float]) -> None:
+        """Follow the content for a member that has found its cluster, and has taken no step yet."""
         self._node = node
-        node.roster.cluster = self.content.view_for(node.epoch)
+        self._do = do
+        self._clock = clock
+        node.roster.cluster = self._make_view(node)
+        node.leases.follow_members()
+
+    def _make_view(self, node: Node) -> ClusterView:
+        # The member's clock is read first, so that a stall between the two readings shortens the lease.
+        return self.content.view_for(node.epoch, self._clock() - current_time())
 
     async def run(self) -> None:
-        """Follow the file and report, until cancelled.
+        """Follow the content and report, until cancelled.
 
         :raises GroupFileChangedError: when the member has to close.
         """
         while True:
-            await self._write_report()
-            await sleep(POLL_SECONDS)
-            changed = await to_thread.run_sync(self._read_if_changed, limiter=self._limiter)
+            self.report(is_running=True)
+            changed = await self._wait_for_change()
             if changed is None:
                 continue
             self.content = changed
             why = self._find_reason_to_close()
             if why:
                 raise GroupFileChangedError(why)
-            if self._node is not None:
-                self.attach(self._node)
+            self._do(lambda node, now: node.set_cluster(self._make_view(node), now))
+
+    async def _wait_for_change(self) -> GroupFile | None:
+        """Return new content; None if there is none within POLL_SECONDS."""
+        with move_on_after(POLL_SECONDS):
+            self._seen = await self._published.wait_for_change(self._seen)
+            return parse(GroupFile, self._seen)
+        return None if self._seen else await to_thread.run_sync(self._read_if_changed)
 
     def _read_if_changed(self) -> GroupFile | None:
         """Return the file's content if it has changed. An unreadable file is ignored, and the old content stays."""
@@ -99,23 +113,22 @@ class GroupLink:
         reset = find_reset(OwnState.of_node(node), Evidence(recorded=content.recorded))
         return "" if reset is None else f"{reset}, so this member joins the cluster again"
 
-    async def _write_report(self) -> None:
-        report: dict[str, object] = {"key": self._key_digest, "epoch": self._opened_with.epoch}
+    def report(self, *, is_running: bool) -> None:
+        """Publish the member's state for the agent, if it has changed."""
+        report: dict[str, object] = {
+            "key": self._key_digest,
+            "epoch": self._opened_with.epoch,
+            "is_running": is_running,
+        }
         if self._node is not None:
-            report |= describe_member(self._node)
-        if report == self._reported:
-            return
-        try:
-            content = json.dumps(report).encode()
-            await to_thread.run_sync(save_file, self._path.with_suffix(".member"), content, limiter=self._limiter)
-        except OSError as error:  # the addresses do not depend on it; the voters stay as they are meanwhile
-            logger.debug("cannot write the report for the agent: %s", error)
-        else:
-            self._reported = report
+            report |= describe_member(self._node, self._clock())
+        if report != self._report.value:
+            self._report.set(report)
 
 
-def describe_member(node: Node) -> dict[str, object]:
+def describe_member(node: Node, now: float) -> dict[str, object]:
     """Return the report of a member for the agent."""
+    introductions = filter(None, map(node.roster.introductions.find, node.roster.peers))
     state = node.state
     return {
         "epoch": node.epoch,
@@ -125,36 +138,29 @@ def describe_member(node: Node) -> dict[str, object]:
         "has_leader": state.leader is not None,
         "is_voter": node.roster.is_member,
         "is_leader": state.role is Role.LEADER,
+        "needs_renewal": node.leases.third_vote.needs_lease(now),
+        # Subgroups and the record of the epoch came with the same release.
+        "older_members": [peer.process.name for peer in introductions if not peer.introduction.knows_subgroups],
     }
 
 
 @asynccontextmanager
-async def open_link(path: Path, key_digest: str) -> AsyncGenerator[GroupLink]:
-    """Hold the lock and follow the group file while the body runs. The member has to close inside the body.
+async def open_link(path: Path, host: Host, key_digest: str) -> AsyncGenerator[GroupLink]:
+    """Report that the member runs, and follow the group file, while the body runs. The member has to close inside it.
 
     :param key_digest: names the shared key, and with it the cluster that the reports are about.
     :raises GroupFileChangedError: when the member may not run, or has to close.
-    :raises ElectionError: when the file cannot be read or locked.
+    :raises ElectionError: when the file cannot be read.
     """
-    lock = await to_thread.run_sync(_take_lock, path.with_suffix(".lock"))
+    content = await find_content(path, host)
+    if content.suspended:
+        raise GroupFileChangedError(SUSPENDED)
+    link = GroupLink(path, host, content, key_digest)
+    link.report(is_running=True)
     try:
-        content = await to_thread.run_sync(read_group_file, path)
-        if content.suspended:
-            raise GroupFileChangedError(SUSPENDED)
-        link = GroupLink(path, content, key_digest)
         async with create_task_group() as tg:
             tg.start_soon(link.run)
             yield link
             tg.cancel_scope.cancel()
     finally:
-        os.close(lock)
-
-
-def _take_lock(path: Path) -> int:
-    """Return a descriptor with a shared lock. The agent holds the exclusive lock for an instant only."""
-    try:
-        lock = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-    except OSError as error:
-        raise ElectionError(f"cannot use {path}: {error.strerror}") from error
-    fcntl.flock(lock, fcntl.LOCK_SH)
-    return lock
+        link.report(is_running=False)

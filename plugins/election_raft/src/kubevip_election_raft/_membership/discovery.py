@@ -58,23 +58,27 @@ async def await_discovery(config: RaftConfig, host: Host) -> Discovery | None:
     """
     began = current_time()
     while True:
+        is_published = bool(host.shared(str(config.group_file)).value)  # the agent saves the file first
         try:
             discovery = await to_thread.run_sync(discovery_of, config)
         except AwaitedFileError:
             if current_time() >= began + FILE_SECONDS:
                 raise
         else:
-            if not _is_outdated(discovery, host) or current_time() >= began + REFRESH_SECONDS:
+            if (
+                not _is_outdated(discovery, host, is_published=is_published)
+                or current_time() >= began + REFRESH_SECONDS
+            ):
                 return discovery
         await sleep(POLL_SECONDS)
 
 
-def _is_outdated(discovery: Discovery | None, host: Host) -> bool:
+def _is_outdated(discovery: Discovery | None, host: Host, *, is_published: bool) -> bool:
     """Return whether an earlier process has written the group file, so that an epoch may have started since."""
     content = discovery.group_file if discovery is not None else None
     if content is None or host.handed_over is not None:
         return False
-    return content.needs_record and content.incarnation != host.incarnation
+    return content.needs_record and not is_published
 
 
 def discovery_of(config: RaftConfig) -> Discovery | None:

@@ -47,13 +47,13 @@ class Absences:
 
 
 def find_deleted(node: Node, now: float) -> list[str]:
-    """Return the non-voters whose Kubernetes Node is deleted, and that no longer answer the leader `node`.
+    """Return the non-voters whose Kubernetes Node or manifest is deleted, and that no longer answer the leader `node`.
 
     A non-voter that still runs is kept, because it would only ask to join again.
     """
     since = now - NON_VOTER_SILENCE_SECONDS
-    deleted = node.roster.cluster.deleted
-    return [name for name in node.non_voters if name in deleted and node.roster.peers[name].alive_at < since]
+    roster = node.roster
+    return [name for name in node.non_voters if roster.is_deleted(name) and roster.peers[name].alive_at < since]
 
 
 async def remove_lost(node: Node, election: RaftElection, clock: Callable[[], float]) -> None:

@@ -64,8 +64,8 @@ async def search_cluster(
     :param at: where to ask: the virtual IP, or the addresses of machines that may be members.
     :param own: this machine.
     :param group_file: given in Kubernetes. There the first machine may be starting at the same time, so the other
-        machines wait for it. It bootstraps only when no node of the previous cluster can still hold an address: the
-        promises of the last epoch have ended, and no machine with another key answers.
+        machines wait for it. It bootstraps when the promises of the last epoch have ended. It also waits a while for
+        machines with another key, which may still hold an address. After that, only probes protect against them.
     :raises NoClusterError: when no member answers, and this machine may not bootstrap the cluster.
     """
     began = clock()
@@ -87,17 +87,13 @@ async def search_cluster(
         else:
             why = "this machine alone had a vote, and has lost its disk"
         waited_seconds = clock() - began
-        if group_file is not None and isinstance(found, NoCluster) and found.has_other_keys:
-            if waited_seconds >= wait_seconds:
-                raise NoClusterError(
-                    f"{why}: waiting until it has the new key; restart or stop kubevip there if it stays so"
-                )
-        elif not is_first and waited_seconds >= wait_seconds:
+        has_other_keys = group_file is not None and isinstance(found, NoCluster) and found.has_other_keys
+        if not is_first and waited_seconds >= wait_seconds:
             raise NoClusterError(
                 f"no member of the cluster answers at {where} ({why}): waiting for one, "
                 "because only the first node bootstraps a cluster"
             )
-        elif is_first and waited_seconds >= bootstrap_seconds:
+        if is_first and waited_seconds >= max(bootstrap_seconds, wait_seconds if has_other_keys else 0.0):
             logger.info("nobody answers at %s (%s): this machine bootstraps the cluster", where, why)
             return FoundCluster(answered_by="", members=(own,), epoch=min_epoch)
         await sleep(ASK_SECONDS)

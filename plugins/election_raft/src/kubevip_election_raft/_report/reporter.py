@@ -73,6 +73,8 @@ class ClusterReporter:
 
     def explain_missing_holder(self) -> str:
         """Return why no holder is known. In Kubernetes this becomes an Event, so it names the remedy too."""
+        if not self._node.leases.third_vote.may_promise(self._clock()):
+            return f"{self._node.process.name} is the only voter, and reaches neither another node nor the API server"
         reason = status.why_nobody_leads(self._node, self.list_silent())
         advice = self.advise() if reason and self._is_in_kubernetes else ""
         return f"{reason}; {advice}" if advice else reason
@@ -109,5 +111,7 @@ class ClusterReporter:
         if self._rotation is not None:
             warnings += self._rotation.warnings
         warnings += filter(None, (self.advise(), describe_disputes(self._node)))
+        if self._finds_itself and not self._is_in_kubernetes:
+            warnings += filter(None, [status.describe_lost_voters(self._node, self._transport, now)])
         own = self._endpoints[self._node.process.name]
         return warnings + status.list_warnings(self._node, self._transport, own, now, finds_itself=self._finds_itself)

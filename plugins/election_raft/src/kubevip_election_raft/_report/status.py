@@ -10,6 +10,7 @@ import math
 from collections.abc import Mapping, Sequence
 
 from kubevip import __version__
+from kubevip_election_raft._consensus.choices.quorum import DELAYS
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.state.introductions import Membership
 from kubevip_election_raft._consensus.values.epoch import count_of
@@ -108,6 +109,18 @@ def list_warnings(node: Node, transport: Transport, own: Endpoint, now: float, *
     if not finds_itself:
         warnings += describe_others(node, now)
     return [warning for warning in warnings if warning]
+
+
+def describe_lost_voters(node: Node, transport: Transport, now: float) -> str:
+    """Name the command that frees the votes of members that have been silent for long; "" if there is none.
+
+    Outside Kubernetes, nothing else tells a self-organizing cluster that a machine will not come back.
+    """
+    silent = silent_members(node, transport, now)
+    lost = [name for name in silent if now - transport.heard_at(name) > DELAYS.lost_seconds]
+    if not lost or node.state.leader is None:
+        return ""
+    return f"{lost[0]} does not answer, but keeps its vote. If it is gone for good, run: kubevip raft remove {lost[0]}"
 
 
 def list_unreachable(node: Node, transport: Transport, now: float) -> list[str]:

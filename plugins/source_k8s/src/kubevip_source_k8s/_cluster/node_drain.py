@@ -19,6 +19,7 @@ from kubevip_k8s.fields import inner, objects
 from kubevip_source_k8s._cluster.disk_cache import make_cached_reflector
 from kubevip_source_k8s._config import NodeState
 from kubevip_source_k8s._objects.quorum.ban import EXCLUDED, NOT_EXCLUDED, Ban, DrainReason
+from kubevip_source_k8s._objects.quorum.leaving import is_leaving
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence
@@ -42,7 +43,7 @@ def _drain_states(node: JsonObject) -> JsonObject:
     conditions = objects(inner(node, "status"), "conditions")
     return {
         _NO_NETWORK: any((it.get("type"), it.get("status")) == (_NO_NETWORK, "True") for it in conditions),
-        NodeState.CORDONED.value: inner(node, "spec").get("unschedulable") is True,
+        NodeState.CORDONED.value: is_leaving(node),
         NodeState.EXCLUDED.value: inner(node, "metadata", "labels").get(EXCLUDED, "false") not in NOT_EXCLUDED,
     }
 

@@ -50,6 +50,8 @@ if TYPE_CHECKING:
 #: An election that has just opened may know no leader for this long.
 SETTLE_SECONDS = 3.0
 
+STALE_POLL_SECONDS = 1.0
+
 
 class ServicesSource:
     """Watches Services and their endpoints, and keeps the desired state up to date."""
@@ -64,6 +66,7 @@ class ServicesSource:
         disk_cache: DiskCache | None = None,
         machine: Callable[[], Machine] | None = None,
         why_nobody_leads: Callable[[str, str], str] = lambda election, group: "",
+        view: Latest[Mapping[str, object]] | None = None,
     ) -> None:
         """Make the source; it sends no request before `run`.
 
@@ -71,11 +74,13 @@ class ServicesSource:
         :param machine: reads the interfaces of this node. Without it, the node's subnets are unknown.
         :param why_nobody_leads: takes the names of an election and a group of virtual IPs, and returns why the group
             has no holder, or "".
+        :param view: gets the field `is_stale`, by which an election learns that this node cannot follow the Services.
         """
         self._api = api
         self._config = config
         self._disk_cache = disk_cache
         self._machine = machine
+        self._view = view
         self._rules = Rules(
             load_balancer_class=config.load_balancer_class,
             only_class=config.only_class,
@@ -180,6 +185,8 @@ class ServicesSource:
                 tg.start_soon(self._apply_waiting, scope)
                 for reflector in scope.reflectors:
                     tg.start_soon(self._follow_refusal, reflector)
+            if self._view is not None:
+                tg.start_soon(self._publish_staleness, self._view)
             tg.start_soon(self._publication.run, feed, self._is_ready)
             tg.start_soon(self._event_writer.run)
             tg.start_soon(self._advice.run)
@@ -193,6 +200,17 @@ class ServicesSource:
             if self._config.write_status:
                 tg.start_soon(self._writer.follow, feed.status)
                 tg.start_soon(self._writer.run)
+
+    async def _publish_staleness(self, view: Latest[Mapping[str, object]]) -> None:
+        try:
+            while True:
+                watches = [scope.services for scope in self._scopes]
+                is_stale = any(watch.problem and not watch.refusal.value for watch in watches)
+                if is_stale != bool(view.value.get("is_stale")):
+                    view.set({"is_stale": is_stale})
+                await sleep(STALE_POLL_SECONDS)
+        finally:
+            view.set({})
 
     def status(self) -> Mapping[str, object]:
         """Return the source's fields for `kubevip status`."""

@@ -1,18 +1,16 @@
 """The files of the agent `k8s-group` in the state directory, which let a node start without the API server.
 
-The agent is a background task that tells the raft election which nodes the Kubernetes cluster has. It writes the group
-file (the nodes and the recorded voters), the key that the nodes share, and a copy of the Secret that the key came from.
-The election writes a report (`.member`), and holds a lock (`.lock`) while it runs.
+The agent writes the group file (the nodes and the recorded voters), the key that the nodes share, and a copy of the
+Secret that the key came from. While the agent runs, the election gets the group file's content in memory.
 """
 
 from __future__ import annotations
 
-import fcntl
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING
 
 from anyio import CapacityLimiter, to_thread
-from attrs import frozen
 
 from kubevip import save_file
 from kubevip_source_k8s._objects.quorum.group import parse_object
@@ -22,14 +20,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from kubevip_k8s import JsonObject
-
-
-@frozen(kw_only=True)
-class ElectionState:
-    """The last `report` of this node's election ("" if it has never run), and whether the election runs now."""
-
-    report: str
-    is_running: bool
 
 
 class GroupFiles:
@@ -52,6 +42,11 @@ class GroupFiles:
         return self.fields.get("suspended") is True
 
     @property
+    def needs_lease(self) -> bool:
+        """Whether the group file makes the election depend on a lease."""
+        return self.fields.get("needs_lease") is True
+
+    @property
     def is_of_earlier_release(self) -> bool:
         """Whether the group file was last written by a release that does not record the voters on the Secret."""
         return bool(self.fields) and "epoch" not in self.fields
@@ -59,6 +54,10 @@ class GroupFiles:
     async def load(self) -> None:
         """Read the files that an earlier process has left."""
         self.fields = parse_object(await to_thread.run_sync(_read_text, self._path, limiter=self._limiter))
+        # Release 0.3.0 keeps the election's report there. After a rollback it must not find an outdated one.
+        await to_thread.run_sync(
+            partial(self._path.with_suffix(".member").unlink, missing_ok=True), limiter=self._limiter
+        )
         self.secret_copy = await to_thread.run_sync(_read_text, self._copy_path, limiter=self._limiter)
 
     async def save_secret_copy(self, copy: str) -> None:
@@ -78,14 +77,6 @@ class GroupFiles:
         await to_thread.run_sync(save_file, self._path, format_group_file(fields), limiter=self._limiter)
         self.fields = fields
 
-    async def read_member(self) -> ElectionState:
-        """Read the state of this node's election from its report and its lock file."""
-        return await to_thread.run_sync(self._read_member, limiter=self._limiter)
-
-    def _read_member(self) -> ElectionState:
-        is_running = _is_locked(self._path.with_suffix(".lock"))
-        return ElectionState(report=_read_text(self._path.with_suffix(".member")), is_running=is_running)
-
     def _write(self, fields: JsonObject, key: str) -> None:
         """Write both files, in the order that the election needs.
 
@@ -104,15 +95,3 @@ def _read_text(path: Path) -> str:
     with suppress(FileNotFoundError, UnicodeDecodeError):
         return path.read_text()
     return ""
-
-
-def _is_locked(path: Path) -> bool:
-    """Return whether a process has locked the file. The election does so for as long as it is open."""
-    try:
-        with path.open("rb") as file:
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return True
-    except FileNotFoundError:
-        return False
-    return False

@@ -30,7 +30,7 @@ from kubevip_source_k8s._objects.quorum.group import (
 if TYPE_CHECKING:
     from kubevip_k8s import Api, JsonObject
     from kubevip_source_k8s._config import K8sGroupConfig
-    from kubevip_source_k8s._objects.quorum.epoch import EpochRecord
+    from kubevip_source_k8s._objects.quorum.record import EpochRecord
 
 log = logging.getLogger("kubevip.k8s")
 

@@ -24,6 +24,7 @@ from kubevip_election_raft._consensus.choices.placement import (
     LAST_CHOICE_FITNESS,
     UNFIT_MOVE_SECONDS,
     WHOLE_FITNESS,
+    Condition,
     LiveMember,
 )
 from kubevip_election_raft._consensus.values.addresses import AddressMap
@@ -141,7 +142,7 @@ class Gatherer:
         """Return whether `to` would keep the group, and the group has not just moved."""
         group = contender.group
         offer = to.offers.get(group)
-        if offer is None or to.is_leaving or to.has_failed or to.has_hung_disk:
+        if offer is None or to.is_leaving or to.condition >= Condition.STALE:
             return False
         held_offer = contender.member.offers.get(group) if contender.member is not None else None
         is_as_fit = offer.fitness >= min(held_offer.fitness if held_offer else 0, WHOLE_FITNESS)

@@ -8,7 +8,7 @@ The best member for a group is the first by these criteria:
 
 1. It has not recently failed to get a lease, the voters' permission to use the addresses.
 2. It can serve more of the group.
-3. It is not overloaded.
+3. Its `Condition` is better.
 4. It comes earlier in the group's `prefer` list.
 5. The groups that it already has weigh less in total.
 
@@ -18,7 +18,7 @@ for one of these reasons:
 
 - Its holder is dead or restarted, or no longer offers to hold the group, or does not get the lease.
 - Its holder cannot serve all of the group, and another member could serve more.
-- The holder's disk hangs, and another member is just as fit.
+- The holder's disk hangs or its configuration is out of date, and another member is just as fit.
 - An operator asked for the move, or a preferred member has been back for long enough.
 
 Each decision is computed from the current state, not from events. Each member makes its offers from its own
@@ -27,12 +27,13 @@ configuration, so offers can disagree while a new configuration is being rolled 
 
 from __future__ import annotations
 
+import enum
 import math
 from collections import Counter
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from itertools import groupby, islice
 
-from attrs import define, field, frozen
+from attrs import define, evolve, field, frozen
 
 from kubevip_election_raft._consensus.values.entries import Placed, Placement, Process
 from kubevip_election_raft._consensus.values.messages import Offer, Offers, SplitOffers
@@ -51,6 +52,9 @@ from kubevip_election_raft._consensus.values.sizes import (
 
 #: The minimum interval between two moves of the same group to a fitter member.
 UNFIT_MOVE_SECONDS = 10.0
+
+#: A stale holder keeps its groups this long. When the API server fails or returns, all members notice within that time.
+STALE_SECONDS = 15.0
 
 #: The lowest fitness at which a member can serve all of a group. Differences above this value never move a group: a
 #: holder with 60 keeps its group although another member has 100, but a holder with 40 loses it.
@@ -100,6 +104,17 @@ class BatchLimit:
         return admitted
 
 
+class Condition(enum.IntEnum):
+    """How strongly the leader avoids a member, whatever its fitness is. A member has the worst value that applies."""
+
+    GOOD = 0
+    OVERLOADED = 1  # it keeps its groups
+    STALE = 2  # it cannot follow the Kubernetes API server
+    HUNG_DISK = 3
+    FAILED = 4  # it has recently failed to get a lease; see `watchdog`
+    WITHOUT_QUORUM = 5  # it reports that it would get no lease
+
+
 @frozen(kw_only=True)
 class LiveMember:
     """The facts about one running member that decide which groups it gets. `offers` is keyed by group name."""
@@ -111,21 +126,26 @@ class LiveMember:
     lists_addresses: bool = True  # false for the releases up to 0.3.0
     is_leaving: bool = False  # the member is stopping, and keeps only the groups that no other member takes
     is_being_removed: bool = False  # an operator asked for that; such a member counts as leaving, too
-    is_overloaded: bool = False
-    has_hung_disk: bool = False  # as the leader sees it; such a member counts as overloaded, too
-    #: When the member last failed to get a lease, as long as `watchdog` avoids the member for that failure. Such a
-    #: member counts as overloaded, too. Minus infinity means no recent failure.
-    #: Plus infinity means that the member itself reports that it would fail.
-    failed_at: float = -math.inf
+    condition: Condition = Condition.GOOD
+    failed_at: float = 0.0  # orders the members whose condition is FAILED
 
     @property
     def has_failed(self) -> bool:
         """Whether this member would probably get no lease."""
-        return self.failed_at > -math.inf
+        return self.condition >= Condition.FAILED
+
+    def worsen(self, condition: Condition) -> LiveMember:
+        """Return this member with at least `condition`."""
+        return evolve(self, condition=max(self.condition, condition))
 
     @classmethod
     def of(cls, process: Process, offers: Offers) -> LiveMember:
         """Build a `LiveMember` from the offers that `process` has sent."""
+        reported = {
+            Condition.OVERLOADED: offers.is_overloaded,
+            Condition.STALE: offers.is_stale,
+            Condition.WITHOUT_QUORUM: offers.lacks_quorum,
+        }
         return cls(
             process=process,
             offers=offers.by_group,
@@ -133,8 +153,7 @@ class LiveMember:
             split=offers.split,
             lists_addresses=offers.lists_addresses or not offers.offers,
             is_leaving=offers.is_leaving,
-            is_overloaded=offers.is_overloaded,
-            failed_at=math.inf if offers.lacks_quorum else -math.inf,
+            condition=max([condition for condition, applies in reported.items() if applies], default=Condition.GOOD),
         )
 
 
@@ -163,6 +182,8 @@ class Placer:
     unserved: Mapping[str, Placement] = field(factory=dict[str, Placement])
     #: the groups that must not move for a preference or for balance, because an address would lose its holder
     pinned: Container[str] = ()
+    #: the members whose Node is cordoned or deleted; a stale member does not learn that itself
+    draining: Container[str] = ()
     #: when to decide again even without an event
     review_at: float = math.inf
     #: when the next batch of postponed groups moves; afterwards, when the last batch moved
@@ -175,6 +196,8 @@ class Placer:
     _offered_at: dict[str, float] = field(factory=dict[str, float])  # by new group, when its wait for offers began
     # by (member, group), since when the member has been able to take the group; the wait of `failBack` counts from then
     _there_since: dict[tuple[str, str], float] = field(factory=dict[tuple[str, str], float])
+    # by member, since when it has been stale while another member was in good condition
+    _stale_since: dict[str, float] = field(factory=dict[str, float])
     _moved_unfit_at: dict[str, float] = field(factory=dict[str, float])  # by group, its last move to a fitter member
 
     def record_placement(self, placements: Mapping[str, Placement | None]) -> None:
@@ -242,7 +265,7 @@ class Placer:
             offers = member.offers
             is_leaving = member.is_leaving
             why_leaving = f"{placement.process.name} was being removed" if member.is_being_removed else stopped
-            has_hung_disk = member.has_hung_disk
+            is_impaired = member.condition in (Condition.STALE, Condition.HUNG_DISK)
             for group in groups:
                 offer = offers.get(group)
                 # `spent` means that the member has released the group, and needs a new log entry to hold it again.
@@ -250,7 +273,7 @@ class Placer:
                     down[group] = stopped
                 elif is_leaving:
                     served[group] = why_leaving
-                elif offer.fitness < WHOLE_FITNESS or offer.prefer or has_hung_disk:
+                elif offer.fitness < WHOLE_FITNESS or offer.prefer or is_impaired:
                     served[group] = ""
         for group, placement in self.unserved.items():
             if self.wanted.get(group) == placement and group not in down:
@@ -290,9 +313,11 @@ class Placer:
             return f"{to} is no candidate for any group" if not member.offers else f"{to} is no candidate for {group}"
         if member.is_leaving:
             return f"{to} is being removed" if member.is_being_removed else f"{to} is stopping"
-        if member.has_hung_disk:
+        if member.condition is Condition.HUNG_DISK:
             return f"{to} cannot write to its disk"
-        if member.failed_at == math.inf:
+        if member.condition is Condition.STALE and any(it.condition < Condition.STALE for it in live.values()):
+            return f"{to} does not reach the Kubernetes API server, and would give {group} away again"
+        if member.condition is Condition.WITHOUT_QUORUM:
             return f"{to} does not reach a quorum of the voters"
         rivals = [other for other in live.values() if group in other.offers and not other.has_failed]
         best = max((_effective_fitness(other, group) for other in rivals), default=0)
@@ -366,15 +391,17 @@ class Placer:
             self._moved_unfit_at[group] = now
             why = _explain_low_fitness(holder.offers[group])
             return Placed(group=group, process=best.process, why=f"{holder.process.name} {why}")
-        # No member is fitter. That leaves two reasons to move: a hung disk, and the return to a preferred member.
+        # No member is fitter. That leaves two reasons to move: the holder's condition, and a preferred member.
         # Skip overloaded members, because the holder serves as much as they could.
         held_offer = holder.offers[group]
-        able = [member for member in others if not member.is_overloaded]
-        if holder.has_hung_disk:
-            as_fit = [member for member in able if 0 < member.offers[group].fitness >= held_offer.fitness]
-            best = _choose(group, as_fit, load)
-            if best is not None:
-                return Placed(group=group, process=best.process, why=f"{holder.process.name} cannot write to its disk")
+        able = [member for member in others if member.condition is Condition.GOOD]
+        as_fit = [member for member in able if 0 < member.offers[group].fitness >= held_offer.fitness]
+        best = _choose(group, as_fit, load)
+        name = holder.process.name
+        if best is not None and holder.condition is Condition.HUNG_DISK:
+            return Placed(group=group, process=best.process, why=f"{name} cannot write to its disk")
+        if best is not None and holder.condition is Condition.STALE and self._is_alone_stale(name, now):
+            return Placed(group=group, process=best.process, why=f"{name} does not reach the API server")
         if not held_offer.prefer or held_offer.fail_back_seconds is None or group in self.pinned:
             return None
         ranked = [
@@ -390,6 +417,13 @@ class Placer:
                 return Placed(group=group, process=member.process, why="preferred")
             self.review_at = min(self.review_at, due)
         return None
+
+    def _is_alone_stale(self, name: str, now: float) -> bool:
+        """Return whether a stale member has been so for long enough while another member was not."""
+        due = self._stale_since[name] + (0.0 if name in self.draining else STALE_SECONDS)
+        if now < due:
+            self.review_at = min(self.review_at, due)
+        return now >= due
 
     def _precedence(self, member: LiveMember) -> tuple[bool, int]:
         """Return the order of members that are equally good: the leader first, then as configured."""
@@ -418,15 +452,18 @@ class Placer:
         self._live = live
 
     def _note_live_members(self, live: Mapping[str, LiveMember], now: float) -> None:
-        """Update `_there_since`. A member's time starts again after it was absent, leaving, overloaded or unfit."""
+        """Update `_there_since` and `_stale_since`. Each time starts again after any interruption."""
         there = {
             (name, offer.group)
             for name, member in live.items()
-            if not (member.is_leaving or member.is_overloaded)
+            if not member.is_leaving and member.condition is Condition.GOOD
             for offer in member.preferring
             if offer.fitness > 0
         }
         self._there_since = {key: self._there_since.get(key, now) for key in there}
+        has_good_member = any(member.condition is Condition.GOOD and member.offers for member in live.values())
+        stale = [name for name, member in live.items() if member.condition is Condition.STALE and has_good_member]
+        self._stale_since = {name: self._stale_since.get(name, now) for name in stale}
 
 
 def _explain_low_fitness(offer: Offer) -> str:
@@ -449,7 +486,8 @@ def _choose(group: str, live: Iterable[LiveMember], load: Load) -> LiveMember | 
         if offer is not None:
             rank = _rank(member, offer) if offer.prefer else 0
             held = load.get(member.process.name, 0)
-            cost = member.failed_at, -_effective_fitness(member, group), member.is_overloaded, rank, held
+            failure = (member.condition, member.failed_at) if member.has_failed else (Condition.GOOD, 0.0)
+            cost = failure, -_effective_fitness(member, group), member.condition, rank, held
             if lowest is None or cost < lowest:
                 best = member
                 lowest = cost

@@ -1,20 +1,17 @@
 """Chooses the voters of a self-organizing cluster: which member to promote or demote next.
 
 A cluster has one voter until it has three members, then three voters, then five, up to the configured maximum. Control
-plane machines come first, spread over zones. A live non-voter replaces a voter that stays unreachable. The leader makes
-each change through the log, one at a time (Raft thesis 4.1), so only the side of a partition that has the quorum can
-change the voters.
+plane machines come first, spread over zones. If there are three or more of them, only they vote, so raft has a quorum
+whenever Kubernetes' etcd has one. A live non-voter replaces a voter that stays unreachable. The leader makes each
+change through the log, one at a time (Raft thesis 4.1), so only the side of a partition that has the quorum can change
+the voters.
 
 The order of changes matters, because an even number of voters needs one more live voter for a quorum. A lost voter is
 demoted first, and its replacement is promoted afterwards. When a better member replaces a working voter, the better
 member is promoted first.
 
-If stopping a voter would cost the quorum, that voter transfers its vote first. This applies to the only voter, and to a
-voter that stops while other voters are down. Fewer than three voters may remain then. If all voters stop together, none
-of them is down yet, so the list stays, and any majority of it can restart the cluster.
-
-A machine that is about to be deleted loses its vote to the oldest Node. A deleted machine loses its vote even if no
-non-voter can replace it.
+Three voters become fewer only when one is deleted. A voter that stops keeps its vote, so that any majority can restart
+the cluster. The exception is the only voter, which transfers its vote before it stops.
 """
 
 from __future__ import annotations
@@ -33,7 +30,6 @@ class Delays:
     """How long the leader waits before it changes the voters.
 
     - `lost_seconds`: a voter is replaced after this much silence, which is longer than a restart of the daemon.
-    - `down_seconds`: after this much silence, a voter is not relied on when another voter stops.
     - `ready_seconds`: a non-voter can be promoted after it has been up for this long, or at once if a stopping voter
       must transfer its vote.
     - `settled_seconds`: after this long it can also replace a working voter.
@@ -41,7 +37,6 @@ class Delays:
     """
 
     lost_seconds: float = 30.0
-    down_seconds: float = 5.0
     ready_seconds: float = 1.0
     settled_seconds: float = 60.0
     review_seconds: float = 1.0
@@ -84,22 +79,29 @@ def next_change(members: Sequence[Member], max_voters: int, delays: Delays = DEL
     deleted = {voter.name for voter in voters if voter.is_deleted}
     silent = {voter.name for voter in voters if voter.away_seconds >= delays.ready_seconds}
     lost = {voter.name for voter in voters if voter.away_seconds >= delays.lost_seconds} | (deleted & silent)
-    passing = list_passing(voters, delays)
-    ready = [member for member in members if not member.votes and member.here_seconds > 0]
-    ready = [non_voter for non_voter in ready if not non_voter.is_stopping and not non_voter.is_deleted]
-    if passing:
-        lost |= {voter.name for voter in voters if voter.away_seconds >= delays.down_seconds}
-    else:  # only a stopping voter cannot wait: a rolling update stops it as soon as the non-voter has joined
-        ready = [non_voter for non_voter in ready if non_voter.here_seconds >= delays.ready_seconds]
-    going = lost | deleted | passing
-    size = _size(len(ready) + len(voters) - len(going), len(voters) - len(going if passing else deleted), max_voters)
-    if len(voters) > size:
+    passing = list_passing(voters)
+
+    # Who may come, and who should go.
+    ready = _list_ready(members, 0.0 if passing else delays.ready_seconds)  # a stopping voter cannot wait
+    going = lost | deleted
+    if len(ready) + len(voters) - len(going) < FEW:  # otherwise three voters can do without the stopping one
+        going |= passing
+    if sum(member.is_control_plane and not member.is_deleted for member in (*voters, *ready)) >= FEW:
+        ready = [non_voter for non_voter in ready if non_voter.is_control_plane]
+        going |= {voter.name for voter in voters if not voter.is_control_plane}
+
+    # How many vote.
+    size = _size(len(ready) + len(voters) - len(going), len(voters) - len(deleted), max_voters)
+    has_too_many = len(voters) > size
+    if has_too_many:
         ready = []
     elif len(voters) == size and not going and not any(voter.is_draining for voter in voters):
+        # No change is needed, so only a member that is likely to stay may replace a voter.
         ready = [non_voter for non_voter in ready if non_voter.here_seconds >= delays.settled_seconds]
+
+    # Which change comes first. Fewer voters tolerate fewer failures, so the silent voters must be demoted first.
     positions = {member.name: position for position, member in enumerate(members)}
-    # Fewer voters tolerate fewer failures, so the silent voters must be demoted first.
-    penalties = {name: (len(voters) > size and name in silent, name in lost, name in going) for name in positions}
+    penalties = {name: (has_too_many and name in silent, name in lost, name in going) for name in positions}
     chosen = _choose([*voters, *ready], penalties, size, positions)
     new = next((member for member in chosen if not member.votes), None)
     needless = [voter.name for voter in voters if voter not in chosen]
@@ -109,14 +111,15 @@ def next_change(members: Sequence[Member], max_voters: int, delays: Delays = DEL
     return Change(name=new.name, votes=True) if new is not None else None
 
 
-def list_passing(voters: Sequence[Member], delays: Delays = DELAYS) -> set[str]:
-    """Return the stopping voters that must transfer their vote, because the quorum depends on them."""
-    down = {voter.name for voter in voters if voter.away_seconds >= delays.down_seconds}
-    stopping = {voter.name for voter in voters if voter.is_stopping}
-    costs_quorum = len(voters) - len(down | stopping) <= len(voters) // 2
-    if len(voters) < FEW or (down and costs_quorum):
-        return stopping - down
-    return set()
+def list_passing(voters: Sequence[Member]) -> set[str]:
+    """Return the stopping voters that wait for a change: one of fewer than three, or one that leaves for good."""
+    return {voter.name for voter in voters if voter.is_stopping and (len(voters) < FEW or voter.is_deleted)}
+
+
+def _list_ready(members: Sequence[Member], min_seconds: float) -> list[Member]:
+    """Return the non-voters that have been up for `min_seconds`, and are going to stay."""
+    staying = [member for member in members if not (member.votes or member.is_stopping or member.is_deleted)]
+    return [member for member in staying if member.here_seconds > 0 and member.here_seconds >= min_seconds]
 
 
 def _size(available: int, voting: int, max_voters: int) -> int:

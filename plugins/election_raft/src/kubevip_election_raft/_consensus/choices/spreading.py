@@ -18,7 +18,7 @@ from collections.abc import Mapping
 
 from attrs import define, field
 
-from kubevip_election_raft._consensus.choices.placement import WHOLE_FITNESS, LiveMember, Placer
+from kubevip_election_raft._consensus.choices.placement import WHOLE_FITNESS, Condition, LiveMember, Placer
 from kubevip_election_raft._consensus.values.entries import Placed, Process
 from kubevip_election_raft._consensus.values.sizes import (
     BATCH_SECONDS,
@@ -65,7 +65,7 @@ class Spreader:
             name
             for name, member in able.items()
             if ((load[name] < average / 2 and member.process not in self._had_share) or name == self._unfinished)
-            and not member.is_overloaded
+            and member.condition is Condition.GOOD
             and self._is_settled(member, now)
         ]
         left = [name for name in needy if name not in self._considered]
@@ -92,7 +92,9 @@ class Spreader:
 
 
 def _is_well(member: LiveMember) -> bool:
-    return not member.is_overloaded and any(offer.fitness >= WHOLE_FITNESS for offer in member.offers.values())
+    return member.condition is Condition.GOOD and any(
+        offer.fitness >= WHOLE_FITNESS for offer in member.offers.values()
+    )
 
 
 def _add_share(

@@ -11,7 +11,6 @@ member fails again soon after it.
 
 from __future__ import annotations
 
-import math
 from collections.abc import Mapping
 
 from attrs import frozen
@@ -70,11 +69,6 @@ class Watchdog:
         before = self.on_probation
         self.on_probation = {process: it for process, it in self._probations.items() if now < it.ends_at}
         return self.on_probation != before
-
-    def failed_at(self, process: Process) -> float:
-        """Return when a process that is on probation failed last; minus infinity for any other."""
-        probation = self.on_probation.get(process)
-        return -math.inf if probation is None else probation.failed_at
 
     def _next_probation(self, process: Process, now: float) -> Probation:
         before = self._probations.get(process)

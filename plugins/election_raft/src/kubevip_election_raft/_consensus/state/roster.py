@@ -188,6 +188,11 @@ class Roster:
         """Whether another voter would lead, by its last offers."""
         return bool(self.peers.order_successors(self.possible_successors, -math.inf, for_others=self.leads_for_others))
 
+    def is_deleted(self, name: str) -> bool:
+        """Return whether a member leaves for good, as its Node or its own offers say."""
+        offers = self.peers[name].offers if name in self.peers else self.offers
+        return name in self.cluster.deleted or (offers is not None and offers.is_removed)
+
     def position_of(self, name: str) -> int:
         """Return the index of `name` among the voters; any other name comes last."""
         return self.members.index(name) if name in self.members else len(self.members)

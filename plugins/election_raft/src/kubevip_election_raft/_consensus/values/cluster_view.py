@@ -16,6 +16,18 @@ class RecordedVoters:
 
 
 @frozen(kw_only=True)
+class ApiLease:
+    """The condition under which this member may give promises, if other nodes may replace it without a quorum.
+
+    It may do so for `contact_seconds` after each contact with `partner`, and until `until` on the member's clock.
+    """
+
+    partner: str
+    contact_seconds: float
+    until: float
+
+
+@frozen(kw_only=True)
 class ClusterView:
     """The facts by which the leader chooses the voters. All are empty outside Kubernetes.
 
@@ -27,3 +39,4 @@ class ClusterView:
     draining: frozenset[str] = frozenset()
     created: Mapping[str, str] = field(factory=dict[str, str])
     recorded: RecordedVoters | None = None
+    lease: ApiLease | None = None

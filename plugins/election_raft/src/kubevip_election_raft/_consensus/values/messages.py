@@ -223,6 +223,8 @@ class Offers:
     - `is_overloaded`: the member or its disk is too slow. It gets groups only as a last resort, or through `move`.
     - `lacks_quorum`: the member hears the leader, but too few voters respond to it, so it could not get a lease.
     - `lists_addresses`: the member's promise requests name the addresses of its groups. Releases up to 0.3.0 do not.
+    - `is_stale`: the member cannot follow the Kubernetes API server, so its configuration may be out of date.
+    - `is_removed`: the member leaves the cluster for good.
     """
 
     version: int = field(validator=COUNT)
@@ -232,6 +234,8 @@ class Offers:
     is_overloaded: bool = False
     lacks_quorum: bool = field(default=False, metadata=LEFT_OUT_WHEN_EMPTY)
     lists_addresses: bool = field(default=False, metadata=LEFT_OUT_WHEN_EMPTY)
+    is_stale: bool = field(default=False, metadata=LEFT_OUT_WHEN_EMPTY)
+    is_removed: bool = field(default=False, metadata=LEFT_OUT_WHEN_EMPTY)
 
     @cached_property
     def by_group(self) -> Mapping[str, Offer]:

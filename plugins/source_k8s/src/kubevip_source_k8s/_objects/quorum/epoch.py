@@ -1,27 +1,40 @@
 """Decides when the nodes of a Kubernetes cluster replace a raft cluster that has lost its quorum. No I/O.
 
-Each such recovery starts a new epoch. The agent `k8s-group`, a background task on every node, calls `EpochRules.decide`
-and writes the result to a Secret. A promise is a voter's time-limited support for the holder of a virtual IP. The
-holder of the old epoch may keep its addresses until those promises have expired.
+The agent `k8s-group` calls `EpochRules.decide` on every node, and writes the result to a Secret. One record on that
+Secret names the current epoch and its voters. Every change of the record is a compare-and-swap, so all nodes agree on
+the order of the changes.
 
-One record on the Secret names the current epoch and its voters. Every change of the record is a compare-and-swap, so
-all nodes agree on the order of the changes. A node starts the next epoch only if a majority of the recorded voters
-cannot act: their Node is deleted or out of service, or they have written into the record that they have stopped. The
-election never moves more than one change of voters away from the record, so that majority has a voter in common with
-every quorum that could still form. "Epochs in Kubernetes" in docs/explanation/raft.md has the whole argument.
+A node starts the next epoch only if a majority of the recorded voters cannot act. The election never moves more than
+one change of voters away from the record, so that majority has a voter in common with every quorum that could still
+form. "Epochs in Kubernetes" in docs/explanation/raft.md has the whole argument. A voter cannot act in three cases:
 
-A voter writes two statements about itself:
+- Its Node is deleted or out of service.
+- It has written `stopped` into the record. The voter closes its election first, and opens it again only after it has
+  taken the statement out of the record.
+- It has written `leased` into the record, and has not renewed that lease. See `api_lease`.
 
-- `leaderless` binds it to nothing. It only tells the other voters that they might be a majority.
-- `stopped` is binding. The voter closes its election first, and opens it again only after it has taken the statement
-  out of the record.
+A node is in one of these states, and the first row that applies counts:
+
+| state      | condition                                                   | next step                                 |
+|------------|-------------------------------------------------------------|-------------------------------------------|
+| GIVING_UP  | It has been suspended for a while, and no epoch can start.  | Take its statements back, and run again.  |
+| RUNNING    | It has a leader, or may have one soon.                      | Record the voters.                        |
+| RECOVERING | A majority cannot act.                                      | Start the next epoch.                     |
+| WAITING    | It has no vote.                                             | None.                                     |
+| LEADERLESS | The other voters may have a quorum.                         | State `leaderless`, which binds nobody.   |
+| SUSPENDED  | A majority has no leader, or cannot act.                    | Close the election, and state `stopped`.  |
 
 So a voter that is merely cut off from a healthy quorum keeps running, and can vote again without the API server.
 """
 
 from __future__ import annotations
 
+import enum
+
 from attrs import evolve, frozen
+
+from kubevip_source_k8s._objects.quorum.api_lease import CONTACT_SECONDS, LeaseWatch
+from kubevip_source_k8s._objects.quorum.record import EpochRecord, MemberReport, Nodes
 
 #: The election counts epochs in multiples of this number. The remainder is random, so that an epoch differs from
 #: every earlier one even after the API server was restored from a backup.
@@ -43,52 +56,13 @@ UNRECORDED_PROMISE_SECONDS = 6.0
 GIVE_UP_SECONDS = 10.0
 
 
-@frozen(kw_only=True)
-class EpochRecord:
-    """The record on the Secret.
-
-    `voters` are the voters as of the entry `index` in the election's log. They are empty if no node knows them.
-    `promise_seconds` is the longest time for which a holder may still rely on their promises. `revision` increases with
-    each write, so that every write changes the Secret.
-    """
-
-    epoch: int = 0
-    index: int = 0
-    voters: frozenset[str] = frozenset()
-    promise_seconds: float = 0.0
-    leaderless: frozenset[str] = frozenset()
-    stopped: frozenset[str] = frozenset()
-    revision: int = 0
-
-    def is_founded_by(self, node: str) -> bool:
-        """Return whether `node` has started this epoch, and has yet to elect itself."""
-        return self.index == 0 and self.voters == frozenset({node})
-
-
-@frozen(kw_only=True)
-class MemberReport:
-    """The last report of this node's election. The election asks the agent to record `voters` and `index`."""
-
-    is_running: bool = False
-    epoch: int = 0
-    index: int = 0
-    voters: frozenset[str] = frozenset()
-    promise_seconds: float = 0.0
-    has_leader: bool = False
-    is_voter: bool = False
-    is_leader: bool = False
-
-
-@frozen(kw_only=True)
-class Nodes:
-    """The names of the cluster's Nodes, and of those among them that are tainted as out of service."""
-
-    names: frozenset[str]
-    out_of_service: frozenset[str] = frozenset()
-
-    def is_gone(self, name: str) -> bool:
-        """Return whether an administrator or a controller has declared that this node is off."""
-        return name not in self.names or name in self.out_of_service
+class _State(enum.Enum):
+    GIVING_UP = enum.auto()
+    RUNNING = enum.auto()
+    RECOVERING = enum.auto()
+    WAITING = enum.auto()
+    LEADERLESS = enum.auto()
+    SUSPENDED = enum.auto()
 
 
 @frozen(kw_only=True)
@@ -109,6 +83,7 @@ class EpochRules:
         self._had_leader = False  # in the previous decision
         self._leaderless_since = now
         self._suspended_since = now  # since when this node's election has been kept closed
+        self._leases = LeaseWatch(node)
 
     def decide(
         self, record: EpochRecord, member: MemberReport, nodes: Nodes, *, is_suspended: bool, now: float, chance: float
@@ -118,6 +93,30 @@ class EpochRules:
         :param member: read after the election was told whether it `is_suspended`.
         :param chance: a random number from 0 to 1.
         """
+        self._update_clocks(record, member, nodes, is_suspended=is_suspended, now=now)
+        node = self._node
+        match self._find_state(record, member, nodes, now):
+            case _State.GIVING_UP:
+                self._leaderless_since = now
+                # A node that stated `leaderless` has stopped responding. The remaining nodes will state it again.
+                record = evolve(without_statements(record, node), leaderless=frozenset())
+            case _State.RUNNING:
+                record = _with_voters_of(member, without_statements(record, node), nodes)
+            case _State.RECOVERING:
+                record = self._start_epoch(record, member, nodes, chance)
+            case _State.WAITING:
+                record = without_statements(record, node)
+            case _State.LEADERLESS:
+                record = evolve(record, leaderless=record.leaderless | {node}, stopped=record.stopped - {node})
+            case _State.SUSPENDED:
+                record = evolve(record, leaderless=record.leaderless | {node})
+                is_closed = is_suspended and not member.is_running
+                return Decision(record=with_stopped(record, node, member) if is_closed else record, is_suspended=True)
+        return Decision(record=record, is_suspended=False)
+
+    def _update_clocks(
+        self, record: EpochRecord, member: MemberReport, nodes: Nodes, *, is_suspended: bool, now: float
+    ) -> None:
         # Decisions are rare while there is a leader, so the time without one begins at the first decision without one.
         if member.has_leader or self._had_leader or record.epoch != self._epoch:
             self._leaderless_since = now
@@ -125,32 +124,30 @@ class EpochRules:
         self._epoch = record.epoch
         if not is_suspended:
             self._suspended_since = now
-        is_quorum_impossible = self._blocks_quorum(record, record.stopped, nodes)
+        self._leases.observe(record, nodes, now)
+
+    def _find_state(self, record: EpochRecord, member: MemberReport, nodes: Nodes, now: float) -> _State:
+        unable = self._list_unable(record, now)
+        is_quorum_impossible = self._blocks_quorum(record, unable, nodes)
         if now - self._suspended_since > GIVE_UP_SECONDS and not is_quorum_impossible:
-            self._leaderless_since = now
-            # A node that stated `leaderless` has stopped responding. The remaining nodes will state it again.
-            record = evolve(record, leaderless=frozenset())
-            return Decision(record=without_statements(record, self._node), is_suspended=False)
-
-        if self._find_overdue_seconds(record, member, nodes, now) < 0:  # there is a leader, or there may be one soon
-            record = without_statements(record, self._node)
-            return Decision(record=_with_voters_of(member, record, nodes), is_suspended=False)
+            return _State.GIVING_UP
+        if self._find_overdue_seconds(record, member, nodes, now) < 0:
+            return _State.RUNNING
         if is_quorum_impossible and not nodes.is_gone(self._node):
-            return Decision(record=self._start_epoch(record, member, chance), is_suspended=False)
+            return _State.RECOVERING
         if self._node not in _list_electorate(record, nodes):
-            return Decision(record=without_statements(record, self._node), is_suspended=False)
+            return _State.WAITING
+        if self._blocks_quorum(record, unable | record.leaderless | {self._node}, nodes):
+            return _State.SUSPENDED
+        return _State.LEADERLESS
 
-        # This voter has no leader. It stops only if enough other voters have no leader either.
-        record = evolve(record, leaderless=record.leaderless | {self._node})
-        if not self._blocks_quorum(record, record.leaderless | record.stopped, nodes):
-            return Decision(record=evolve(record, stopped=record.stopped - {self._node}), is_suspended=False)
-        if is_suspended and not member.is_running:
-            record = with_stopped(record, self._node, member)
-        return Decision(record=record, is_suspended=True)
+    def _list_unable(self, record: EpochRecord, now: float) -> frozenset[str]:
+        """Return the voters that cannot act by their own statements."""
+        return record.stopped | self._leases.list_expired(record, now)
 
     def list_silent(self, record: EpochRecord, member: MemberReport, nodes: Nodes, now: float) -> list[str]:
         """Return the unresponsive nodes that block the next epoch. Empty while this node has a quorum, or may soon."""
-        known = record.leaderless | record.stopped
+        known = record.leaderless | record.stopped | record.leased  # a lease is either renewed, or expires
         is_overdue = self._find_overdue_seconds(record, member, nodes, now) >= LEADERLESS_SECONDS
         if not is_overdue or self._blocks_quorum(record, known, nodes):
             return []
@@ -174,14 +171,18 @@ class EpochRules:
             return count > len(electorate) // 2
         return count == len(electorate)  # any one of them may be the only voter
 
-    def _start_epoch(self, record: EpochRecord, member: MemberReport, chance: float) -> EpochRecord:
+    def _start_epoch(self, record: EpochRecord, member: MemberReport, nodes: Nodes, chance: float) -> EpochRecord:
         """Return the record of the next epoch, in which this node is the only voter."""
         count = max(record.epoch, member.epoch) // EPOCH_STEP + 1
         unrecorded_seconds = 0.0 if record.index else UNRECORDED_PROMISE_SECONDS
+        wait_seconds = max(unrecorded_seconds, record.promise_seconds, member.promise_seconds)
+        if not self._blocks_quorum(record, record.stopped, nodes):
+            wait_seconds += CONTACT_SECONDS  # a voter whose lease has expired may have heard this node just now
         return EpochRecord(
             epoch=count * EPOCH_STEP + int(chance * (EPOCH_STEP - 1)),
             voters=frozenset({self._node}),
-            promise_seconds=max(unrecorded_seconds, record.promise_seconds, member.promise_seconds),
+            promise_seconds=wait_seconds,
+            former=((record.voters | record.former) & nodes.names) - {self._node},
             revision=record.revision,
         )
 
@@ -199,7 +200,22 @@ def without_statements(record: EpochRecord, node: str) -> EpochRecord:
 
 def without_voters(record: EpochRecord) -> EpochRecord:
     """Return the record after an earlier release has run, which changes voters and starts without updating it."""
-    return evolve(record, voters=frozenset(), leaderless=frozenset(), stopped=frozenset())
+    return evolve(record, voters=frozenset(), leaderless=frozenset(), stopped=frozenset(), leased=frozenset())
+
+
+def without_false_evidence(record: EpochRecord, node: str, member: MemberReport | None, nodes: Nodes) -> EpochRecord:
+    """Return the record after correcting it by what the running `node` knows.
+
+    A machine may run again while its Node still has the out-of-service taint. And a release before 0.3.0 votes without
+    taking back the statements that a later release has left on its node.
+    """
+    older = member.older_members if member is not None else frozenset[str]()
+    return evolve(
+        record,
+        stopped=record.stopped - older,
+        leased=record.leased - older,
+        running=(record.running | {node}) & nodes.out_of_service,
+    )
 
 
 def _list_electorate(record: EpochRecord, nodes: Nodes) -> frozenset[str]:
@@ -224,4 +240,6 @@ def _with_voters_of(member: MemberReport, record: EpochRecord, nodes: Nodes) -> 
         promise_seconds=member.promise_seconds,
         leaderless=record.leaderless & voters,
         stopped=record.stopped & nodes.names,
+        leased=record.leased & voters if len(voters) <= 2 else frozenset(),
+        former=((record.former | record.voters) & nodes.names) - voters if len(voters) == 1 else frozenset(),
     )

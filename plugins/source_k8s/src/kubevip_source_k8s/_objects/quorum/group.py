@@ -17,7 +17,7 @@ from attrs import frozen
 
 from kubevip_k8s import as_mapping
 from kubevip_k8s.fields import inner, text, texts, version_of
-from kubevip_source_k8s._objects.quorum.epoch import EpochRecord
+from kubevip_source_k8s._objects.quorum.record import EpochRecord
 
 if TYPE_CHECKING:
     from kubevip_k8s import JsonObject
@@ -150,6 +150,10 @@ def record_of(secret: JsonObject) -> EpochRecord | None:
         promise_seconds=number(found, "promiseSeconds"),
         leaderless=frozenset(texts(found, "leaderless")),
         stopped=frozenset(texts(found, "stopped")),
+        leased=frozenset(texts(found, "leased")),
+        renewals=int(number(found, "renewals")),
+        former=frozenset(texts(found, "former")),
+        running=frozenset(texts(found, "running")),
         revision=int(number(found, "revision")),
     )
 
@@ -165,6 +169,10 @@ def record_patch(secret: JsonObject, record: EpochRecord) -> JsonObject:
         "promiseSeconds": record.promise_seconds,
         "leaderless": sorted(record.leaderless),
         "stopped": sorted(record.stopped),
+        "leased": sorted(record.leased),
+        "renewals": record.renewals,
+        "former": sorted(record.former),
+        "running": sorted(record.running),
     }
     return {"metadata": {"resourceVersion": version_of(secret), "annotations": {RECORD: json.dumps(fields)}}}
 

@@ -1,8 +1,7 @@
-"""Formats and parses the two files through which the agent `k8s-group` and the raft election talk. No I/O.
+"""Formats the group file, and parses the report with which the raft election answers it. No I/O.
 
-The agent is a background task that follows the Kubernetes API server. It writes the group file: where the other nodes
-are, and which voters and epoch (a count of recoveries from a lost quorum) are recorded on the cluster's Secret. The
-election writes a report of its own state. docs/explanation/raft.md lists the fields of both files.
+The agent `k8s-group` writes the group file: where the other nodes are, and which epoch and voters are recorded on the
+cluster's Secret. docs/explanation/raft.md lists the fields.
 """
 
 from __future__ import annotations
@@ -15,8 +14,10 @@ from typing import TYPE_CHECKING
 from attrs import frozen
 
 from kubevip_k8s.fields import inner, objects, text, texts
-from kubevip_source_k8s._objects.quorum.epoch import EpochRecord, MemberReport, Nodes
+from kubevip_source_k8s._objects.quorum.api_lease import CONTACT_SECONDS, OWN_SHARE
 from kubevip_source_k8s._objects.quorum.group import Founding, GroupError, number
+from kubevip_source_k8s._objects.quorum.leaving import is_leaving
+from kubevip_source_k8s._objects.quorum.record import EpochRecord, MemberReport, Nodes
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -30,16 +31,6 @@ CONTROL_PLANE_LABEL = "node-role.kubernetes.io/control-plane"
 
 #: With this taint an administrator declares that a node is powered off.
 OUT_OF_SERVICE_TAINT = "node.kubernetes.io/out-of-service"
-
-#: The taints with which Cluster Autoscaler, Karpenter and Cluster API mark a node that they are going to delete.
-DELETION_TAINTS = frozenset(
-    {
-        "ToBeDeletedByClusterAutoscaler",
-        "karpenter.sh/disrupted",
-        "karpenter.sh/disruption",
-        "node.cluster.x-k8s.io/outdated-revision",
-    }
-)
 
 #: A node remembers this many deleted Nodes, the newest ones.
 MAX_DELETED = 256
@@ -62,15 +53,13 @@ def read_node(node: JsonObject) -> NodeInfo:
     """Return the facts of a Node object."""
     labels = inner(node, "metadata", "labels")
     taints = {text(taint, "key") for taint in objects(node, "spec", "taints")}
-    is_cordoned = inner(node, "spec").get("unschedulable") is True
-    is_terminating = bool(text(node, "metadata", "deletionTimestamp"))
     return NodeInfo(
         name=text(node, "metadata", "name"),
         address=_find_address(node),
         zone=text(labels, ZONE_LABEL),
         created=text(node, "metadata", "creationTimestamp"),
         is_control_plane=CONTROL_PLANE_LABEL in labels,
-        is_draining=is_cordoned or is_terminating or bool(taints & DELETION_TAINTS),
+        is_draining=is_leaving(node),
         is_out_of_service=OUT_OF_SERVICE_TAINT in taints,
     )
 
@@ -88,7 +77,9 @@ def _find_address(node: JsonObject) -> str:
 def summarize(nodes: Sequence[NodeInfo]) -> Nodes:
     """Return which Nodes exist and which are out of service, the evidence that a voter is gone."""
     out_of_service = frozenset(node.name for node in nodes if node.is_out_of_service)
-    return Nodes(names=frozenset(node.name for node in nodes), out_of_service=out_of_service)
+    control_plane = frozenset(node.name for node in nodes if node.is_control_plane)
+    names = frozenset(node.name for node in nodes)
+    return Nodes(names=names, out_of_service=out_of_service, control_plane=control_plane)
 
 
 def describe_nodes(nodes: Sequence[NodeInfo], own_name: str, before: JsonObject) -> JsonObject:
@@ -139,13 +130,20 @@ def describe_epoch(record: EpochRecord, founding: Founding, own_name: str, *, is
     }
 
 
+def describe_lease(record: EpochRecord, own_name: str) -> JsonObject:
+    """Return the fields of the group file that make the election depend on a lease; see `api_lease`."""
+    partner = min(record.voters - {own_name}, default="")
+    return {"needs_lease": True, "partner": partner, "contact_seconds": OWN_SHARE * CONTACT_SECONDS}
+
+
 def format_group_file(fields: JsonObject) -> bytes:
     """Return the content of the group file."""
     return (json.dumps(fields, indent=1) + "\n").encode()
 
 
-def read_report(report: JsonObject, founding: Founding, *, is_running: bool) -> MemberReport:
+def read_report(report: JsonObject, founding: Founding) -> MemberReport:
     """Parse the election's report. A report with another key is about another raft cluster, and is ignored."""
+    is_running = report.get("is_running") is True
     if text(report, "key") != sha256(founding.key.encode()).hexdigest():
         return MemberReport(is_running=is_running)
     return MemberReport(
@@ -157,6 +155,8 @@ def read_report(report: JsonObject, founding: Founding, *, is_running: bool) -> 
         has_leader=is_running and report.get("has_leader") is True,
         is_voter=report.get("is_voter") is True,
         is_leader=report.get("is_leader") is True,
+        needs_renewal=is_running and report.get("needs_renewal") is True,
+        older_members=frozenset(texts(report, "older_members")),
     )
 
 
@@ -165,6 +165,13 @@ def describe_silence(silent: Sequence[str], record: EpochRecord, secret: str) ->
 
     :param secret: NAMESPACE/NAME of the Secret.
     """
+    if record.running.intersection(silent):
+        names = " ".join(sorted(record.running.intersection(silent)))
+        return (
+            f"there is no quorum without {', '.join(silent)}. The taint {OUT_OF_SERVICE_TAINT} does not count on "
+            f"{names}, because kubevip has run there since. If the machines are powered off, remove the taint, and add "
+            "it again after 5 s"
+        )
     if record.voters:
         names = " ".join(silent)
         command = f"kubectl taint node {names} {OUT_OF_SERVICE_TAINT}=nodeshutdown:NoExecute"
