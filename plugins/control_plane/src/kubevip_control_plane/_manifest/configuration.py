@@ -84,7 +84,10 @@ def _control_plane_election(options: ManifestOptions) -> Json:
     """Return the `elections` section that chooses the holder of the API servers' virtual IPs."""
     if options.finds_members:
         first = {"first": True} if options.is_first else {}
-        return {"raft": {"join": str(options.vips[0]), **first, "pki": OWN_KEYS, **_timing(options)}}
+        manifest = f"{options.installer_paths.static_pods}/kubevip.yaml"
+        return {
+            "raft": {"join": str(options.vips[0]), **first, "pki": OWN_KEYS, "manifest": manifest, **_timing(options)}
+        }
     if options.election is ElectionKind.RAFT:
         members = [{"name": name, "address": str(address)} for name, address in options.members]
         return {"raft": {"members": members, "pki": "/etc/kubevip-keys", **_timing(options)}}

@@ -55,6 +55,8 @@ def static_spec(options: ManifestOptions) -> Json:
         volumes += _kubeadm_kubeconfigs()
     elif elects_by_lease:
         environment["KUBECONFIG"] = f"{CLIENT_DIRECTORY}/kubeconfig"
+    if options.finds_members:  # so that the Pod can tell its removal from a shutdown of its node
+        volumes.append(_host("manifests", installer.static_pods, "DirectoryOrCreate"))
     spec = _spec(options, STATIC_POD, [*volumes, _file(installer.ca_cert)], environment=environment)
     spec["automountServiceAccountToken"] = False
     if options.finds_members:
