@@ -28,6 +28,8 @@ WORKERS = {
 REAL_TIME_MARKERS = {"process", "slow", "netns", "apiserver", "etcd", "kubectl", "kubeproxy"}
 STAGE_MARKERS = {"quick", "timed", "packaging", "computing", "long", *REAL_TIME_MARKERS}
 
+SEEDS_IN_CI = 30
+
 #: The audit events by which Python starts a process.
 _STARTS = {"subprocess.Popen", "os.fork", "os.forkpty", "os.posix_spawn", "os.system"}
 
@@ -62,11 +64,14 @@ def is_selected(item, stage, *, long):
 
 
 def two_quick(seeds):
-    """Return the seeds of a simulation as parameters, of which `make test` runs the first two."""
-    return [
-        pytest.param(seed, marks=pytest.mark.quick if index < 2 else pytest.mark.computing)
-        for index, seed in enumerate(seeds)
-    ]
+    """Return the seeds of a simulation as parameters. `make test` runs the first two, and CI the first SEEDS_IN_CI."""
+
+    def choose_marks(index):
+        if index < 2:
+            return [pytest.mark.quick]
+        return [pytest.mark.computing] if index < SEEDS_IN_CI else [pytest.mark.computing, pytest.mark.long]
+
+    return [pytest.param(seed, marks=choose_marks(index)) for index, seed in enumerate(seeds)]
 
 
 def long_except(values, *in_ci):
@@ -126,8 +131,10 @@ def _add_implied_markers(item):
     # The daemon runs on asyncio. CI tries trio in the conformance tests, and in all tests that wait for nothing.
     if _is_on_trio(item) and find_stage(item) == "realtime" and item.path.parent.name != "conformance":
         item.add_marker("long")
-    # `--dist loadgroup` gives these tests to one worker, so that only one builds the site or the release they share.
-    if any(fixtures[-1].scope == "module" for fixtures in item._fixtureinfo.name2fixturedefs.values()):
+    # `--dist loadgroup` gives a group to one worker, so that only one starts the server or builds the site it shares.
+    if "apiserver" in _markers(item) and "slow" not in _markers(item):
+        item.add_marker(pytest.mark.xdist_group("apiserver"))
+    elif any(fixtures[-1].scope == "module" for fixtures in item._fixtureinfo.name2fixturedefs.values()):
         item.add_marker(pytest.mark.xdist_group(item.path.stem))
 
 

@@ -23,7 +23,7 @@ WITH_REAL_DAEMONS = {
     "cloud_provider": "integration/test_pools.py::test_service_has_an_address_that_answers",
     "commands": "integration/test_history.py::test_log_and_history_name_the_cause_of_each_fault",
     "control_plane": "integration/test_control_plane.py::test_address_stays_with_a_healthy_api_server",
-    "election_etcd": "integration/test_fitness.py::test_holder_loses_only_the_groups_that_a_fault_hits[cut_etcd]",
+    "election_etcd": "integration/test_fitness.py::test_group_moves_for_a_fault_of_one_node_not_of_all[fail_check]",
     "election_k8s": "integration/test_api_faults.py::test_silent_api_costs_the_address_but_no_two_nodes_hold_it",
     "election_raft": "integration/test_how_to.py::test_tutorial_for_three_nodes_works",
     "election_vrrp": "integration/test_pair.py::test_kubevip_elects_together_with_keepalived",

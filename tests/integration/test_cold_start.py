@@ -176,6 +176,7 @@ def cold(folder: Path, election: str) -> Generator[tuple[Rig, Host]]:
             rig.server.end()
 
 
+@pytest.mark.long
 def test_raft_holds_the_address_before_any_api_server(tmp_path: Path) -> None:
     def body() -> dict[str, Any]:
         seen: dict[str, Any] = {}

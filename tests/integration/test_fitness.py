@@ -378,6 +378,8 @@ def test_group_moves_for_a_fault_of_one_node_not_of_all(site, fault):
 
     with injected(fault, site, ["n1"]):
         site.wait_for(lambda: not left_behind(), explain=lambda: (left_behind(), site.tenures()))
+    site.nodes["n1"].stop()  # a node whose address has failed stays less fit for minutes, unless it restarts
+    site.configure("n1")
 
 
 @pytest.mark.long
@@ -401,10 +403,11 @@ def test_withdrawing_group_is_held_only_where_its_check_passes(tmp_path):
         site.wait_for(lambda: {it["holder"] for it in site.nodes["n1"].status()["vips"]} >= {"n3"})
 
 
+@pytest.mark.long
 @pytest.mark.netns
 @pytest.mark.etcd
 @pytest.mark.slow
-@pytest.mark.parametrize("fault", long_except(OF_THE_HOLDER, cut_raft, cut_etcd), ids=lambda fault: fault.__name__)
+@pytest.mark.parametrize("fault", OF_THE_HOLDER, ids=lambda fault: fault.__name__)
 def test_holder_loses_only_the_groups_that_a_fault_hits(site, fault, request):
     kinds, leaving = OF_THE_HOLDER[fault]
     site.wait_until_well()

@@ -73,6 +73,7 @@ def test_guide_adds_and_removes_a_node():
     sandbox.call(body)
 
 
+@pytest.mark.long
 def test_guide_recovers_a_lost_quorum():
     def body():
         with cluster_of_the_tutorial() as machines:

@@ -412,6 +412,7 @@ def test_service_keeps_its_address_when_its_holder_stops(tmp_path: Path) -> None
     }
 
 
+@pytest.mark.long
 def test_service_waits_for_an_address_that_a_neighbour_has(tmp_path: Path) -> None:
     """It came after the first takeover, and the second node leads in a later term."""
 

@@ -83,6 +83,7 @@ async def test_connection_and_route_outlive_the_move(wire, shell, tmp_path) -> N
         assert await routes(shell) == {str(subnet)}
 
 
+@pytest.mark.long
 @on_asyncio
 @pytest.mark.netns
 async def test_own_address_overtakes_a_thousand(wire, shell, tmp_path) -> None:

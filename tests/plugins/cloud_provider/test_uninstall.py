@@ -18,7 +18,7 @@ from kubevip_k8s.leases import micro_time
 from kubevip_k8s.pools import ALLOCATED, LEASED, OF_NODES
 from kubevip_source_k8s._objects.status import WRITTEN
 
-pytestmark = [pytest.mark.apiserver, pytest.mark.slow]
+pytestmark = [pytest.mark.apiserver, pytest.mark.slow, pytest.mark.long]
 
 AS_KUBEVIP = "?fieldManager=kubevip"
 ADDRESS = "192.168.0.200"

@@ -156,6 +156,7 @@ def test_answer_has_the_time_of_its_arrival(arena: Arena) -> None:
     assert 0 < median(took) < interval / 2
 
 
+@pytest.mark.long
 @pytest.mark.netns
 def test_dead_node_keeps_its_address_unless_it_lost_its_power(arena: Arena) -> None:
     powered_off, killed = arena.rounds("poweroff", "killall", timeout=8.0)
@@ -166,12 +167,14 @@ def test_dead_node_keeps_its_address_unless_it_lost_its_power(arena: Arena) -> N
     assert not killed.is_good
 
 
+@pytest.mark.long
 @pytest.mark.netns
 def test_move_is_refused_by_a_subject_that_cannot(arena: Arena) -> None:
     with pytest.raises(KubevipError, match="cannot be told to hand over"):
         arena.rounds("move")
 
 
+@pytest.mark.long
 @pytest.mark.netns
 def test_outage_lasts_until_the_repair_when_no_node_takes_over(arena: Arena) -> None:
     for result in arena.rounds("freeze", "cut", timeout=4.0):
@@ -180,6 +183,7 @@ def test_outage_lasts_until_the_repair_when_no_node_takes_over(arena: Arena) -> 
         assert not result.is_good
 
 
+@pytest.mark.long
 @pytest.mark.netns
 def test_lab_says_what_is_missing_when_nodes_are_not_ready(arena: Arena) -> None:
     def body() -> None:
@@ -197,6 +201,7 @@ def test_lab_says_what_is_missing_when_nodes_are_not_ready(arena: Arena) -> None
         call(body)
 
 
+@pytest.mark.long
 @pytest.mark.process
 def test_lab_says_when_it_is_behind_with_reading_answers() -> None:
     nobody: Any = None

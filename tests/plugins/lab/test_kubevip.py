@@ -73,6 +73,7 @@ def test_address_fails_over_when_its_holder_loses_power(tmp_path: Path) -> None:
     assert failover["two_holders_ms"] == 0
 
 
+@pytest.mark.long
 def test_kubevip_moves_the_address_when_told_to(tmp_path: Path) -> None:
     done = lab("failover", "--fault", "move", "--rounds", "2", "--interval", "5ms", "--json", directory=tmp_path)
 

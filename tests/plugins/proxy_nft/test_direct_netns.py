@@ -129,6 +129,7 @@ def test_idle_clients_are_told_when_their_backend_goes(version):
     play(act)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize(("protocol", "version"), [("tcp", 4), ("udp", 6)])
 def test_status_names_a_backend_that_lacks_the_address(protocol, version):
@@ -158,6 +159,7 @@ def test_status_names_a_backend_that_lacks_the_address(protocol, version):
     play(act)
 
 
+@pytest.mark.long
 def test_backend_with_a_full_queue_keeps_its_connections():
     """It ignores every SYN, but it is there."""
 
@@ -305,6 +307,7 @@ def test_datagram_in_fragments_reaches_its_backend(version):
     assert play(act) == "a"
 
 
+@pytest.mark.long
 def test_clients_are_served_when_a_flood_fills_the_flows(monkeypatch):
     monkeypatch.setattr(rules, "MAX_FLOWS", 100)
 
@@ -367,6 +370,7 @@ def with_proxies(act, tmp_path: Path):
     return sandbox.call(body)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("protocol", "version"), [("tcp", 6), ("udp", 4)])
 def test_standby_keeps_the_flows_from_before_a_new_backend(protocol, version, tmp_path):
     """One machine plays both nodes in turn. The second has never seen the connections, and would choose another."""
