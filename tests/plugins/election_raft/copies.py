@@ -18,6 +18,7 @@ from types import SimpleNamespace
 from attrs import evolve
 
 from kubevip_election_raft._consensus.resets import COPY_SECONDS
+from kubevip_election_raft._consensus.state.runs import RUNNING_SECONDS
 from kubevip_election_raft._consensus.values.entries import OPENINGS_PER_PROCESS
 from kubevip_election_raft._membership import start_state
 from kubevip_election_raft._wire.transport import PING_SECONDS
@@ -63,7 +64,7 @@ class WithCopies(World):
         self._liveness.power_off_a_holder()
 
     def _wait_until_whole(self):
-        self.play(self.now + 2 * PING_SECONDS)
+        self.play(self.now + RUNNING_SECONDS + 2 * PING_SECONDS)  # until the peers have judged the new process
         self._liveness.try_each_member()
 
     # Episodes
@@ -71,7 +72,7 @@ class WithCopies(World):
     def _roll_back(self, machine):
         snapshot = machine.disk, machine.incarnation
         self._operate(2.0, restarts=[machine])
-        self.crash(machine)
+        self.crash(machine, is_power_cut=self.rng.random() < 0.5)
         self.play(self.now + 1.0)  # it boots for longer than a promise lasts
         self._note(machine, "is rolled back")
         machine.disk, machine.incarnation = snapshot
@@ -84,6 +85,7 @@ class WithCopies(World):
         clone = self._clone(machine, machine.disk, machine.incarnation)
         for each in (machine, clone):
             self.at(self.now + self.rng.choice((0.0, 0.0, 0.5)), partial(self.start, each))
+        self.play(self.now + 1.0)  # a copy that no member with knowledge has met yet cannot be detected
         self._operate(self.rng.choice((3.0, COPY_SECONDS + 2)), restarts=self._list_others(machine))
         self._remove(clone)
 
@@ -94,6 +96,9 @@ class WithCopies(World):
         clone = self._clone(machine, *snapshot)
         process = machine.node.process
         is_heard = any(machine in copies for copies in self._reached.values())
+        if not is_heard and self.rng.random() < 0.5:  # the address conflict flaps
+            self.at(self.now + 0.5, partial(self._reached[self._list_others(machine)[0].name].insert, 0, machine))
+            is_heard = True
         self.at(self.now + 0.01, partial(self.start, clone))
         self._operate(self.rng.choice((3.0, COPY_SECONDS + 6)), restarts=[clone])
         if is_heard and not (machine.node and machine.node.process == process and machine.node.voter.can_vote):
@@ -149,7 +154,7 @@ class WithCopies(World):
         return clone
 
     def _remove(self, clone):
-        self.crash(clone)
+        self.crash(clone, is_power_cut=self.rng.random() < 0.5)
         clone.is_lost = True
         self.play(self.now + 1.0)  # until its leases are over
         self._note(clone, "exists once again")
@@ -165,14 +170,17 @@ class WithCopies(World):
             del start_state._openings[machine]
         super().start(machine)
 
-    def crash(self, machine):
+    def crash(self, machine, *, is_power_cut=False):
         if machine.node is None:
             return
+        process = machine.node.process
         self._note(machine, "crashes")
         machine.node = None
         machine.tick_at = float("inf")
         machine.frozen_until = 0.0
         for other in self.machines.values():
+            if (machine, other.name) in self._links and other.node is not None and not is_power_cut:
+                other.node.runs.record_close(process)
             self._hang_up(machine, other)
 
     def _options_of(self, machine):

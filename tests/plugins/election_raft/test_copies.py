@@ -86,6 +86,36 @@ async def test_two_machines_with_one_start_count_are_two_processes(tmp_path):
     assert len(incarnations) == 2
 
 
+@pytest.mark.parametrize(("name", "peer"), [("n1", "n2"), ("n2", "n1")], ids=["leader", "follower"])
+def test_lost_entries_are_noticed_without_a_new_term(name, peer):
+    group = Group()
+    group.elect()
+    old_disk = group.members[name].disk
+    group["n1"].move("g", "n3", group.now)
+    group.advance(0.5)
+    group.crash(name)
+    group.cut_off(name)
+    group.members[name].disk = old_disk
+    group.restart(name)
+    assert find_reason(group, group[name], peer) is Reason.OLD_DISK
+
+
+def test_refused_copy_stays_away_from_a_member_that_knows_nothing():
+    group = Group()
+    group.elect()
+    introduction = group["n1"].runs.introduce_to("n2", group.now)
+    group.crash("n2")
+    group.cut_off("n2")
+    group.restart("n2")  # n1 takes the previous process for running, as it would the original of a copy
+    copy = group["n2"]
+    copy.meet(group["n1"].process, introduction, group.now)
+    copy.meet(group["n3"].process, group["n3"].roster.introduce_to("n2"), group.now)
+    assert copy.runs.find_refusal(group["n3"].process, group.now) == "another process of n2 still answers"
+    later = group.now + RUNNING_SECONDS + 0.1
+    copy.meet(group["n1"].process, group["n1"].runs.introduce_to("n2", later), later)
+    assert copy.runs.find_refusal(group["n3"].process, later) == ""
+
+
 def test_next_process_waits_only_while_the_last_one_answers():
     group = Group()
     group.elect()
@@ -95,7 +125,9 @@ def test_next_process_waits_only_while_the_last_one_answers():
     assert runs.find_refusal(known, group.now) == ""
     assert runs.find_refusal(restarted, group.now) == "another process of n2 still answers"
     assert runs.find_refusal(restarted, group.now + RUNNING_SECONDS + 0.1) == ""  # after a power cut
-    group.do("n1", lambda node, now: node.disconnected("n2", now))
+    group.do("n1", lambda node, now: node.disconnected("n2", now))  # a clone with its address resets the connections
+    assert runs.find_refusal(restarted, group.now)
+    runs.record_close(known)
     assert runs.find_refusal(restarted, group.now) == ""
     runs.record_ping(restarted, (), group.now)
     assert runs.find_refusal(known, group.now + 60) == "n2 has an older disk than the cluster knows"

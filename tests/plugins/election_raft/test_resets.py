@@ -37,7 +37,9 @@ def voters(**disk_ids):
 N1 = Process(name="n1", incarnation=50, disk_id=7)
 N2 = Process(name="n2", incarnation=1, disk_id=5)
 THREE = voters(n1=7, n2=5, n3=6)
-OWN = OwnState(process=N1, epoch=5, voters=THREE, voters_index=3, term=4, last_index=20, round=100)
+OWN = OwnState(
+    process=N1, epoch=5, voters=THREE, voters_index=3, position=(4, 20), position_at_start=(4, 20), round=100
+)
 FOUNDER = evolve(OWN, voters=voters(n1=7), is_self_organizing=True)
 ONLY_VOTER = evolve(FOUNDER, has_non_voters=True)
 SAVED = Saved(
@@ -89,6 +91,8 @@ TABLE = {
     "later run": (OWN, seen(incarnation=51), Reason.OLD_DISK),
     "later term": (OWN, seen(incarnation=49, term=5), Reason.OLD_DISK),
     "longer log": (OWN, seen(incarnation=49, term=4, index=21), Reason.OLD_DISK),
+    "longer log, new term": (evolve(OWN, position=(5, 21)), seen(incarnation=49, term=4, index=21), Reason.OLD_DISK),
+    "progress of this run": (evolve(OWN, position=(5, 21)), seen(term=5, index=21), None),
     "snapshot with memory": (later(OWN), seen(round=101), Reason.OLD_DISK),
     "copy": (later(OWN), seen(incarnation=49, is_running=True), Reason.COPY),
     "copy with memory": (later(ONLY_VOTER), seen(voters(n1=7), round=101, is_running=True), Reason.COPY),

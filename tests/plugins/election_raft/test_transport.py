@@ -99,6 +99,9 @@ class Peer:
     def on_disconnected(self, peer):
         self.lost.append(peer)
 
+    def on_closed(self, sender):
+        pass
+
     def on_introduction(self, sender, introduction, source):
         self.met.append((sender.name, introduction, source))
 

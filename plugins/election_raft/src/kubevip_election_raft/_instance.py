@@ -285,7 +285,10 @@ class _Member:
 
     def on_disconnected(self, peer: str) -> None:
         self.election.lost(peer)
-        if peer in self._node.members:  # the other members refuse its next process while this one seems to hear it
+
+    def on_closed(self, sender: Process) -> None:
+        self._node.runs.record_close(sender)
+        if sender.name in self._node.members:  # the others refuse its next process while this member reports the last
             self.transport.ping_all()
 
     def on_later_epoch(self, peer: str, epoch: int) -> None:

@@ -97,6 +97,7 @@ class Node:
         log = Log(saved.snapshot, saved.entries)
         hard_state = evolve(saved.hard_state, disk_id=process.disk_id)
         self.process = process
+        self.saved_at_start = hard_state.term, log.last_index
         self.overload = Overload(timing)
         self.delays = DELAYS
         self.roster = Roster(process, log, initial, max_voters)
@@ -266,6 +267,7 @@ class Node:
         :param source: the address that the introduction came from; "" if the sender has proven its name.
         """
         self._begin_step(now)
+        self.runs.record_introduction(introduction, now)
         self._on_introduction(
             ReceivedIntroduction(process=process, introduction=introduction, source=source, at=now), now
         )
@@ -282,7 +284,6 @@ class Node:
     def disconnected(self, peer: str, now: float) -> Ready:
         """Handle the end of a connection with `peer`. The peer may still run, so no promise is shortened."""
         self._begin_step(now)
-        self.runs.record_disconnect(peer)
         self.raft.on_disconnected(peer, now)
         return self._finish_step(now)
 

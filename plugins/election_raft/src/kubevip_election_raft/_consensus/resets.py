@@ -34,16 +34,13 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
+from kubevip_election_raft._consensus.state.runs import COPY_SECONDS
 from kubevip_election_raft._consensus.values.entries import MemberRecord, Process, Saved
 from kubevip_election_raft._consensus.values.epoch import joining, members_of, recovered, without_state
 from kubevip_election_raft._consensus.values.messages import Introduction, LastSeen
 
 if TYPE_CHECKING:
     from kubevip_election_raft._consensus.node import Node
-
-#: After a power cut, peers may report the previous process as running for 7 s: one peer takes 3 s to notice its
-#: silence and 1 s to say so, and the others believe that peer for 3 s. A process that is reported later is a copy.
-COPY_SECONDS = 10.0
 
 
 class Reason(enum.Enum):
@@ -82,15 +79,18 @@ class Reset:
 
 @frozen(kw_only=True)
 class OwnState:
-    """What a member knows about itself. `voters_index` is the log entry that set the `voters`."""
+    """What a member knows about itself.
+
+    `voters_index` is the log entry that set the `voters`. A position is a term and the last index of the log.
+    """
 
     process: Process
     epoch: int = 0
     voters: tuple[MemberRecord, ...] = ()
     voters_index: int = 0
     has_non_voters: bool = False
-    term: int = 0
-    last_index: int = 0
+    position: tuple[int, int] = (0, 0)
+    position_at_start: tuple[int, int] = (0, 0)
     round: int = 0
     running_seconds: float = 0.0
     is_self_organizing: bool = False
@@ -105,8 +105,8 @@ class OwnState:
             voters=node.records,
             voters_index=node.raft.log.members()[0],
             has_non_voters=bool(node.non_voters),
-            term=node.raft.term,
-            last_index=node.raft.log.last_index,
+            position=(node.raft.term, node.raft.log.last_index),
+            position_at_start=node.saved_at_start,
             round=node.leases.holder.round,
             running_seconds=running_seconds,
             is_self_organizing=node.roster.max_voters > 0,
@@ -203,7 +203,9 @@ def _is_behind(own: OwnState, seen: LastSeen) -> bool:
     A follower's log can shrink, but only in a later term than the one in which it has confirmed the entries.
     """
     is_earlier_run = (own.process.incarnation, own.round) < (seen.process.incarnation, seen.round)
-    return is_earlier_run or (own.term, own.last_index) < (seen.term, seen.index)
+    # What an earlier run has confirmed must have been there at the start. A new term since then would hide the loss.
+    position = own.position if seen.process == own.process else own.position_at_start
+    return is_earlier_run or position < (seen.term, seen.index)
 
 
 def _is_only_voter(process: Process, voters: Sequence[MemberRecord]) -> bool:

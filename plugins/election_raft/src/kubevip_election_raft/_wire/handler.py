@@ -28,6 +28,10 @@ class TransportHandler(Protocol):
         """Handle the end of an established connection from or to `peer`."""
         ...
 
+    def on_closed(self, sender: Process) -> None:
+        """Handle the orderly end of the connection from `sender`. `on_disconnected` was called before."""
+        ...
+
     def on_introduction(self, sender: Process, introduction: Introduction, source: str) -> None:
         """Handle the introduction in a greeting from `sender`, which may be a machine that asks to join.
 

@@ -399,11 +399,13 @@ class Transport:
                 self._handle_frames(sender, decoder.feed(data))
             return data == b""
 
+        is_closed = False
         try:
             self._handle_frames(sender, frames)
             await call_when_readable(connection.socket, receive)
+            is_closed = True
         except OSError:
-            pass  # the same as its end
+            pass  # it was reset, or has timed out
         except (ChannelError, FrameError) as error:
             logger.warning("connection from peer=%s ended: %s", sender.name, error)
         if self._incoming.get(sender.name) is connection:
@@ -411,6 +413,8 @@ class Transport:
             del self._senders[sender.name]
             if sender.name in self.links:
                 self._handler.on_disconnected(sender.name)
+            if is_closed:
+                self._handler.on_closed(sender)
 
     def _handle_frames(self, sender: Process, frames: list[Frame]) -> None:
         messages: list[Message] = []

@@ -277,6 +277,7 @@ class Leader:
                     entries=_first_of(log.between(previous, min(previous + ENTRIES_PER_MESSAGE, last))),
                     successors=successors,
                     unknown=unknown,
+                    saved=log.saved,
                     disputed=self.disputed,
                 )
             self._outbox.send((name,), message)

@@ -9,10 +9,15 @@ member remembers the newest run of every peer, and how far that peer's disk has 
 - It tells the other members in its pings which voters it hears. So a copy is refused by the members that cannot reach
   the original, too. If two members have each accepted one copy at the same moment, the later run stays.
 
+A process that was refused for that reason refuses all peers in turn. Otherwise a peer that has just restarted, and
+knows nothing yet, would accept it.
+
 None of this is saved, and none of it depends on a machine's addresses or hardware.
 """
 
 from __future__ import annotations
+
+import math
 
 from attrs import evolve
 
@@ -22,8 +27,12 @@ from kubevip_election_raft._consensus.state.roster import Roster
 from kubevip_election_raft._consensus.values import messages as wire
 from kubevip_election_raft._consensus.values.entries import Process
 
-#: A process whose connection has not ended counts as running for this long after its last message or ping.
+#: A process that has not closed its connection counts as running for this long after its last message or ping.
 RUNNING_SECONDS = 3.0
+
+#: After a power cut, peers may report the previous process as running for 7 s: one peer takes 3 s to notice its
+#: silence and 1 s to say so, and the others believe that peer for 3 s. A process that is reported later is a copy.
+COPY_SECONDS = 10.0
 
 
 class Runs:
@@ -32,8 +41,19 @@ class Runs:
     def __init__(self, roster: Roster, promises: Promises) -> None:
         self._roster = roster
         self._promises = promises
+        self._stays_out_until = -math.inf  # because a peer has reported another running process of this member
 
     # Events
+
+    def record_introduction(self, introduction: wire.Introduction, now: float) -> None:
+        """Record whether a peer hears another process with this member's disk. A process that takes part goes on."""
+        own = self._roster.process
+        seen = introduction.last_seen
+        if seen is None or seen.process.member != own.member:
+            return
+        takes_part = any(peer.newest.heard_at > -math.inf for peer in self._roster.peers.values())
+        is_second = seen.is_running and seen.process != own and not takes_part
+        self._stays_out_until = now + COPY_SECONDS if is_second else -math.inf
 
     def record_message(self, sender: Process, message: wire.Message, now: float) -> None:
         """Record an accepted message, and the state that it proves to be on the sender's disk."""
@@ -44,7 +64,9 @@ class Runs:
                 newest.saved = max(newest.saved, (message.term, message.matched))
             case wire.PromiseRequest():
                 newest.round = max(newest.round, message.round)
-            case wire.AppendEntries() | wire.VoteResponse(is_granted=True):
+            case wire.AppendEntries():
+                newest.saved = max(newest.saved, (message.term, message.saved))
+            case wire.VoteResponse(is_granted=True):
                 newest.saved = max(newest.saved, (message.term, 0))
             case wire.Goodbye():
                 newest.is_connected = False
@@ -65,10 +87,14 @@ class Runs:
                 roster.peers[process.name].newest.advance_to(process)
         return is_new and sender.name in roster.members
 
-    def record_disconnect(self, name: str) -> None:
-        """Record that a connection with a peer has ended."""
-        if name in self._roster.peers:
-            self._roster.peers[name].newest.is_connected = False
+    def record_close(self, sender: Process) -> None:
+        """Record that `sender` has closed its connection, as a process does when it ends.
+
+        A connection that was reset proves nothing: a copy that takes the original's IP address causes that, too.
+        """
+        peer = self._roster.peers.get(sender.name)
+        if peer is not None and peer.newest.process == sender:
+            peer.newest.is_connected = False
 
     # What to tell the peers
 
@@ -96,6 +122,8 @@ class Runs:
         peer = self._roster.peers.get(name)
         if self._roster.has_other_disk(sender):
             return f"{name} has another disk than the cluster knows"
+        if now < self._stays_out_until:
+            return f"another process of {self._roster.process.name} still answers"
         if peer is None:
             return ""
         if self._is_over(sender, peer.newest):

@@ -397,6 +397,7 @@ class AppendEntries:
     `round` increases within a term, and the response repeats it. The receiver votes for no other member for `seconds`
     from receipt. `successors` are the members that should lead next, best first. `unknown` are the members whose offers
     the leader lacks. `disputed` names the group that serves each address which the members have in different groups.
+    `saved` is the last index on the leader's own disk.
     """
 
     term: int = field(validator=COUNT)
@@ -409,6 +410,7 @@ class AppendEntries:
     successors: tuple[str, ...] = ()
     unknown: tuple[str, ...] = ()
     disputed: tuple[Line, ...] = field(default=(), metadata=LEFT_OUT_WHEN_EMPTY)
+    saved: int = field(default=0, validator=COUNT, metadata=LEFT_OUT_WHEN_EMPTY)
 
 
 @frozen(kw_only=True)
