@@ -135,6 +135,7 @@ simulate: setup  ## Run SEEDS seeded schedules of the raft simulator, from the s
 	$(BIN)/python -m tests.plugins.election_raft.simulator --seeds $(or $(SEEDS),10000) --first $(or $(FIRST),0)
 	$(BIN)/python -m tests.plugins.election_raft.recovery --seeds $$(( $(or $(SEEDS),10000) / 8 )) --first $(or $(FIRST),0)
 	$(BIN)/python -m tests.plugins.election_raft.copies --seeds $$(( $(or $(SEEDS),10000) / 8 )) --first $(or $(FIRST),0)
+	$(BIN)/python -m tests.plugins.election_raft.edits --seeds $$(( $(or $(SEEDS),10000) / 8 )) --first $(or $(FIRST),0)
 	$(BIN)/python -m tests.plugins.election_raft.guests --seeds $(or $(SEEDS),10000) --first $(or $(FIRST),0)
 	$(BIN)/python -m tests.plugins.election_raft.epochs --seeds $$(( $(or $(SEEDS),10000) / 4 )) --first $(or $(FIRST),0)
 

@@ -15,6 +15,7 @@ from attrs import evolve
 from kubevip_lab._chaos.checks import plan_edit
 from kubevip_lab._chaos.copies import restore_snapshot, run_clone
 from kubevip_lab._chaos.network_faults import add_stranger, kill_vlan
+from kubevip_lab._chaos.rolling_edits import roll_edits
 from kubevip_lab._network.host import DEVICE, SECOND_DEVICE
 from kubevip_lab._network.lab import other_address
 from kubevip_lab._subjects.kubevip import THIS_INSTALLATION
@@ -256,6 +257,7 @@ ACTIONS: Mapping[str, Callable[[Cluster, Round], None]] = {
     "replace": partial(_reinstall, is_new_hardware=True),
     "reinstall-quorum": _reinstall_quorum,
     "recover": _recover,
+    "rolling-edit": roll_edits,
     "snapshot": restore_snapshot,
     "clone": run_clone,
     "upgrade": _change_version,

@@ -172,7 +172,8 @@ class Chaos:
             self._recovery_seconds = monotonic() - repaired
         try:
             cluster.wait_until_true()
-            if planned.action in ("upgrade", "rollback"):  # another version has written the earlier records
+            # The earlier records are those of another version, or about other groups.
+            if planned.action in ("upgrade", "rollback", "rolling-edit"):
                 self._audited_since = monotonic()
             cluster.check_histories(self._audited_since)
         except KubevipError as error:

@@ -103,15 +103,22 @@ class Setup:
     store: Store
 
     def write_file(self, plan: Plan, node: str) -> Path:
-        """Write a node's configuration, so that a running daemon never reads half of it; return its path."""
+        """Write a node's configuration, and return its path."""
+        return self.write_text(node, self.make_text(plan, node))
+
+    def make_text(self, plan: Plan, node: str) -> str:
+        """Return a node's configuration."""
         pki = None if self.keys is None else self.keys / node
         nginx = pid_file(self.directory, node) if plan.follows_nginx else None
-        draft = self.directory / f"{node}.new"
         # The original format supports neither other elections nor health checks.
         if self.form == "original" and self.election == "raft" and nginx is None:
-            draft.write_text(original_file(plan, node, pki))
-        else:
-            draft.write_text(native_file(plan, self.timing, pki, self.store, nginx))
+            return original_file(plan, node, pki)
+        return native_file(plan, self.timing, pki, self.store, nginx)
+
+    def write_text(self, node: str, text: str) -> Path:
+        """Replace a node's configuration, so that a running daemon never reads half of it; return its path."""
+        draft = self.directory / f"{node}.new"
+        draft.write_text(text)
         return draft.replace(self.directory / f"{node}.yaml")
 
     def add_keys(self, node: str) -> None:
