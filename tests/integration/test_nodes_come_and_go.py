@@ -1,7 +1,8 @@
 """Nodes of a Kubernetes cluster join, leave and change at random, beside the real API server.
 
 A client asks all nodes for the Service's address all the time: two of them never answer. After each step that leaves
-evidence, one of them does. The test is the kubelet and the controllers. For more:
+evidence, one of them does. Each schedule runs with raft and with a Lease, so raft stays down nowhere that a Lease
+serves, except in `lose_power`. The test is the kubelet and the controllers. For more:
 
     KUBEVIP_SEEDS=10 KUBEVIP_STEPS=20 make test ARGS=tests/integration/test_nodes_come_and_go.py
 """
@@ -44,14 +45,19 @@ pytestmark = [
 #: A holder that has lost its quorum keeps the address for at most this long.
 LEASE_SECONDS = 1.5
 
-ACTIONS = ("join", "cordon", "delete", "lose_power", "confine", "rename", "renumber", "cut_api", "restart_all")
+ACTIONS = (
+    *("join", "cordon", "delete", "lose_power", "confine", "rename", "renumber", "cut_api", "restart_all"),
+    *("cut_holder_from_api", "lose_one_of_two", "shut_down"),
+)
+ELECTIONS = ("raft", "k8s")
 
 
 class Nodes:
     """The machines of a lab, of which `running` have a Node and a Pod. `names` has the name of each one's Node."""
 
-    def __init__(self, directory, lab, subject, kubectl, pinger, seed):
+    def __init__(self, directory, lab, subject, kubectl, pinger, seed, election):
         self.directory = directory
+        self.is_raft = election == "raft"
         self.lab = lab
         self.subject = subject
         self.kubectl = kubectl
@@ -74,7 +80,8 @@ class Nodes:
 
     def settle(self):
         self.wait_for(lambda: all(map(self.is_ready, self.running)) and len(self.holders()) == 1, "ready Pods")
-        self.wait_for(self.have_chosen_voters, "the voters")
+        if self.is_raft:
+            self.wait_for(self.have_chosen_voters, "the voters")
 
     def wait_for(self, see, what):
         def look():
@@ -210,12 +217,12 @@ class Nodes:
         self.pinger.pump(2)
 
     def cut_api(self):
-        """An outage of the API server moves nothing, and a failover does not need it."""
+        """With raft, an outage of the API server moves nothing, and a failover does not need it."""
         (holder,) = self.holders()
         self.lab.network.cut("api")
         self.pinger.pump(3)
-        assert self.holders() == [holder]
-        if len(self.running) == len(self.lab.nodes):
+        assert self.holders() == [holder] or not self.is_raft
+        if len(self.running) == len(self.lab.nodes) and self.is_raft:
             self.power_off(holder)
             self.wait_for(self.holders, "a failover without the API server")
             self.start(holder)
@@ -226,11 +233,51 @@ class Nodes:
         self.stop(*machines)
         self.start(*machines)
 
+    def cut_holder_from_api(self):
+        """The address moves to a node that can follow the Service, although the holder still reaches the others."""
+        self.gather(2)
+        for machine in self.running:
+            self.kubectl.change(NODES, "", self.names[machine], {"spec": {"unschedulable": False}})
+        self.pinger.pump(1)
+        self.settle()
+        (holder,) = self.holders()
+        route = ("blackhole", f"{self.own_addresses[holder]}/32")
+        looking.output(self.lab.network.hosts["api"], "ip", "route", "add", *route)
+        self.wait_for(lambda: self.holders() not in ([], [holder]), "a holder that reaches the API server")
+        looking.output(self.lab.network.hosts["api"], "ip", "route", "del", *route)
+
+    def lose_one_of_two(self):
+        """Either node of a pair loses power, and nobody confirms that."""
+        self.gather(2)
+        pair = self.rng.sample(sorted(self.running), 2)
+        self.stop(*self.running - set(pair))
+        for machine in self.names.keys() - set(pair):
+            self.unregister(machine)
+        self.settle()
+        if self.is_raft:
+            names = {self.names[machine] for machine in pair}
+            self.wait_for(lambda: (it := self.read_record()).voters == names and it.leased, "the record of a pair")
+        self.power_off(pair[0])
+
+    def shut_down(self):
+        """All nodes stop one after the other, and any majority starts again."""
+        machines = self.rng.sample(sorted(self.running), len(self.running))
+        for machine in machines:
+            self.stop(machine)
+            self.pinger.pump(6)
+        self.start(*self.rng.sample(machines, len(machines) // 2 + 1))
+
+    def gather(self, count):
+        if len(self.running) < count:
+            self.join()
+            self.settle()
+
 
 @contextmanager
-def open_nodes(directory, seed, *, is_fake=False):
+def open_nodes(directory, seed, *, is_fake=False, election="raft"):
     """Run a cluster that has chosen its voters, and in which one node has the address of a Service."""
-    printed = manifests("daemonset", "--services", "--timing", "relaxed")
+    options = ("--timing", "relaxed") if election == "raft" else ("--election", election)
+    printed = manifests("daemonset", "--services", *options)
 
     def prepare(network, plan, kubectl):
         return run_daemonset(network, plan, directory, kubectl, printed)
@@ -239,16 +286,16 @@ def open_nodes(directory, seed, *, is_fake=False):
         cluster_of(3 + seed % 3, directory, prepare, is_fake=is_fake) as parts,
         open_pinger(parts[0].client, [ip_address(VIP)]) as pinger,
     ):
-        nodes = Nodes(directory, *parts, pinger, seed)
+        nodes = Nodes(directory, *parts, pinger, seed, election)
         web = service("web", ("http", 80), type="LoadBalancer", loadBalancerIP=VIP)
         nodes.kubectl.create(SERVICES, "shop", web)
         nodes.settle()
         yield nodes
 
 
-def play(directory, seed, actions):
+def play(directory, seed, actions, election="raft"):
     def body():
-        with open_nodes(directory, seed) as nodes:
+        with open_nodes(directory, seed, election=election) as nodes:
             return [[action, nodes.play(action)] for action in actions]
 
     print("seconds until one node had the address:", sandbox.call(body))
@@ -285,8 +332,15 @@ def test_address_outlives_the_loss_of_max_voters(tmp_path):
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("election", ELECTIONS)
+def test_no_ordinary_failure_needs_an_operator(tmp_path, election):
+    play(tmp_path, 0, ["cut_holder_from_api", "shut_down", "lose_one_of_two", "lose_one_of_two"], election)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("election", ELECTIONS)
 @pytest.mark.parametrize("seed", range(1, SEEDS + 2))
-def test_address_outlives_random_changes_of_the_nodes(tmp_path, seed):
+def test_address_outlives_random_changes_of_the_nodes(tmp_path, seed, election):
     rng = Random(seed)
     count = STEPS if SEEDS else 3
-    play(tmp_path, seed, [rng.choice(("join", *ACTIONS)) for _ in range(count)])
+    play(tmp_path, seed, [rng.choice(("join", *ACTIONS)) for _ in range(count)], election)
