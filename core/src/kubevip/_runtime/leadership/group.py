@@ -303,10 +303,15 @@ class GroupTask:
                 candidacy.cancel()
                 return
 
+    @property
+    def _own_fault(self) -> str:
+        """Why this node is less fit. Without the group's own name, groups with the same fault share one record."""
+        return self._state.fitness.reason.removeprefix(f"vip {self._group.name}: ")
+
     def _report_fitness(self, fitness: int) -> None:
         if self.is_stopping:
             return
-        reason = self._state.fitness.reason
+        reason = self._own_fault
         is_drained = self._state.fitness.is_drained.value
         self._observers.notify(
             "fitness",
@@ -378,7 +383,7 @@ class GroupTask:
     def _report_end(self, *, is_planned: bool) -> None:
         """Report why this node has stopped leading, because most elections tell the cause only to the next holder."""
         fitness = self._state.fitness
-        own_fault = "" if fitness.is_drained.value else fitness.reason
+        own_fault = "" if fitness.is_drained.value else self._own_fault
         cause = None
         if is_planned and fitness.is_drained.value:
             cause = Cause(why=f"{self._store.node} was drained", kind="drained")
