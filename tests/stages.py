@@ -141,7 +141,7 @@ def _add_implied_markers(item):
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_runtest_protocol(item):
     """Let a long test wait for room, before its time limit begins."""
-    is_long = _markers(item) & {"slow", "long"} or item.path.parent.name in ("integration", "lab", "judges")
+    is_long = "slow" in _markers(item) or item.path.parent.name in ("integration", "lab", "judges")
     if is_long and item.config.getoption("stage") == "realtime" and hasattr(item.config, "workerinput"):
         wait_for_idle_cpu(CPUS)
     return (yield)
