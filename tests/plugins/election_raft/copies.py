@@ -64,7 +64,7 @@ class WithCopies(World):
         self._liveness.power_off_a_holder()
 
     def _wait_until_whole(self):
-        self.play(self.now + RUNNING_SECONDS + 2 * PING_SECONDS)  # until the peers have judged the new process
+        self.play(self.now + 2 * RUNNING_SECONDS + 2 * PING_SECONDS)  # until the peers have judged the new process
         self._liveness.try_each_member()
 
     # Episodes

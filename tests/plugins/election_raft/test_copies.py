@@ -113,7 +113,8 @@ def test_refused_copy_stays_away_from_a_member_that_knows_nothing():
     assert copy.runs.find_refusal(group["n3"].process, group.now) == "another process of n2 still answers"
     later = group.now + RUNNING_SECONDS + 0.1
     copy.meet(group["n1"].process, group["n1"].runs.introduce_to("n2", later), later)
-    assert copy.runs.find_refusal(group["n3"].process, later) == ""
+    assert copy.runs.find_refusal(group["n3"].process, later)  # a lease may still rest on the other's promises
+    assert copy.runs.find_refusal(group["n3"].process, later + RUNNING_SECONDS) == ""
 
 
 def test_next_process_waits_only_while_the_last_one_answers():

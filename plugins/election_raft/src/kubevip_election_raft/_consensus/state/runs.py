@@ -52,8 +52,12 @@ class Runs:
         if seen is None or seen.process.member != own.member:
             return
         takes_part = any(peer.newest.heard_at > -math.inf for peer in self._roster.peers.values())
-        is_second = seen.is_running and seen.process != own and not takes_part
-        self._stays_out_until = now + COPY_SECONDS if is_second else -math.inf
+        if seen.is_running and seen.process != own and not takes_part:
+            self._stays_out_until = now + COPY_SECONDS
+        else:
+            # The other process is gone, or the only member that heard it. A lease may still rest on its promises, which
+            # this process does not know.
+            self._stays_out_until = min(self._stays_out_until, now + RUNNING_SECONDS)
 
     def record_message(self, sender: Process, message: wire.Message, now: float) -> None:
         """Record an accepted message, and the state that it proves to be on the sender's disk."""
