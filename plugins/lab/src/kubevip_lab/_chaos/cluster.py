@@ -53,6 +53,7 @@ class Cluster:
     timeout: float
     report_line: Callable[[str], None]  # prints a line of progress
     upgraded: set[str] = field(factory=set[str])
+    audited_since: float = 0.0  # earlier records of the histories are not compared with the client's observations
     _promised_until: float = 0.0
 
     @property
@@ -118,7 +119,7 @@ class Cluster:
         """Fail if a node's history differs from what the client has seen since that time."""
         if self.list_audited():
             self.monitor.watch_holders(_HISTORY_SECONDS)
-            if untruth := self._make_auditor().find_untrue_history(since):
+            if untruth := self._make_auditor().find_untrue_history(max(since, self.audited_since)):
                 raise KubevipError(untruth)
 
     def _make_auditor(self) -> Auditor:

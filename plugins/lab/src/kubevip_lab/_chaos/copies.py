@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 from contextlib import contextmanager, suppress
+from time import monotonic
 from typing import TYPE_CHECKING
 
 from attrs import evolve
@@ -75,6 +76,9 @@ def run_clone(cluster: Cluster, planned: Round) -> None:
             cluster.stop([other])
             cluster.start([other])
     _replace_if_insecure(cluster, node)
+    cluster.wait_until_ready()
+    cluster.watch(_CLONE_SECONDS)  # until the members have recorded the last failover
+    cluster.audited_since = monotonic()  # the histories call the clone by the name of the original
 
 
 def _notices_copies(cluster: Cluster) -> bool:
