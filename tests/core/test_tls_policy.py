@@ -19,7 +19,6 @@ ROOT = Path(__file__).parents[2]
 EXCEPTIONS = {
     "core/src/kubevip_keeper/tls.py",
     "libs/dataplane/src/kubevip_dataplane/description.py",  # tests a list of ciphers
-    "libs/dataplane/src/kubevip_dataplane/pem.py",  # tests files
     "plugins/election_raft/src/kubevip_election_raft/_tls/keys.py",  # members accept only TLS 1.3, and their own CA
     "plugins/import/src/kubevip_import/_haproxy/binds.py",  # tests a list of ciphers
 }
@@ -82,11 +81,26 @@ def test_any_ca_of_the_chain_is_trusted_and_no_other(pki, ca, judge):
         assert shake_hands(client, server)
 
 
+def check_defaults():
+    for context in (make_tls_context(), make_tls_context(verify=False), make_tls_context(is_server=True)):
+        ciphers = context.get_ciphers()
+        assert {it["kea"] for it in ciphers} == {"kx-any", "kx-ecdhe", "kx-dhe"}  # the first is that of TLS 1.3
+        assert not {"sha1", "md5"} & {it["digest"] for it in ciphers}
+        assert (context.security_level, context.minimum_version) == (2, ssl.TLSVersion.TLSv1_2)
+        assert context.options & ssl.OP_NO_COMPRESSION
+
+
+def test_defaults_have_forward_secrecy():
+    check_defaults()
+
+
 @pytest.mark.process
-def test_policy_is_the_same_on_the_python_of_the_image(pki):
+@pytest.mark.parametrize("delivery", ["image", "packages"])
+def test_policy_is_the_same_on_each_delivered_python(pki, delivery):
+    """The packages bundle Debian's Python, which takes its defaults from OpenSSL."""
     (version,) = set(re.findall(r"python:?(3\.\d+)", (ROOT / "Containerfile").read_text()))
-    python = shutil.which(f"python{version}")
-    environment = {**os.environ, "PYENV_VERSION": version}
+    python = shutil.which(f"python{version}" if delivery == "image" else "/usr/bin/python3")
+    environment = {**os.environ, "PYENV_VERSION": version, "OPENSSL_CONF": os.devnull}
     if python is None or subprocess.run([python, "-V"], env=environment, capture_output=True, check=False).returncode:
         pytest.skip(f"Python {version} cannot be had")
     script = f"""
@@ -95,6 +109,8 @@ from contextlib import suppress
 sys.path.insert(0, {str(ROOT / "core/src")!r})
 from kubevip_keeper.tls import make_tls_context
 {inspect.getsource(shake_hands)}
+{inspect.getsource(check_defaults)}
+check_defaults()
 for ca in ("root.crt", "intermediate.crt"):
     contexts = make_tls_context(ca_file=ca), make_tls_context(ca_file=ca, is_server=True)
     for context in contexts:
