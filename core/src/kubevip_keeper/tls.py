@@ -3,7 +3,7 @@
 `ssl.create_default_context` changes its rules between Python versions. The policy here is that of curl and of Go's
 clients, with which operators test their certificates:
 
-- TLS 1.2 or later.
+- TLS 1.2 or later, only ciphers with forward secrecy, and RSA keys of at least 2048 bits.
 - Every certificate among the given CAs is trusted, also that of an intermediate CA.
 - A CA needs no keyUsage and no key identifiers. `openssl req -x509` writes none, and many clusters have such CAs.
 
@@ -18,6 +18,9 @@ import os
 TYPE_CHECKING = False  # the module typing is not worth its memory here
 if TYPE_CHECKING:
     import ssl
+
+#: The ciphers of TLS 1.2, and OpenSSL's security level. Debian builds Python with OpenSSL's much longer list.
+_CIPHERS = "@SECLEVEL=2:ECDH+AESGCM:ECDH+CHACHA20:ECDH+AES:DHE+AES:!aNULL:!eNULL:!aDSS:!SHA1:!AESCCM"
 
 _BUNDLES = (
     "/etc/ssl/certs/ca-certificates.crt",  # Debian, Ubuntu, Alpine, Arch, Gentoo
@@ -50,6 +53,8 @@ def make_tls_context(
 
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = max(context.minimum_version, ssl.TLSVersion.TLSv1_2)
+    context.set_ciphers(_CIPHERS)
+    context.options |= ssl.OP_NO_COMPRESSION | ssl.OP_CIPHER_SERVER_PREFERENCE
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     if not verify:
         context.check_hostname = False

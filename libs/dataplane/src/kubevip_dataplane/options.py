@@ -250,8 +250,8 @@ class WorkerTls(FrontTls):
     in `shop.key`.
     """
     ciphers: str | None = None
-    """The ciphers that clients may use with TLS 1.2, as an OpenSSL cipher list. The default is the list of Python's
-    `ssl` module, in which all ciphers have forward secrecy.
+    """The ciphers that clients may use with TLS 1.2, as an OpenSSL cipher list. By default kubevip accepts only
+    ciphers with forward secrecy (ECDHE), with AES or ChaCha20, and without SHA-1.
     """
 
     def __attrs_post_init__(self) -> None:

@@ -13,6 +13,7 @@ from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING
 
 from kubevip_keeper.memory import open_memory
+from kubevip_keeper.tls import make_tls_context
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Mapping, Sequence
@@ -84,7 +85,7 @@ def read_pem(files: Sequence[str]) -> list[str]:
     if len(files) > 1 and "PRIVATE KEY-----" not in texts[1]:
         raise PemError("it has no private key in PEM", files[1])
 
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context = make_tls_context(is_server=True)  # its security level decides which keys are too short
     try:
         with opened(files, {key_of(files): texts}) as copies:
             if len(copies) == 1:

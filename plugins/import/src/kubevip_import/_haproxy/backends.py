@@ -148,7 +148,7 @@ def _read_tls_defaults(settings: Statement, draft: Draft) -> None:
     An example is `ssl-default-server-options no-sslv3`.
     """
     for line in settings.take("ssl-default-server-ciphers", "ssl-default-server-ciphersuites"):
-        draft.remark(RemarkKind.CHANGED, line, "servers are offered Python's ciphers, which all have forward secrecy")
+        draft.remark(RemarkKind.CHANGED, line, "servers are offered kubevip's ciphers, which all have forward secrecy")
     for line in settings.take("ssl-default-server-options"):
         if not _USUAL_TLS.issuperset(line.words[1:]):
             draft.remark_lost(line, "kubevip speaks TLS 1.2 and 1.3 with servers, and has no options for that")
