@@ -16,6 +16,8 @@ from kubevip import Place, Problem
 from kubevip.errors import ConfigError
 
 MAX_FILE_BYTES = 4 << 20
+_UTF_16_MARKS = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
+_LINE_END = re.compile(r"\r+\n?")
 _ASCII_REPLACEMENTS = {
     0x201C: '"',
     0x201D: '"',
@@ -35,6 +37,8 @@ class File:
     name: str
     text: str
     machine: str = ""
+    verbatim: str = ""
+    """The text before characters were repaired, with the same lines; "" if the file's own program could not read it."""
 
 
 def read_file(path: Path, machine: str = "") -> File:
@@ -49,9 +53,9 @@ def read_file(path: Path, machine: str = "") -> File:
         raise file_error(str(path), f"cannot be read: {error.strerror}") from None
     if len(data) > MAX_FILE_BYTES:
         raise file_error(str(path), f"is larger than {MAX_FILE_BYTES >> 20} MiB")
-    return File(
-        name=str(path), text=re.sub(r"\r+\n?", "\n", _decode(data)).translate(_ASCII_REPLACEMENTS), machine=machine
-    )
+    text = _LINE_END.sub("\n", _decode(data)).translate(_ASCII_REPLACEMENTS)
+    verbatim = "" if data.startswith(_UTF_16_MARKS) else _LINE_END.sub("\n", data.decode(errors="replace"))
+    return File(name=str(path), text=text, machine=machine, verbatim=verbatim)
 
 
 def file_error(name: str, message: str) -> ConfigError:
@@ -60,7 +64,7 @@ def file_error(name: str, message: str) -> ConfigError:
 
 
 def _decode(data: bytes) -> str:
-    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+    if data.startswith(_UTF_16_MARKS):
         return data.decode("utf-16", errors="replace")
     try:
         return data.decode()

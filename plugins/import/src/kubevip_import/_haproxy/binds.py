@@ -37,6 +37,9 @@ BIND_OPTIONS = {
 _WILDCARD_IPV4 = "0.0.0.0"
 _WILDCARD_IPV6 = "::"
 _MAX_PORTS = 1000  # of a range
+#: The endings of the files that kubevip loads from a directory, and of those that HAProxy skips.
+_CERTIFICATES = (".pem", ".crt")
+_NO_CERTIFICATES = (".key", ".issuer", ".ocsp", ".sctl")
 
 
 @frozen
@@ -125,13 +128,34 @@ def _read_tls(bind: Statement, settings: Statement, draft: Draft, *, is_http: bo
             line, "this port is left out: kubevip takes certificate files and then one directory, by full paths"
         )
         return None
-    tls: Section = {"certificates": [_read_certificate(it) for it in paths if it not in directories]}
-    tls["certificateDirectory"] = directories and directories[0]
+    files = [path for path in paths if path not in directories]
+    tls = _read_directory(directories[0], line, draft) if directories else {}
+    listed = tls.pop("certificates", [])
+    tls = {"certificates": [*map(_read_certificate, files), *listed], **tls}
     verify = bind.value("verify")
     if verify in ("optional", "required"):
         ca_file = posixpath.join(settings.value("ca-base"), bind.value("ca-file"))
         tls |= {"clientCaFile": ca_file, "clientCertificate": verify}
     return without_empty(tls | _read_protocol(bind, line, settings, draft, is_http=is_http))
+
+
+def _read_directory(directory: str, line: Statement, draft: Draft) -> Section:
+    """Return the keys for `crt DIRECTORY`. HAProxy loads files of any name, so those of other names are listed."""
+    try:
+        names = sorted(entry.name for entry in os.scandir(directory) if entry.is_file())
+    except OSError:
+        reason = "this directory cannot be read here; kubevip loads only its files *.pem and *.crt, so rename others"
+        draft.remark(RemarkKind.CHANGED, line, reason)
+        return {"certificateDirectory": directory}
+    loaded = [name for name in names if not name.startswith(".") and not name.endswith(_NO_CERTIFICATES)]
+    unusual = [name for name in loaded if not name.endswith(_CERTIFICATES)]
+    if not unusual:
+        return {"certificateDirectory": directory}
+    reason = "kubevip finds only new files *.pem and *.crt in this directory; add others to `certificates`"
+    draft.remark(RemarkKind.CHANGED, line, reason)
+    # Listed certificates come first, and the order decides between two for one name. So earlier files are listed too.
+    listed = [_read_certificate(posixpath.join(directory, name)) for name in loaded if name <= unusual[-1]]
+    return {"certificates": listed, "certificateDirectory": directory if loaded != unusual else None}
 
 
 def _may_be_file(path: str) -> bool:

@@ -243,8 +243,11 @@ def _read_password(block: Statement, draft: Draft, *, is_used: bool) -> str:
             RemarkKind.LEFT_OUT, authentication, "keepalived uses a password only with `auth_type PASS` and version 2"
         )
     else:
-        used = password.word(1).encode()[:8].decode(errors="ignore")
-        if used != password.word(1):
+        sent = password.word(1).encode()[:8]
+        used = sent.decode(errors="ignore")
+        if used.encode() != sent:
+            draft.remark_lost(password, "keepalived cuts a character of this password in two; use ASCII in both")
+        elif used != password.word(1):
             draft.remark(RemarkKind.CHANGED, password, "cut to the 8 bytes that keepalived uses")
         return used
     return ""

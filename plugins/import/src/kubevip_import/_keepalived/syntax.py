@@ -17,7 +17,7 @@ from kubevip_import._files import MAX_FILE_BYTES, read_file
 from kubevip_import._statement import Statement
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
     from kubevip_import._draft import Draft
     from kubevip_import._files import File
@@ -25,7 +25,14 @@ if TYPE_CHECKING:
 TOP_LEVEL = ("global_defs", "vrrp_instance", "vrrp_script", "vrrp_sync_group", "vrrp_track_process", "virtual_server")
 
 _BEFORE_COMMENT = re.compile(r'(?:"(?:\\.|[^"\\])*"?|\\.?|[^"\\#!])*')
-_WORD = re.compile(r"""[{}]|(?:"(?:\\.|[^"\\])*"?|'[^']*'?|\\.?|\$\{\w*\}|[^\s"'\\{}])+""")
+# keepalived splits a line in two ways (lib/parser.c). Usually only double quotes are special, and they begin a new
+# word. In a line with a command, single quotes and backslashes are special too, as in a shell.
+_WORD = re.compile(r'[{}]|"[^"]*"?|(?:\$\{\w*\}|[^\s"{}])+')
+_PASSWORD_WORD = re.compile(r'"[^"]*"?|[^\s"]+')  # a brace may be part of a password
+_COMMAND_WORD = re.compile(r"""[{}]|(?:"(?:\\.|[^"\\])*"?|'[^']*'?|\\.?|\$\{\w*\}|[^\s"'\\{}])+""")
+_HAS_COMMAND = re.compile(r"(?:^|\{)\s*(?:script|notify\w*|misc_path)\s")
+_HAS_PASSWORD = re.compile(r"\bauth_pass\s")
+_ESCAPED_COMMENT = re.compile(r"\\([#!])")
 _PIECE = re.compile(r""""((?:\\.|[^"\\])*)"?|'([^']*)'?|\\(.?)""")
 _CONDITION = re.compile(r"@(\^?)(\S+)\s*(.*)")
 _DEFINITION = re.compile(r"\$([A-Za-z_]\w*)=(.*)", re.DOTALL)
@@ -51,8 +58,13 @@ class Reader:
     def read(self, file: File, depth: int = 0) -> None:
         """Add the statements of a file, and of the files that it includes."""
         self._reading.append(Path(file.name).resolve())
+        verbatim = dict(_join_lines(file.verbatim))
         for number, line in _join_lines(file.text):
-            self._read_line(line, Statement(tuple(line.split()), file.name, number), depth)
+            place = Statement(tuple(line.split()), file.name, number)
+            if _HAS_PASSWORD.search(line) and verbatim.get(number, line).strip() != line:
+                reason = "this line has a typographic quote, an unusual space, or bytes that are not UTF-8, which "
+                self._draft.remark(RemarkKind.LOST, place, reason + "keepalived sends; use an ASCII password in both")
+            self._read_line(line, place, depth)
         self._reading.pop()
 
     def _read_line(self, line: str, place: Statement, depth: int) -> None:
@@ -71,8 +83,11 @@ class Reader:
                     self._read_line(part.strip(), place, depth + 1)
         elif re.match(r"include[rmwba]?\s", line):
             self._include(_unquote(line.split(None, 1)[1]), place, depth)
+        elif _HAS_COMMAND.search(line):
+            self._add_words(_COMMAND_WORD.findall(line), _unquote, place)
         else:
-            self._add_words(_WORD.findall(line), place)
+            pattern = _PASSWORD_WORD if _HAS_PASSWORD.match(line) else _WORD
+            self._add_words(pattern.findall(line), _read_word, place)
 
     def _include(self, pattern: str, place: Statement, depth: int) -> None:
         patterns = [pattern.replace("\0", "")]
@@ -95,11 +110,11 @@ class Reader:
             except ConfigError as error:
                 self._draft.remark_lost(place, str(error))
 
-    def _add_words(self, tokens: list[str], place: Statement) -> None:
+    def _add_words(self, tokens: list[str], read_word: Callable[[str], str], place: Statement) -> None:
         words: list[str] = []
         for token in (*tokens, "\n"):
             if token not in ("{", "}", "\n"):
-                words.append(_unquote(token))
+                words.append(read_word(token))
                 continue
             if words:
                 self._add_statement(words, place)
@@ -136,6 +151,10 @@ def _join_lines(text: str) -> Iterator[tuple[int, str]]:
                 separator = "\n" if is_definition else " "
                 yield number - len(parts) + 1, separator.join(parts).strip()
             parts = []
+
+
+def _read_word(token: str) -> str:
+    return token.strip('"') if token.startswith('"') else _ESCAPED_COMMENT.sub(r"\1", token)
 
 
 def _unquote(token: str) -> str:

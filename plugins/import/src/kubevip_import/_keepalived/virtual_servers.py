@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 
 _CHECKS = {"TCP_CHECK": "tcp", "SMTP_CHECK": "tcp", "HTTP_GET": "http", "SSL_GET": "https"}
 _MAX_WEIGHT = 256
+_MAX_PERSISTENCE_SECONDS = 31 * 86400
 _HASHED = "a client's address is hashed: it keeps its backend while that is up"
 
 
@@ -105,6 +106,9 @@ def _read_backends(block: Statement, servers: list[Statement], algorithm: str, d
     A server is a block such as `real_server 10.0.0.5 80 { weight 2 }`. A `sorry_server` becomes a backup.
     """
     default = block.last("weight")
+    if default and default.word(1) == "0":
+        draft.remark(RemarkKind.LEFT_OUT, default, "keepalived accepts the weight 0 only in a real_server")
+        default = None
     found = [draft.read_integer(it.last("weight") or default, 0, 65535) for it in servers]
     weights = [1 if it is None else it for it in found]
     if algorithm in ("rr", "lc"):  # these algorithms only distinguish weight 0 from other weights
@@ -121,7 +125,14 @@ def _read_backends(block: Statement, servers: list[Statement], algorithm: str, d
 
 def _read_affinity(block: Statement, algorithm: str, draft: Draft) -> bool:
     """Return whether the virtual server uses sticky sessions, as with `persistence_timeout 50` or `lb_algo sh`."""
-    persistence = block.last("persistence_timeout")
+    persistence = None
+    for line in block.take("persistence_timeout"):
+        seconds = line.word(1)
+        if not seconds or (re.fullmatch(r"\+?[0-9]{1,9}", seconds) and 1 <= int(seconds) <= _MAX_PERSISTENCE_SECONDS):
+            persistence = line
+        else:
+            reason = f"keepalived ignores a time that is not from 1 to {_MAX_PERSISTENCE_SECONDS} seconds"
+            draft.remark(RemarkKind.LEFT_OUT, line, reason)
     if persistence:
         draft.remark(RemarkKind.CHANGED, persistence, _HASHED)
     return bool(persistence) or algorithm in ("sh", "mh")
