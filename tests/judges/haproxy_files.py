@@ -153,7 +153,7 @@ _HARMLESS = {
     ),
     "backend": (
         "option log-health-checks|no option log-health-checks|option redispatch|option srvtcpka|option abortonclose"
-        "|option tcp-smart-connect|hash-type consistent|fullconn 100|timeout server-fin 5s|retries 2"
+        "|no option abortonclose|option tcp-smart-connect|hash-type consistent|fullconn 100|timeout server-fin 5s|retries 2"
         "|timeout queue 20s|timeout check 5s|contimeout 6000"
     ),
     "http frontend": (

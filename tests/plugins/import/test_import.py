@@ -626,3 +626,17 @@ def test_spoilt_files_crash_nothing(name) -> None:
         except ConfigError:
             continue
         assert read_yaml(write_draft(draft).encode(), "out").value["apiVersion"] == "kubevip/v1"
+
+
+@pytest.mark.parametrize(
+    ("lines", "timeout"),
+    [("", "30s"), ("option abortonclose", "1s"), ("option abortonclose\nno option abortonclose", "30s")],
+)
+def test_abandoned_request_lasts_as_long_as_with_haproxy(lines, timeout) -> None:
+    config, lost = run(LISTEN % (f"mode http\ntimeout server 30s\n{lines}", ""))
+    options = config["loadBalancers"][0]["http"]
+    assert (options["halfClosedTimeout"], options["keepAbsoluteUrls"], lost) == (timeout, True, [])
+
+
+def test_port_of_forward_proxies_is_lost_for_connect() -> None:
+    assert run((LISTEN % ("mode http", "")).replace(":80\n", ":3128\n"))[1] == ["bind :3128"]
