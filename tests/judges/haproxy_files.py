@@ -153,8 +153,8 @@ _HARMLESS = {
     ),
     "backend": (
         "option log-health-checks|no option log-health-checks|option redispatch|option srvtcpka|option abortonclose"
-        "|no option abortonclose|option tcp-smart-connect|hash-type consistent|fullconn 100|timeout server-fin 5s|retries 2"
-        "|timeout queue 20s|timeout check 5s|contimeout 6000"
+        "|no option abortonclose|option tcp-smart-connect|hash-type consistent|fullconn 100|timeout server-fin 5s"
+        "|retries 2|timeout queue 20s|timeout check 5s|contimeout 6000"
     ),
     "http frontend": (
         "capture request header Host len 32|http-request capture req.hdr(Host) len 32|option httplog|option httpslog"

@@ -124,6 +124,14 @@ class HttpOptions(RelayOptions):
     """How long a response may carry no data before the proxy resets the connection. The same limit applies to a
     connection that has switched to another protocol, such as a WebSocket or `kubectl exec`.
     """
+    half_closed_timeout: Duration = field(default=Duration(5.0))
+    """How long a request may carry no data after its client has closed the connection. The proxy then ends the request
+    at the backend. It waits at all because some scripts close only their sending side, and still read the response.
+    """
+    keep_absolute_urls: bool = False
+    """If true, a request such as `GET http://example.org/a` reaches the backend with its whole URL, which a backend
+    that is a forward proxy needs. By default the backend gets `GET /a`, with the host in the header `Host`.
+    """
     max_header_bytes: int = 32_768
     """The maximum size of the URL and the headers of a request together, from 1024 to 1048576 bytes. A larger request
     gets the status 414 or 431. A request may also have at most 128 headers. The same limit applies to the headers of a
@@ -205,6 +213,7 @@ class HttpOptions(RelayOptions):
             headerTimeout=self.header_timeout,
             requestTimeout=self.request_timeout,
             responseTimeout=self.response_timeout,
+            halfClosedTimeout=self.half_closed_timeout,
         )
         problems += super().find_problems()
         problems += find_bad_numbers(
@@ -243,6 +252,8 @@ def wire_options(options: HttpOptions, workers: int) -> Message:
         "headerSeconds": options.header_timeout,
         "requestSeconds": options.request_timeout,
         "responseSeconds": options.response_timeout,
+        "halfClosedSeconds": options.half_closed_timeout,
+        "keepAbsoluteUrls": options.keep_absolute_urls,
         "keepAliveSeconds": options.keep_alive_timeout,
         "reuseConnections": options.reuse_connections,
         "mostHeaderBytes": options.max_header_bytes,

@@ -37,6 +37,9 @@ _ROUTE_KEYS = {
     },
     "tcp": {"healthCheck"},
 }
+_FORWARD_PROXY_PORTS = (3128, 8118)  # of Squid and Privoxy
+#: For `option abortonclose`. HAProxy passes the client's FIN on, and a quick response still reaches the client.
+_ABORT_SECONDS = 1
 _SERVER_NAME = re.compile(r"(\*\.?)?[a-z0-9_-]+(\.[a-z0-9_-]+)*")
 
 
@@ -201,17 +204,33 @@ class Balancer:
             written.pop()  # requests that take no route go to the backends that no route names
         uses_client_address |= any(it.keys.get("clientAffinity") for it in pools.values())
         uses_client_address |= any(it.of == "source" for route in routes for it in route.tests)
+        if self._bind.port in _FORWARD_PROXY_PORTS:
+            reason = "forward proxies use this port, and kubevip lacks their method CONNECT; use `mode tcp` for them"
+            draft.remark(RemarkKind.LOST, self._bind.line, reason)
         buffer_bytes = draft.read_integer(self._settings.last("tune.bufsize"), 0, 10**9) or 0
         return {
             "headerTimeout": write_duration(read_timeout(frontend.settings, ("http-request", "client"), draft)),
             "requestTimeout": write_duration(read_timeout(frontend.settings, ("client",), draft)),
             "keepAliveTimeout": self._read_keep_alive(),
+            "halfClosedTimeout": self._read_half_closed([*pools]),
+            "keepAbsoluteUrls": bool(pools),
             "maxHeaderBytes": min(buffer_bytes, 1 << 20) if buffer_bytes > 32768 else None,
             "trustedProxies": self._read_trusted([frontend, *pools], uses_client_address=uses_client_address),
             "errorPages": answers.read_pages(),
             "routeOrder": written and "written",
             "routes": [_write_keys(it) for it in written],
         }
+
+    def _read_half_closed(self, backends: list[Proxy]) -> str | None:
+        """Return `halfClosedTimeout`. Without `option abortonclose`, HAProxy waits for the server as usual."""
+        switches = [it.settings.last("option abortonclose", "no option abortonclose") for it in backends]
+        aborting = [line for line in switches if line and line.begins("option")]
+        if aborting and len(aborting) < len(backends):
+            self._draft.remark(RemarkKind.CHANGED, aborting[0], "it applies to all backends of this port")
+        if aborting:
+            return write_duration(_ABORT_SECONDS)
+        timeouts = [read_timeout(it.settings, ("server",), self._draft) for it in backends]
+        return write_duration(max(timeouts)) if timeouts else None
 
     def _read_keep_alive(self) -> str | None:
         """Return `keepAliveTimeout`, from `timeout http-keep-alive 10s` or `option httpclose`."""

@@ -26,7 +26,8 @@ KEPT = _split(
     "http-check expect, tcp-check connect, tcp-check send, tcp-check send-binary, tcp-check expect, tcp-check comment, "
     "http-check comment, http-request set-path, http-request replace-path, http-request replace-uri, "
     "option http-keep-alive, option http-server-close, option httpclose, no option http-server-close, "
-    "no option httpclose, http-reuse, timeout http-keep-alive, stats enable, stats auth"
+    "no option httpclose, http-reuse, timeout http-keep-alive, stats enable, stats auth, option abortonclose, "
+    "no option abortonclose"
 )
 
 #: The directives of proxies that change nothing for clients and backends, by the reason for leaving them out.
@@ -47,7 +48,7 @@ HARMLESS = {
         "option tcp-smart-connect, backlog"
     ),
     "it frees the resources of a peer that has left; kubevip finds that out by TCP keepalive": _split(
-        "option abortonclose, timeout client-fin, timeout server-fin"
+        "timeout client-fin, timeout server-fin"
     ),
     "it has an effect only through other lines, which have their own comments": _split(
         "hash-type, description, id, fullconn, stick-table, timeout tarpit"

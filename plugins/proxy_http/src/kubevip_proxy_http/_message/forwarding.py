@@ -20,6 +20,9 @@ if TYPE_CHECKING:
 
 _request_id = re.compile(rb"(?i)\r\nX-Request-Id:[ \t]*([!-~]{0,200})[^\r\n]*")
 _with_port = re.compile(rb"\[(.*)\](?::[0-9]+)?|([0-9.]+):[0-9]+").fullmatch
+_scheme_of_url = re.compile(rb"(?i)[^ ]+ (https?://)").match
+_host = re.compile(rb"(?i)\r\nHost:[ \t]*([^\r\n \t]*)").search
+_before_path = re.compile(rb"(?i)[^ ]+ (?:https?://[^/ ]*)?(?=/)").match
 _transfer_encoding = re.compile(rb"(?i)\r\nTransfer-Encoding:[^\r\n]*")
 
 #: The headers that describe the client to a backend.
@@ -148,6 +151,14 @@ class Forwarding:
         assert self.fields is not None
         self.request_id = self._id_of(self.fields) or new_id
 
+    def restore_url(self, head: bytes, target: bytes) -> bytes:
+        """Return the path `target` as a whole URL, if the client wrote one in the request `head`."""
+        scheme = _scheme_of_url(head)
+        if scheme is None:
+            return target
+        host = _host(self._forwarded)  # a backend prefers the URL to the header, so the URL follows an edit of it
+        return scheme[1] + (self.host if host is None else host[1]) + target
+
     def pass_on(self, method: bytes, target: bytes, body: bytes) -> bytes:
         """Return the request as a backend gets it, with the received part of its body."""
         if self._has_ids:
@@ -187,9 +198,9 @@ class Forwarding:
 
 
 def with_path(message: bytes, path: bytes) -> bytes:
-    """Return a request whose target has `path` before it; "*" stays as it is."""
-    method, _, rest = message.partition(b" ")
-    return b"".join((method, b" ", path, rest)) if rest.startswith(b"/") else message
+    """Return a request whose own path has `path` before it; "*" stays as it is."""
+    start = _before_path(message)
+    return message if start is None else b"".join((start[0], path, message[start.end() :]))
 
 
 def upgrade_of(fields: Fields) -> bytes:

@@ -42,8 +42,9 @@ ABORTED = 499
 #: bytes sends a RST, which could destroy the response (RFC 9112 9.6).
 LINGER_SECONDS = 2.0
 
-#: How long a response may stall after the client's half-close, because the client may be gone.
-HALF_CLOSED_SECONDS = 5.0
+
+#: A timer cannot be cancelled, so a long one would keep a closed connection in memory.
+_MAX_TIMER_SECONDS = 5.0
 
 _empty_lines = re.compile(rb"\A(?:\r\n)+").sub
 _NO_ROUTE = frozenset[str]()
@@ -165,6 +166,8 @@ class Client(Requester):
             if self.service.request_edits is not forwarding.edits:
                 forwarding.use_edits(self.service.request_edits)
 
+        if options.keeps_absolute_urls:
+            target = forwarding.restore_url(data, target)
         self._message = forwarding.pass_on(request.method, target, body)
         self._tried = ()
         self._last_error = ""
@@ -435,6 +438,20 @@ class Client(Requester):
         elif self.is_in_body:
             self.reset()
 
+    def on_hang_up(self) -> None:
+        """End the request once it has stalled, because a FIN usually means that the client has given up."""
+        if self.is_closed or self._tunnel is not None:
+            return
+        loop = self._resources.loop
+        seconds = self._listener.options.half_closed_seconds
+        active_at = self.active_at if self.server is None else max(self.active_at, self.server.active_at)
+        if self.request is None:  # the client is reading its response, and may have sent a further request
+            active_at = loop.now
+        if loop.now >= active_at + seconds:
+            self.reset()
+        else:
+            loop.call_at(min(active_at + seconds, loop.now + _MAX_TIMER_SECONDS), self.on_hang_up)
+
     def on_lost(self) -> None:
         """Give up the request of a client that is gone."""
         self.reset()
@@ -525,7 +542,7 @@ class Client(Requester):
             elif silent_for >= (options.keep_alive_seconds if self._is_between_requests else options.request_seconds):
                 self.close()
         elif server is None or server.response is not None:  # the request is queued, or its response has begun
-            if silent_for >= (HALF_CLOSED_SECONDS if self.has_hung_up else service.idle_seconds):
+            if silent_for >= service.idle_seconds:
                 self.reset()
         elif self.is_in_body and silent_for >= options.request_seconds:
             self.on_refused(Refused(408, "the rest of the request did not come"))

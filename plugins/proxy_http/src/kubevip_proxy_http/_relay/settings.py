@@ -111,9 +111,11 @@ class HttpSettings(Settings):
         "access_log",
         "backend_tls",
         "error_pages",
+        "half_closed_seconds",
         "has_ids",
         "header_seconds",
         "keep_alive_seconds",
+        "keeps_absolute_urls",
         "keeps_clients",
         "latency_bounds",
         "max_header_bytes",
@@ -132,6 +134,8 @@ class HttpSettings(Settings):
         super().__init__(wire)
         self.header_seconds = float(wire["headerSeconds"])
         self.request_seconds = float(wire["requestSeconds"])
+        self.half_closed_seconds = float(wire["halfClosedSeconds"])
+        self.keeps_absolute_urls = bool(wire["keepAbsoluteUrls"])
         self.keeps_clients = wire["keepAliveSeconds"] != 0
         """Whether a client may send more than one request on a connection."""
         self.keep_alive_seconds = float(wire["keepAliveSeconds"] or self.request_seconds)

@@ -137,6 +137,9 @@ class Wire:
     def on_lost(self) -> None:
         """Note that the connection is broken, while nothing is read from it."""
 
+    def on_hang_up(self) -> None:
+        """Note that the peer has sent its FIN, although the connection is still in use."""
+
     def on_failure(self) -> None:
         """Handle a socket that has failed."""
         raise NotImplementedError
@@ -189,12 +192,15 @@ class Wire:
                     return
         if events & _READABLE:
             self.has_more = True
-            if events & select.EPOLLRDHUP:
+            is_hanging_up = events & select.EPOLLRDHUP and not self.has_hung_up
+            if is_hanging_up:
                 self.has_hung_up = True
             if not self._in_pipe and self.may_read():
                 self.read()
             elif events & _LOST:
                 self.on_lost()
+            if is_hanging_up and not self.is_closed:
+                self.on_hang_up()
 
     def read(self) -> None:
         """Read until the socket is empty, the other side is full, or the read budget is used up."""
