@@ -640,3 +640,23 @@ def test_abandoned_request_lasts_as_long_as_with_haproxy(lines, timeout) -> None
 
 def test_port_of_forward_proxies_is_lost_for_connect() -> None:
     assert run((LISTEN % ("mode http", "")).replace(":80\n", ":3128\n"))[1] == ["bind :3128"]
+
+
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        (INSTANCE % "nopremept", "keepalived has no such keyword; did you mean `nopreempt`?"),
+        (INSTANCE % "track_file {\nx\n}", "kubevip lacks this feature"),
+        (LISTEN % ("balanse source", ""), "HAProxy has no such keyword; did you mean `balance`?"),
+        (LISTEN % ("option httpchek", ""), "did you mean `httpchk`?"),
+        (LISTEN % ("option ldap-check", ""), "kubevip lacks this feature"),
+        (LISTEN % ("compression algo gzip", ""), "kubevip lacks this feature"),
+        (LISTEN % ("", "chekc"), "HAProxy has no such keyword"),
+        (LISTEN % ("", "agent-port 99"), "kubevip lacks the option agent-port"),
+        (LISTEN % ("bind :81 accept-proxy", ""), "kubevip lacks the option accept-proxy"),
+    ],
+)
+def test_lost_line_is_a_mistake_or_a_missing_feature(text, reason) -> None:
+    remarks = convert([File(name="f", text=text)]).remarks
+    (found,) = {remark.reason for remark in remarks if remark.kind is RemarkKind.LOST}
+    assert reason in found
