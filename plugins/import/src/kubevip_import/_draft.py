@@ -13,6 +13,7 @@ import enum
 import json
 import re
 from collections import defaultdict
+from difflib import get_close_matches
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
 
@@ -21,7 +22,7 @@ from attrs import define, field, frozen
 from kubevip_import._statement import Statement
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Mapping, Sequence
+    from collections.abc import Callable, Collection, Container, Mapping, Sequence
 
     from kubevip import IPAddress
     from kubevip_import._files import File
@@ -30,6 +31,8 @@ Section = dict[str, Any]  # Any: the values of YAML
 
 _SECRET = re.compile(r"(auth_pass|\bauth|authorization:?|password|secret|token) .*", re.IGNORECASE)
 _MAX_SHOWN_LENGTH = 160
+#: The reason for a line that the other program accepts, and that no reader converts.
+MISSING_FEATURE = "kubevip lacks this feature, or lacks it in this place"
 
 
 class RemarkKind(enum.Enum):
@@ -94,19 +97,22 @@ class Draft:
         """Report a line and its block as LOST: they cannot be converted, and clients or scripts would notice."""
         self.remark_block(RemarkKind.LOST, block, reason)
 
-    def remark_unhandled(self, block: Statement, harmless: Mapping[str, Sequence[str]]) -> None:
+    def remark_unhandled(
+        self, block: Statement, harmless: Mapping[str, Sequence[str]], explain: Callable[[Statement], str]
+    ) -> None:
         """Add a remark for every line inside a block that no reader has handled.
 
         :param harmless: maps each reason to the first words of lines that can safely be left out. All other lines are
             marked as lost.
+        :param explain: returns why a line is lost.
         """
         for statement in block.children:
             if statement.is_handled:
-                self.remark_unhandled(statement, harmless)
+                self.remark_unhandled(statement, harmless, explain)
             elif reason := next((why for why, phrases in harmless.items() if statement.begins(*phrases)), ""):
                 self.remark_block(RemarkKind.LEFT_OUT, statement, reason)
             else:
-                self.remark_lost(statement, "kubevip has nothing like it, or does not know the word")
+                self.remark_lost(statement, explain(statement))
 
     def read_number(self, statement: Statement | None, low: float, high: float, *, at: int = -1) -> float | None:
         """Return a word of a line as a number; None if the line is missing, or with a remark if the word is invalid."""
@@ -145,6 +151,16 @@ class Draft:
             return
         taken |= wanted
         self.sections["loadBalancers"][make_name(name, self.sections["loadBalancers"])] = balancer
+
+
+def find_typo(word: str, keywords: Collection[str], program: str) -> str:
+    """Return a message if `word` is none of the `keywords` of `program`; otherwise ""."""
+    if word in keywords:
+        return ""
+    # The word itself is not repeated, because a line that is broken in two may begin with a password.
+    similar = get_close_matches(word[:_MAX_SHOWN_LENGTH], keywords, n=1, cutoff=0.8)
+    guess = f"; did you mean `{similar[0]}`?" if similar else ""
+    return f"a mistake in the file: {program} has no such keyword{guess}"
 
 
 def make_name(text: str, taken: Container[str] = ()) -> str:

@@ -13,8 +13,9 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-from kubevip_import._draft import RemarkKind, parse_address, without_empty, write_duration
+from kubevip_import._draft import RemarkKind, find_typo, parse_address, without_empty, write_duration
 from kubevip_import._haproxy.checks import read_check
+from kubevip_import._haproxy.keywords import KEYWORDS
 from kubevip_import._haproxy.syntax import read_options, read_seconds, read_timeout
 from kubevip_import._statement import Statement
 
@@ -165,10 +166,13 @@ def _list_servers(backend: Proxy, settings: Statement, draft: Draft) -> Iterator
     for line in backend.servers:
         line.is_handled = True
         server = read_options(line, 3 if line.word(0) == "server" else 1, SERVER_OPTIONS)
+        # Only the first is explained, because the words after it may be its arguments.
+        unknown = next((option.word(0) for option in server.children if option.word(0) not in SERVER_OPTIONS), None)
+        if unknown is not None:
+            reason = find_typo(unknown, KEYWORDS, "HAProxy") or f"kubevip lacks the option {unknown}"
+            draft.remark(RemarkKind.LOST, line, f"the server is kept without one of its options: {reason}")
         for option in server.children:
-            if option.word(0) not in SERVER_OPTIONS:
-                draft.remark(RemarkKind.LOST, line, "kubevip lacks one of these options; the server is kept without it")
-            elif option.word(0) == "ca-file":
+            if option.word(0) == "ca-file":
                 option.words = (
                     "ca-file",
                     "" if option.word(1) == "@system-ca" else posixpath.join(base, option.word(1)),

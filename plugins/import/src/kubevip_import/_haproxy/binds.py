@@ -16,7 +16,8 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-from kubevip_import._draft import RemarkKind, parse_address, without_empty
+from kubevip_import._draft import RemarkKind, find_typo, parse_address, without_empty
+from kubevip_import._haproxy.keywords import KEYWORDS
 from kubevip_import._haproxy.syntax import read_options
 from kubevip_import._statement import Statement
 
@@ -117,7 +118,8 @@ def _read_tls(bind: Statement, settings: Statement, draft: Draft, *, is_http: bo
         bind.children[:0] = [option for it in defaults for option in it.children]
     unknown = next((it.word(0) for it in bind.children if it.word(0) not in BIND_OPTIONS), "")
     if unknown:
-        draft.remark_lost(line, f"this port is left out for its option {unknown}; see `tls` and `proxyProtocolFrom`")
+        lack = f"kubevip lacks the option {unknown}; see `tls` and `proxyProtocolFrom`"
+        draft.remark_lost(line, f"this port is left out: {find_typo(unknown, KEYWORDS, 'HAProxy') or lack}")
         return None
     if not is_tls:
         return {}

@@ -10,10 +10,11 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING
 
-from kubevip_import._draft import Format, RemarkKind
+from kubevip_import._draft import MISSING_FEATURE, Format, RemarkKind, find_typo
 from kubevip_import._haproxy.balancers import Balancer
 from kubevip_import._haproxy.binds import read_binds
 from kubevip_import._haproxy.directives import GLOBAL_LEFT_OUT, LEFT_OUT
+from kubevip_import._haproxy.keywords import KEYWORDS
 from kubevip_import._haproxy.proxies import list_proxies
 from kubevip_import._haproxy.rules import list_targets
 from kubevip_import._haproxy.syntax import read_sections
@@ -71,8 +72,15 @@ def convert(files: Sequence[File], draft: Draft) -> None:
             draft.remark_lost(line, "kubevip has the modes tcp and http")
         if line.is_handled and _VARIABLE.search(" ".join(line.words)) and not line.begins("log", "stats"):
             draft.remark(RemarkKind.LOST, line, "kubevip reads no variables of the environment; write the value")
-    draft.remark_unhandled(settings, GLOBAL_LEFT_OUT)
-    draft.remark_unhandled(root, LEFT_OUT)
+    draft.remark_unhandled(settings, GLOBAL_LEFT_OUT, _explain_loss)
+    draft.remark_unhandled(root, LEFT_OUT, _explain_loss)
+
+
+def _explain_loss(line: Statement) -> str:
+    words = line.words[1:] if line.begins("no", "default") else line.words
+    keyword = words[1] if len(words) > 1 and words[0] in ("option", "timeout") else "".join(words[:1])
+    family = keyword.partition(".")[0] or keyword  # `tune` stands for all of `tune.*`
+    return find_typo(family, KEYWORDS, "HAProxy") or MISSING_FEATURE
 
 
 def _is_only_for_statistics(frontend: Proxy, backends: Iterable[Proxy]) -> bool:

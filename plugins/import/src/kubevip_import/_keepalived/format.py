@@ -14,9 +14,10 @@ from typing import TYPE_CHECKING, Any, cast
 
 from attrs import evolve, frozen
 
-from kubevip_import._draft import Draft, Format, RemarkKind, make_name
+from kubevip_import._draft import MISSING_FEATURE, Draft, Format, RemarkKind, find_typo, make_name
 from kubevip_import._keepalived.directives import GLOBAL_LEFT_OUT, LEFT_OUT
 from kubevip_import._keepalived.instances import convert_instances
+from kubevip_import._keepalived.keywords import KEYWORDS
 from kubevip_import._keepalived.syntax import TOP_LEVEL, Reader
 from kubevip_import._keepalived.virtual_servers import convert_virtual_servers
 from kubevip_import._statement import Statement
@@ -75,11 +76,15 @@ def _convert_machine(root: Statement, draft: Draft, group_names: dict[tuple[int,
         for block in (settings, *root.take("vrrp_instance")):
             for unused in block.take("lvs_sync_daemon", "lvs_sync_daemon_interface", "lvs_timeouts"):
                 draft.remark(RemarkKind.LEFT_OUT, unused, "there is no virtual server, so there are no connections")
-    draft.remark_unhandled(settings, GLOBAL_LEFT_OUT)
+    draft.remark_unhandled(settings, GLOBAL_LEFT_OUT, _explain_loss)
     for block in root.take("global_defs"):
         block.children = []
-    draft.remark_unhandled(root, LEFT_OUT)
+    draft.remark_unhandled(root, LEFT_OUT, _explain_loss)
     return sources
+
+
+def _explain_loss(line: Statement) -> str:
+    return find_typo(line.word(0), KEYWORDS, "keepalived") or MISSING_FEATURE
 
 
 def _list_machines(files: Sequence[File], draft: Draft) -> Iterator[tuple[File, str]]:
