@@ -1,0 +1,86 @@
+"""A health check judges a backend's certificate as the proxy does for requests; with real workers and a real Envoy."""
+
+import ssl
+import subprocess
+import threading  # noqa: TID251 -- a server that blocks
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+import pytest
+from tests.waiting import until
+
+from kubevip import Backend, BackendCheck, Listener
+from kubevip.testing import free_port, make_host
+from kubevip_dataplane.options import BackendTls
+from kubevip_proxy_envoy.plugin import ENVOY
+from kubevip_proxy_http.plugin import HTTP
+
+pytestmark = [pytest.mark.anyio, pytest.mark.process]
+
+
+@pytest.fixture
+def anyio_backend():
+    return "asyncio"  # the code under test runs in the workers
+
+
+class Page(BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.send_response(204)
+        self.end_headers()
+
+    def log_message(self, *_):
+        pass
+
+
+@pytest.fixture
+def backends(tmp_path):
+    """Three servers. The CA has signed the first, the second for another name, and the third not at all."""
+
+    def make(name, *more):
+        key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-keyout", f"{name}.key"]
+        command = ["openssl", "req", "-x509", *key, "-subj", f"/CN={name}", "-out", f"{name}.crt", *more]
+        subprocess.run(command, cwd=tmp_path, check=True, capture_output=True)
+
+    signed = ("-CA", "ca.crt", "-CAkey", "ca.key")
+    make("ca")
+    make("good", *signed, "-addext", "subjectAltName=IP:127.0.0.1")
+    make("misnamed", *signed, "-addext", "subjectAltName=DNS:shop.test")
+    make("unsigned", "-addext", "subjectAltName=IP:127.0.0.1")
+    servers = []
+    for name in ("good", "misnamed", "unsigned"):
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(tmp_path / f"{name}.crt", tmp_path / f"{name}.key")
+        server = ThreadingHTTPServer(("127.0.0.1", 0), Page)
+        server.handle_error = lambda *_: None
+        server.socket = context.wrap_socket(server.socket, server_side=True, do_handshake_on_connect=False)
+        threading.Thread(target=server.serve_forever, args=(0.02,), daemon=True).start()
+        servers.append(server)
+    yield tuple(Backend(address="127.0.0.1", port=it.server_port, url="https://127.0.0.1") for it in servers)
+    for server in servers:
+        server.shutdown()
+        server.server_close()
+
+
+@pytest.mark.parametrize("provider", [HTTP, ENVOY], ids=["http", "envoy"])
+@pytest.mark.parametrize(
+    ("check", "has_ca", "expected"),
+    [
+        (BackendCheck(type="http"), True, [True, False, False]),
+        (BackendCheck(type="https", host="shop.test"), True, [True, False, False]),
+        (BackendCheck(type="tls"), False, [False, False, False]),
+    ],
+    ids=["http", "host", "system"],
+)
+async def test_check_refuses_what_the_traffic_refuses(tmp_path, backends, provider, check, has_ca, expected):
+    options = provider.options(backend_tls=BackendTls(ca_file=tmp_path / "ca.crt" if has_ca else None))
+    listener = Listener(
+        name="x",
+        protocol="http",
+        address=None,
+        port=free_port(),
+        backends=backends,
+        health_check=check,
+        options=options,
+    )
+    reports = []
+    async with provider.open(provider.config(), make_host(tmp_path)) as proxy, proxy.serve(listener, reports.append):
+        await until(lambda: reports and [it.is_up for it in reports[-1].backends], expected)
