@@ -92,7 +92,8 @@ class BackendCheck:
     """
     host: str | None = None
     """The `Host` header of the check's request. The value is also the TLS server name, unless `backendTls` has a
-    `serverName`. The default is the backend's host name or address. A check of `type: tcp` cannot have this key.
+    `serverName` or verifies the check's connection. The default is the backend's host name or address. A check of
+    `type: tcp` cannot have this key.
     """
     path: str = "/"
     """The path that an `http` or `https` check requests."""
@@ -131,8 +132,9 @@ class BackendCheck:
     reconnect to a healthy backend.
     """
     ca_file: CaFile | None = None
-    """A PEM file with the CAs that may sign the backend's certificate, for a `tls` or `https` check. Without this key
-    the check accepts any certificate.
+    """A PEM file with the CAs that may sign the backend's certificate, for a `tls` or `https` check. Without this key,
+    a check on the port of an `https://` backend verifies the certificate as the proxy does, by `backendTls`. Any other
+    check then accepts any certificate.
     """
     interval: Duration = field(default=Duration(2.0))
     """The time from one check of a backend to the next, from `100ms` to `1h`."""

@@ -14,6 +14,7 @@ from contextlib import suppress
 from fcntl import ioctl
 from termios import FIONREAD
 from typing import TYPE_CHECKING, Any, Protocol
+from weakref import WeakValueDictionary
 
 from kubevip_dataplane.pem import opened
 from kubevip_keeper.tls import make_tls_context
@@ -28,6 +29,8 @@ WATCH_TLS = select.EPOLLIN | select.EPOLLOUT | select.EPOLLRDHUP | select.EPOLLE
 
 _ZERO = bytes(4)  # a C int, as FIONREAD returns it for an empty socket
 _WOULD_BLOCK = (ssl.SSLWantReadError, ssl.SSLWantWriteError)
+#: Loading the CAs of the system blocks for tens of milliseconds, so all listeners and checks share that context.
+_shared = WeakValueDictionary[str, ssl.SSLContext]()
 
 
 class _Socket(socket.SocketType):
@@ -223,6 +226,11 @@ def client_context(
     :param contents: the content of the files, from the control process; None: the files are read here.
     :raises OSError: when a file cannot be read, or has no usable certificate or key.
     """
+    if verify and ca_file is None and certificate is None:
+        shared = _shared.get("system")
+        if shared is None:
+            shared = _shared["system"] = make_tls_context()
+        return shared
     if verify and ca_file is not None:
         with opened([ca_file], contents) as (ca_bundle,):
             context = make_tls_context(ca_file=ca_bundle)

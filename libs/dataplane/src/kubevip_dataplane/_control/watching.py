@@ -285,7 +285,8 @@ class BackendWatch:
         """Return the CA file and the client certificate that the check needs, if any."""
         check: Message = self._check or {}
         tls: Message = check.get("backendTls") or {}
-        named = ([check["caFile"]] if check.get("caFile") else None, tls.get("certificate"))
+        ca_file = check.get("caFile") or tls.get("caFile")
+        named = ([ca_file] if ca_file else None, tls.get("certificate"))
         return [tuple(files) for files in named if files]
 
     def _follow_files(self) -> None:

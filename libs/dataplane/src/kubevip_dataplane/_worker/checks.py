@@ -134,7 +134,7 @@ class Checker:
         self._is_report_due = False
         self._reported_at = float("-inf")
         self._settings = CheckSettings(wire)
-        self._files = (wire.get("caFile"), *(self._settings.certificate or ()))
+        self._files = (self._settings.ca_file, *(self._settings.certificate or ()))
 
     def set_targets(self, targets: Iterable[Target]) -> None:
         """Check `targets` from now on; targets that stay keep their state."""

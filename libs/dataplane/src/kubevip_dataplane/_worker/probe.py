@@ -124,7 +124,8 @@ class ProbeSettings:
         self._backend_tls = cast("Message", wire.get("backendTls") or {})
         self._is_http = wire["type"] in ("http", "https")
         self._send = bytes.fromhex(wire.get("sendHex", ""))
-        self._context: SSLContext | None = None
+        self._contexts: dict[bool, SSLContext] = {}  # by the result of `_verifies_like_traffic`
+        self.ca_file: str | None = wire.get("caFile") or self._backend_tls.get("caFile")
         self.certificate: tuple[str, str] | None = self._backend_tls.get("certificate")
         """The files of the client certificate and of its key."""
         self.expectation = _read_expectation(wire, is_http=self._is_http)
@@ -157,6 +158,11 @@ class ProbeSettings:
         is_like_traffic = self.is_dialogue and target.is_encrypted and self._is_traffic_port(target)
         return is_like_traffic or self._wire["type"] in ("tls", "https")
 
+    def _verifies_like_traffic(self, target: Target) -> bool:
+        """Return whether `backendTls` judges the certificate of `target`, as it does for the clients' requests."""
+        is_like_traffic = target.is_encrypted and self._is_traffic_port(target)
+        return is_like_traffic and bool(self._backend_tls.get("verify")) and self._wire.get("caFile") is None
+
     def context_for(self, target: Target) -> SSLContext | None:
         """Return the TLS context for `target`; None: the connection is plain.
 
@@ -164,19 +170,23 @@ class ProbeSettings:
         """
         if not self._is_encrypted(target):
             return None
-        if self._context is None:
+        is_like_traffic = self._verifies_like_traffic(target)
+        if is_like_traffic not in self._contexts:
             from kubevip_dataplane.tls import client_context
 
-            ca_file = self._wire.get("caFile")
-            contents = self._wire.get("pem")
-            self._context = client_context(
-                ca_file=ca_file, verify=ca_file is not None, certificate=self.certificate, contents=contents
+            ca_file = (self._backend_tls if is_like_traffic else self._wire).get("caFile")
+            self._contexts[is_like_traffic] = client_context(
+                ca_file=ca_file,
+                verify=is_like_traffic or ca_file is not None,
+                certificate=self.certificate,
+                contents=self._wire.get("pem"),
             )
-        return self._context
+        return self._contexts[is_like_traffic]
 
     def server_name_of(self, target: Target) -> str:
         """Return the name that the certificate of `target` has to contain."""
-        return self._backend_tls.get("serverName") or str(self._wire.get("host") or "").partition(":")[0] or target.name
+        host = "" if self._verifies_like_traffic(target) else str(self._wire.get("host") or "")
+        return self._backend_tls.get("serverName") or host.partition(":")[0] or target.name
 
     def request_for(self, target: Target) -> bytes:
         """Return the request for `target`."""

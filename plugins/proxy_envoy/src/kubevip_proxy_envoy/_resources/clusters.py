@@ -68,7 +68,7 @@ def cluster(
     if check.type not in ("tls", "https"):
         if not is_traffic_port:
             health_check["transport_socket_match_criteria"] = {"transport": "plain"}
-    elif check.ca_file or check.host or not is_traffic_port or not all(map(_is_encrypted, used)):
+    elif check.ca_file or (check.host and not tls.verify) or not is_traffic_port or not all(map(_is_encrypted, used)):
         server_name = tls.server_name or (check.host or "").partition(":")[0] or (min(names) if len(names) == 1 else "")
         transports["check"] = _tls_for_checks(server_name, tls, files, check, is_h2=options.http2 and is_traffic_port)
         health_check["transport_socket_match_criteria"] = {"transport": "check"}
