@@ -14,7 +14,7 @@ import pytest
 from anyio import create_task_group, sleep
 from tests.waiting import until
 
-from kubevip import Backend
+from kubevip import Backend, DrainedBackends
 from kubevip_dataplane._control.names import MAX_LOOKUPS, Names
 
 pytestmark = pytest.mark.anyio
@@ -137,3 +137,19 @@ async def test_names_tells_what_the_resolver_said(resolver: Resolver, error: Exc
     async with following(SHOP) as seen:
         await until(lambda: seen)
     assert seen == [((SHOP,), {"shop.example:80": f"its name is not known: {problem}"}, {}, frozenset())]
+
+
+async def test_one_address_of_a_name_can_be_drained(resolver: Resolver) -> None:
+    resolver.addresses = ["127.0.0.7", "127.0.0.8"]
+    resolver.may_answer.set()
+    drained, weights = DrainedBackends(), []
+    names = Names(None, drained)
+    names.follow("x", [SHOP], lambda: weights.append([it.weight for it in names.resolve([SHOP]).backends]))
+    async with create_task_group() as tg:
+        tg.start_soon(names.run)
+        await until(lambda: weights[-1:], [[2, 2]])
+        drained.change(["127.0.0.7:80"], is_drained=True)
+        await until(lambda: weights[-1], [0, 2])
+        drained.change(["127.0.0.7:80"], is_drained=False)
+        await until(lambda: weights[-1], [2, 2])
+        tg.cancel_scope.cancel()
