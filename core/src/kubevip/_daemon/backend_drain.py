@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import logging
 from contextlib import suppress
+from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
 from anyio import CapacityLimiter, move_on_after, to_thread
+from attrs import evolve
 
 from kubevip._contract.drained import MAX_BACKENDS, DrainedBackends
 from kubevip._contract.toolbox.latest import Latest
@@ -63,14 +65,20 @@ class BackendDrain:
                 logger.error("cannot write %s: %s", self._path, error.strerror)
             text = await self.drained.text.wait_for_change(text)
 
-    async def change(self, name: str, backends: Collection[Backend], *, is_drained: bool) -> str:
+    async def change(
+        self, name: str, backends: Collection[Backend], resolved: Collection[Backend] = (), *, is_drained: bool
+    ) -> str:
         """Drain or enable the backends that `name` stands for, by address and port or by address; return a report.
 
         :param backends: all configured backends.
+        :param resolved: the addresses that this node's listeners have found for host names.
         :raises ControlError: when `name` stands for no backend, or too many are drained.
         """
-        known = {str(backend) for backend in backends} | self.drained.names
+        known = {str(backend) for backend in (*backends, *resolved)} | self.drained.names
         found = {it for it in known if _matches(name, it)}
+        is_unconfirmed = not found
+        if is_unconfirmed:
+            found = _find_possible(name, backends, resolved)
         if not found:
             raise ControlError(f"there is no backend {name[:80]!r} (backends: {_list(known) or 'none'})")
         if is_drained and len(self.drained.names | found) > MAX_BACKENDS:
@@ -79,11 +87,31 @@ class BackendDrain:
         with move_on_after(SAVE_SECONDS) as saving:
             await self._saved.wait_until(lambda text: text == self.drained.text.value)
         sentences = [f"{_list(found)}: {'drained; open connections go on' if is_drained else 'enabled'}"]
+        if is_unconfirmed:
+            sentences.append("Only the holder can tell whether a backend's host name has this address; see its status")
         if not self.drained.is_shared:
             sentences.append("No election passes this on: run the command on every node that may hold the address")
         if saving.cancelled_caught:
             sentences.append(f"{self._path} could not be written: this node may forget it at a restart")
         return ". ".join(sentences)
+
+
+def _find_possible(name: str, backends: Collection[Backend], resolved: Collection[Backend]) -> set[str]:
+    """Return the backends that `name` could be, behind the host names that no listener of this node reports."""
+    address = _parse_address(name) or _parse_address(name.rpartition(":")[0])
+    if address is None:
+        return set()
+    reported = {backend.host for backend in resolved}
+    named = (backend for backend in backends if backend.address not in reported and not _parse_address(backend.address))
+    possible = {str(evolve(backend, address=address)) for backend in named}
+    return {backend for backend in possible if _matches(name, backend)}
+
+
+def _parse_address(text: str) -> str | None:
+    try:
+        return str(ip_address(text.removeprefix("[").removesuffix("]")))
+    except ValueError:
+        return None
 
 
 def _matches(name: str, backend: str) -> bool:

@@ -142,7 +142,8 @@ class Requests:
 
     async def _drain_backend(self, name: str, is_drained: bool) -> str:
         backends = await _list_backends(self._sources.wanted.value or Resolved())
-        report = await self._backend_drain.change(name, backends, is_drained=is_drained)
+        resolved = await _list_resolved(self._store)
+        report = await self._backend_drain.change(name, backends, resolved, is_drained=is_drained)
         await self._wait_until_applied()
         return report
 
@@ -183,6 +184,12 @@ async def _list_backends(resolved: Resolved) -> list[Backend]:
     """Return the backends of all load balancers, whichever node holds their addresses."""
     balancers = chain.from_iterable(it.load_balancers for it in chain([resolved], resolved.parts.values()))
     return [backend async for balancer in in_turns(balancers, CHEAP_PER_TURN) for backend in balancer.backends]
+
+
+async def _list_resolved(store: StatusStore) -> list[Backend]:
+    """Return the backends that the listeners of this node have found behind host names."""
+    listeners = in_turns(store.listeners.now.values(), CHEAP_PER_TURN)
+    return [row.backend async for listener in listeners for row in listener.health.backends if row.backend.host]
 
 
 async def _confirm_move(group: str, to: str, store: StatusStore, reconciler: Reconciler) -> str:

@@ -34,7 +34,13 @@ async def open_envoy(config: EnvoyConfig, host: Host) -> AsyncGenerator[Proxy]:
     with private_directory(host.state_dir) as directory:
         async with (
             open_engine(program, directory, host.node_name, config.workers, host.rng) as engine,
-            open_pool("kubevip_dataplane.tcp", config.workers, host.rng, state_dir=host.state_dir) as pool,
+            open_pool(
+                "kubevip_dataplane.tcp",
+                config.workers,
+                host.rng,
+                state_dir=host.state_dir,
+                drained=host.drained_backends,
+            ) as pool,
         ):
             yield EnvoyProxy(pool, engine)
 

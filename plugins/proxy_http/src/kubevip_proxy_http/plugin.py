@@ -30,7 +30,12 @@ async def open_http(config: HttpConfig, host: Host) -> AsyncGenerator[Proxy]:
 
     count = usable_cpus() if config.workers == "auto" else config.workers
     async with open_pool(
-        "kubevip_proxy_http._worker", count, host.rng, host.handed_over, state_dir=host.state_dir
+        "kubevip_proxy_http._worker",
+        count,
+        host.rng,
+        host.handed_over,
+        state_dir=host.state_dir,
+        drained=host.drained_backends,
     ) as pool:
         yield WorkerProxy(pool, HttpOptions(), wire_options, takes_edits=True)
 

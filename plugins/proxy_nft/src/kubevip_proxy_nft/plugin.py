@@ -39,7 +39,14 @@ async def open_nft(config: NftConfig, host: Host) -> AsyncGenerator[Proxy]:
         open_table(host, devices, before.get("table")) as table,
         keep_table(host, partial(DirectTable, table.name, 4), before.get("table4")) as table4,
         keep_table(host, partial(DirectTable, table.name, 6), before.get("table6")) as table6,
-        open_pool("kubevip_dataplane.tcp", 1, host.rng, host.handed_over, state_dir=host.state_dir) as pool,
+        open_pool(
+            "kubevip_dataplane.tcp",
+            1,
+            host.rng,
+            host.handed_over,
+            state_dir=host.state_dir,
+            drained=host.drained_backends,
+        ) as pool,
         open_tickles() as send_tickles,
         create_task_group() as tg,
     ):

@@ -29,7 +29,14 @@ async def open_tcp(config: TcpConfig, host: Host) -> AsyncGenerator[Proxy]:
     from kubevip_dataplane.pool import WorkerProxy, open_pool, usable_cpus
 
     count = usable_cpus() if config.workers == "auto" else config.workers
-    async with open_pool("kubevip_dataplane.tcp", count, host.rng, host.handed_over, state_dir=host.state_dir) as pool:
+    async with open_pool(
+        "kubevip_dataplane.tcp",
+        count,
+        host.rng,
+        host.handed_over,
+        state_dir=host.state_dir,
+        drained=host.drained_backends,
+    ) as pool:
         yield WorkerProxy(pool, TcpOptions(), wire_options, takes_edits=True)
 
 

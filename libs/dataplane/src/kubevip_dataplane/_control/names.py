@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from anyio import CapacityLimiter, Event, create_task_group, current_time, move_on_after, sleep, wait_readable
 from attrs import evolve
 
+from kubevip import DrainedBackends
 from kubevip_dataplane._control.saved_addresses import SavedAddresses
 
 if TYPE_CHECKING:
@@ -87,9 +88,12 @@ class Names:
     dropped after `GONE_SECONDS`.
 
     :param state_dir: keeps the answers for the next process; None: they end with this one.
+    :param drained: an address that is drained gets the weight 0. The core knows only the names, so it cannot do that.
     """
 
-    def __init__(self, state_dir: Path | None = None) -> None:
+    def __init__(self, state_dir: Path | None = None, drained: DrainedBackends | None = None) -> None:
+        self._drained = drained or DrainedBackends()
+        self._applied_drains = self._drained.names
         self._saved = SavedAddresses(None if state_dir is None else state_dir / "names")
         self._gone_since: dict[str, float] = {}  # by name: when DNS began to report that the name does not exist
         # By owner: its names, and its callback.
@@ -130,6 +134,8 @@ class Names:
                 evolve(configured, address=it, host=configured.address)
                 for it in self._addresses.get(configured.address, ())
             ]
+            if self._drained.names:
+                by_address = [evolve(it, weight=0) if str(it) in self._drained.names else it for it in by_address]
             for backend in by_address:
                 aliases.setdefault(str(backend), []).append(str(configured))
             if not by_address and not is_literal(configured.address):
@@ -153,6 +159,20 @@ class Names:
 
     async def run(self) -> None:
         """Look names up until cancelled."""
+        stop_following = self._drained.text.follow(self._on_drains)
+        try:
+            await self._refresh()
+        finally:
+            stop_following()
+
+    def _on_drains(self, _: str) -> None:
+        """Have the followers called of each name that has an address that was drained or enabled."""
+        changed = {key.rpartition(":")[0].strip("[]") for key in self._drained.names ^ self._applied_drains}
+        self._applied_drains = self._drained.names
+        self._changed.update(name for name, addresses in self._addresses.items() if not changed.isdisjoint(addresses))
+        self._wake.set()
+
+    async def _refresh(self) -> None:
         limiter = CapacityLimiter(MAX_LOOKUPS)
         async with create_task_group() as tg:
             tg.start_soon(self._saved.remove_old)

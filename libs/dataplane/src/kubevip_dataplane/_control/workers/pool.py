@@ -41,6 +41,7 @@ if TYPE_CHECKING:
 
     from anyio.abc import TaskStatus
 
+    from kubevip import DrainedBackends
     from kubevip_dataplane._messages import Message
 
 logger = logging.getLogger("kubevip.dataplane")
@@ -228,6 +229,7 @@ class WorkerPool:
     :param command: arguments of the interpreter that start a worker.
     :param before: the state that the previous version of kubevip passed on in an upgrade.
     :param state_dir: keeps the addresses of names for the next process.
+    :param drained: the backends that an operator has drained.
     """
 
     def __init__(
@@ -238,11 +240,12 @@ class WorkerPool:
         before: Handover | None = None,
         *,
         state_dir: Path | None = None,
+        drained: DrainedBackends | None = None,
     ) -> None:
         self.command = tuple(command)
         self.rng = rng
         self.predecessors = Predecessors(before)
-        self.names = Names(state_dir)
+        self.names = Names(state_dir, drained)
         self.problem_log = ProblemLog()
         inherited: Message = {} if before is None else dict(before.state)
         self.reserved_ports = ReservedPorts()
@@ -334,7 +337,13 @@ def usable_cpus() -> int:
 
 @asynccontextmanager
 async def open_pool(
-    module: str, count: int, rng: Random, before: Handover | None = None, *, state_dir: Path | None = None
+    module: str,
+    count: int,
+    rng: Random,
+    before: Handover | None = None,
+    *,
+    state_dir: Path | None = None,
+    drained: DrainedBackends | None = None,
 ) -> AsyncGenerator[WorkerPool]:
     """Keep `count` workers running inside the block; on leaving, wait until they have ended.
 
@@ -344,9 +353,10 @@ async def open_pool(
     :param module: the module that a worker runs (`python -m`); it calls `kubevip_dataplane.worker.run`.
     :param before: `Host.handed_over`, of a proxy that hands its workers over.
     :param state_dir: `Host.state_dir`, where resolved addresses are saved for the next process.
+    :param drained: `Host.drained_backends`.
     :raises ProxyError: after an upgrade, when the new workers do not start.
     """
-    pool = WorkerPool(("-P", "-m", module), count, rng, before, state_dir=state_dir)
+    pool = WorkerPool(("-P", "-m", module), count, rng, before, state_dir=state_dir, drained=drained)
     async with create_task_group() as tg:
         for worker in pool.workers:
             await tg.start(worker.run)
