@@ -26,7 +26,6 @@ MISTAKES = [
     ("[n1, n2]", "n1, n2"),
     ("[address, arp]", "address arp"),
     ("false", "no"),
-    ("51", '"51"'),
     ("id:", "virtual_router_id:"),
     ("interval:", "advert_int:"),
     ("interface:", "dev:"),
@@ -44,7 +43,7 @@ MISTAKES = [
 def apply_hint(mistake, output):
     if meant := re.search(r'unknown key, did you mean "(\w+)"', output):
         return re.sub(r"\w+", meant[1], mistake, count=1)
-    return re.search(r"\(write (.*?)(?: without quotes)?\)$", output, re.MULTILINE)[1]
+    return re.search(r"\(write (.*?)\)$", output, re.MULTILINE)[1]
 
 
 @pytest.mark.parametrize(("right", "mistake"), MISTAKES)

@@ -123,7 +123,7 @@ def test_structure_reads_every_type() -> None:
         ({"standFirst": 1}, "standFirst: expected true or false, got 1"),
         ({"standFirst": "yes"}, 'standFirst: expected true or false, got "yes" (write true)'),
         ({"retries": True}, "retries: expected an integer, got true"),
-        ({"retries": "3"}, 'retries: expected an integer, got "3" (write 3 without quotes)'),
+        ({"retries": "3x"}, 'retries: expected an integer, got "3x"'),
         ({"retries": 3.0}, "retries: expected an integer, got 3.0"),
         ({"retries": -1}, "retries: 'retries' must be >= 0: -1"),
         ({"ratio": float("nan")}, "ratio: expected a number, got nan"),
