@@ -219,7 +219,7 @@ class FrontTls:
     least_version: Literal["1.2", "1.3"] = field(
         default="1.2", metadata={"key": "minVersion", "old_key": "leastVersion"}
     )
-    """The oldest TLS version that clients may use. Write the version in quotes, as in `"1.3"`."""
+    """The oldest TLS version that clients may use."""
 
     def __attrs_post_init__(self) -> None:
         if not self.certificates:

@@ -1,7 +1,7 @@
 """Builds the converter that turns plain YAML values into the configuration classes of plugins.
 
 It is a cattrs converter (cattrs calls this "structuring") with strict hooks: unknown keys are errors, and no value is
-coerced. `structure.py` uses the converter, and turns its errors into messages for the user.
+guessed. `structure.py` uses the converter, and turns its errors into messages for the user.
 
 A hook takes a value and the expected type. Each `_..._hook` function below makes the hook for one kind of type. Types
 are annotated as Any, because Python has no annotation for a type expression.
@@ -20,7 +20,7 @@ from cattrs.gen import make_dict_structure_fn, override
 
 from kubevip._config.structuring import hints, scalars
 from kubevip._config.structuring.scalars import NoMapping, Unexpected, key_of, old_key_of, phrase
-from kubevip._contract.roles import CommandLine
+from kubevip._contract.roles import CommandLine, Secret
 from kubevip._contract.scalars import Duration, Port
 
 _Hook = Callable[[Any, Any], Any]
@@ -78,6 +78,8 @@ def _union_hook(wanted: Any, converter: Converter) -> _Hook:
             return converter.structure(value, fitting[0])  # its own message says more
         if isinstance(value, str) and set(members) == {IPv4Address, IPv6Address}:
             return scalars.parse_address(value)
+        if isinstance(value, str) and str in members:  # where text is allowed, digits in quotes stay text
+            fitting = [member for member in fitting if member not in (int, Port)]
         for member in fitting:
             try:
                 return converter.structure(value, member)
@@ -154,6 +156,7 @@ def new_converter() -> Converter:
     # cattrs has converting hooks of its own for these classes, which only hooks of the same form replace.
     for cls, parse in _SCALARS.items():
         converter.register_structure_hook(cls, _scalar_hook(parse))
+    converter.register_structure_hook_func(lambda wanted: wanted == Secret, _without_type(scalars.parse_secret))
     converter.register_structure_hook_func(lambda wanted: wanted is Port, _without_type(scalars.parse_port))
     converter.register_structure_hook_func(lambda wanted: wanted is Duration, _without_type(scalars.parse_duration))
     converter.register_structure_hook_func(lambda wanted: wanted in (IPv4Address, IPv6Address), scalars.parse_address)

@@ -1,7 +1,7 @@
 """Converts the plain values of YAML and JSON to the types of configuration classes, strictly.
 
-Nothing is guessed: "6443" is not a port, 1 is not true, "yes" is a string. Each type has one phrase, so that every
-refusal reads "expected <phrase>, got <value>".
+A value is converted only if it has one meaning: "6443" is a port, as templates write it, but 1 is not true. Each type
+has one phrase, so that every refusal reads "expected <phrase>, got <value>".
 """
 
 from __future__ import annotations
@@ -169,10 +169,16 @@ def parse_string(value: object) -> str:
     return value
 
 
+def parse_secret(value: object) -> str:
+    """Read a password, which YAML takes for a number if it has only digits. `str` gives a number as it was written."""
+    return str(value) if isinstance(value, int | float) and not isinstance(value, bool) else parse_string(value)
+
+
 def parse_integer(value: object) -> int:
-    if isinstance(value, bool) or not isinstance(value, int):
-        raise Unexpected("an integer", value, _without_quotes(value))
-    return value
+    number = _read_integer(value)
+    if number is None:
+        raise Unexpected("an integer", value)
+    return number
 
 
 def parse_number(value: object) -> float:
@@ -189,14 +195,16 @@ def parse_bool(value: object) -> bool:
 
 
 def parse_port(value: object) -> Port:
-    if isinstance(value, bool) or not isinstance(value, int) or not 1 <= value <= 65535:
-        raise Unexpected(_PHRASES[Port], value, _without_quotes(value, range(1, 65536)))
-    return Port(value)
+    number = _read_integer(value)
+    if number is None or not 1 <= number <= 65535:
+        raise Unexpected(_PHRASES[Port], value)
+    return Port(number)
 
 
-def _without_quotes(value: object, allowed: range = range(10**18)) -> str:
-    is_number = isinstance(value, str) and re.fullmatch(r"[0-9]{1,18}", value) and int(value) in allowed
-    return f"write {value} without quotes" if is_number else ""
+def _read_integer(value: object) -> int | None:
+    if isinstance(value, str):
+        return int(value) if re.fullmatch(r"-?[0-9]{1,18}", value) else None
+    return int(value) if isinstance(value, int) and not isinstance(value, bool) else None
 
 
 def parse_network(value: object, wanted: type) -> IPv4Network | IPv6Network:
@@ -225,7 +233,8 @@ def parse_enum(value: object, wanted: type[enum.Enum]) -> enum.Enum:
 
 def parse_literal(value: object, wanted: Any) -> object:  # Any: a type form
     for allowed in get_args(wanted):
-        if type(allowed) is type(value) and allowed == value:
+        # Quotes make no difference: `version: "2"` is 2, and `minVersion: 1.3` is "1.3".
+        if isinstance(value, str | int | float) and str(allowed) == str(value):
             return allowed
     raise Unexpected(phrase(wanted), value)
 

@@ -45,12 +45,13 @@ from kubevip_source_file._native.shape import (
     NativeLoadBalancer,
     NativeVirtualIP,
 )
+from kubevip_source_file._native.short_forms import expand_backends, expand_vip, name_after
 from kubevip_source_file._values.checks import backend_url, object_name_problem
 from kubevip_source_file._values.members import members_of
 from kubevip_source_file._values.prefix import prefix_length, split_prefix
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Collection, Iterator
 
     from kubevip import IPAddress
 
@@ -96,7 +97,7 @@ class _Reader:
         instances = tuple(self._instances(file))
         groups = tuple(self._groups(file))
         vips = tuple(self._vips(file))
-        balancers = tuple(self._load_balancers(file))
+        balancers = tuple(self._load_balancers(file, {vip.name for vip in vips}))
         return Desired(
             instances=(*instances, *self.checks),
             groups=groups,
@@ -224,7 +225,7 @@ class _Reader:
     def _vips(self, file: NativeFile) -> Iterator[VirtualIP]:
         seen: dict[str, int] = {}
         for index, given in enumerate(file.virtual_ips):
-            data, prefix = split_prefix(given, "address")
+            data, prefix = split_prefix(expand_vip(given, index), "address")
             vip = self._structured(data, NativeVirtualIP, "virtualIPs", index)
             name = text_at(data, "name")
             if name and seen.setdefault(name, index) != index:
@@ -286,9 +287,10 @@ class _Reader:
             names.append(name)
         return tuple(names), options
 
-    def _load_balancers(self, file: NativeFile) -> Iterator[LoadBalancer]:
+    def _load_balancers(self, file: NativeFile, vips: Collection[str]) -> Iterator[LoadBalancer]:
         seen: dict[str, int] = {}
-        for index, data in enumerate(file.load_balancers):
+        for index, given in enumerate(file.load_balancers):
+            data = expand_backends(given)
             own, options = self._split_options(data, index)
             balancer = self._structured(own, NativeLoadBalancer, "loadBalancers", index)
             name = text_at(data, "name")
@@ -303,7 +305,7 @@ class _Reader:
                 protocol=protocol,
                 proxy=balancer.proxy or protocol,
                 port=balancer.port,
-                bind_to=self._bind_to(balancer, index),
+                bind_to=self._bind_to(balancer, vips, index),
                 backends=self._backends(balancer, options, index),
                 backend_sources=tuple(it.source for it in balancer.backends if it.source is not None),
                 drain_seconds=balancer.drain,
@@ -361,9 +363,10 @@ class _Reader:
                     self._problem("expected a mapping of options", "loadBalancers", index, name)
         return own, options
 
-    def _bind_to(self, balancer: NativeLoadBalancer, index: int) -> tuple[str, ...]:
+    def _bind_to(self, balancer: NativeLoadBalancer, vips: Collection[str], index: int) -> tuple[str, ...]:
         """Validate `bindTo`, and return its names. An empty result means every address."""
         names = (balancer.bind_to,) if isinstance(balancer.bind_to, str) else balancer.bind_to
+        names = tuple(name_after(name) if name_after(name) in vips else name for name in names)
         if names == ("all",):
             return ()
         if not names:

@@ -158,9 +158,9 @@ class NativeVirtualIP:
     The node that currently has the address is called its holder.
     """
 
-    name: str = field(validator=object_name)
+    name: str = field(default="", validator=object_name)
     """The name of the virtual IP in `bindTo`, in commands and in the status. The name must be unique, and cannot be
-    `all`.
+    `all`. By default the virtual IP is named after its address, with `-` for each `:`.
     """
     address: IPAddress = field(validator=virtual_address)
     """The IPv4 or IPv6 address. The address must not be the own address of a node in the election's `members`, or a
@@ -196,8 +196,9 @@ class NativeVirtualIP:
 class NativeBackend:
     """A backend is a server to which a load balancer sends clients.
 
-    Each entry of `backends` has one of four forms:
+    Each entry of `backends` has one of these forms:
 
+    - `192.168.0.81:8080` or `https://192.168.0.81:8443` is short for one of the next two.
     - `{address: 192.168.0.81, port: 8080}` is one server, by IP address or host name.
     - `{url: "https://192.168.0.81:8443"}` is one server, by URL.
     - `{members: raft, port: 6444}` stands for all members of an election.
@@ -205,7 +206,7 @@ class NativeBackend:
     """
 
     address: IPAddress | str | None = field(default=None, validator=backend_host)
-    """The IP address or the host name of the backend. This key needs `port`."""
+    """The IP address or the host name of the backend. Add the port as in `192.168.0.81:8080`, or set `port`."""
     url: str | None = None
     """The backend as a URL that begins with `http://` or `https://`, instead of `address`. If the URL has no port,
     kubevip uses `port`, or else 80 or 443. The URL cannot have a user, a password, a query or a fragment. If the URL
@@ -244,7 +245,7 @@ class NativeBackend:
             raise ValueError(f"expected a weight of 0-256, got {self.weight}")
         if self.url is None:
             if self.port is None:
-                raise ValueError('missing required key "port"')
+                raise ValueError('missing required key "port"; write a backend like 192.168.0.81:8080')
             return
         port = backend_url(self.url, self.port).port
         if self.port is not None and self.port != port:
@@ -345,7 +346,9 @@ class NativeFile:
     """The groups of virtual IPs, by name. All virtual IPs of a group are on the same node, and fail over together. A
     group that uses only the defaults needs no entry.
     """
-    virtual_ips: tuple[Mapping[str, object], ...] = field(default=(), metadata={"key": "virtualIPs"})
-    """The virtual IPs: addresses that move to another node when their node fails."""
+    virtual_ips: tuple[Mapping[str, object] | str, ...] = field(default=(), metadata={"key": "virtualIPs"})
+    """The virtual IPs: addresses that move to another node when their node fails. An entry such as `192.168.0.75` is
+    short for `{address: 192.168.0.75}`.
+    """
     load_balancers: tuple[Mapping[str, object], ...] = ()
     """The load balancers. Each listens on a port, and distributes its clients over a list of backends."""

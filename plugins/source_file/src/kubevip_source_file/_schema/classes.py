@@ -19,7 +19,7 @@ from typing import Annotated, Any, Literal, Union, cast, get_args, get_origin
 
 import attrs
 
-from kubevip import Duration, Port
+from kubevip import Duration, Port, Secret
 from kubevip.cli import key_of
 
 Schema = dict[str, Any]
@@ -29,11 +29,12 @@ TEXT: Schema = {"type": "string"}
 
 _SCALARS: Mapping[object, Schema] = {
     **dict.fromkeys((str, Path, IPv4Address, IPv6Address, IPv4Network, IPv6Network), TEXT),
-    int: {"type": "integer"},
+    # `pattern` applies only to a string, and `minimum` only to a number.
+    int: {"type": ["integer", "string"], "pattern": "^-?[0-9]+$"},
     float: {"type": "number"},
     bool: {"type": "boolean"},
     NoneType: NULL,
-    Port: {"type": "integer", "minimum": 1, "maximum": 65535},
+    Port: {"type": ["integer", "string"], "pattern": "^[0-9]+$", "minimum": 1, "maximum": 65535},
     Duration: {"type": "string", "pattern": r"^([0-9]+(\.[0-9]+)?(us|ms|s|m|h))+$"},
 }
 
@@ -45,6 +46,8 @@ def any_of(*schemas: Schema) -> Schema:
         (other,) = (it for it in distinct if it != NULL)
         if isinstance(other.get("type"), str):  # unlike anyOf, this lets validators point to the invalid key
             return other | {"type": [other["type"], "null"]}
+        if isinstance(other.get("type"), list) and "null" not in other["type"]:
+            return other | {"type": [*other["type"], "null"]}
     if not distinct:
         return {"not": {}}
     return {"anyOf": distinct} if len(distinct) > 1 else distinct[0]
@@ -83,6 +86,8 @@ def _describe_type(kind: Any, within: tuple[object, ...]) -> Schema:  # Any: a t
     """Return the schema of a type annotation. An unknown type accepts any value."""
     origin = get_origin(kind)
     inner = get_args(kind)
+    if kind == Secret:
+        return {"type": ["string", "number"]}
     if origin is Annotated:
         return _describe_type(inner[0], within)
     if origin in (Union, UnionType):

@@ -95,11 +95,17 @@ def _describe_options(kind: Kind, providers: Providers, key: str | None = None) 
     return any_of(*(_refer(kind, "options", it.name) for it in matching if it.options is not None))
 
 
+def _or_text(schema: Schema) -> Schema:
+    """Allow the short form of a mapping, which is a string."""
+    return schema | {"type": ["object", "string"]}
+
+
 def _describe_load_balancer(proxies: Providers) -> Schema:
     keys = {key for it in proxies.values() for key in (it.name, *it.protocols)} - {*native.LOAD_BALANCER_KEYS}
     options = {key: _describe_options(Kind.PROXY, proxies, key) for key in sorted(keys)}
     check = any_of(describe_class(BackendCheck), NULL)
-    schema = describe_class(native.NativeLoadBalancer, healthCheck=check, **options)
+    backends = list_of(_or_text(describe_class(native.NativeBackend))) | {"type": ["array", "string"]}
+    schema = describe_class(native.NativeLoadBalancer, healthCheck=check, backends=backends, **options)
     # If `proxy` names a user-defined instance, the key of the options can be that name, which the schema cannot know.
     return schema | {
         "additionalProperties": _describe_options(Kind.PROXY, proxies),
@@ -116,7 +122,7 @@ def _describe_native(providers: Mapping[Kind, Providers]) -> Schema:
     sections = {key: _describe_instances(kind, _in_files(providers[kind])) for key, kind in native.KINDS.items()} | {
         "cluster": TEXT,
         "groups": mapping_of(any_of(describe_class(native.NativeGroup, healthCheck=checks), NULL)),
-        "virtualIPs": list_of(describe_class(native.NativeVirtualIP, announce=announce)),
+        "virtualIPs": list_of(_or_text(describe_class(native.NativeVirtualIP, announce=announce))),
         "loadBalancers": list_of(_describe_load_balancer(providers[Kind.PROXY])),
     }
     return describe_class(native.NativeFile, **{key: any_of(it, NULL) for key, it in sections.items()})

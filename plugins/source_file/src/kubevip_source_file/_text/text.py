@@ -7,12 +7,15 @@ import re
 import unicodedata
 from typing import TYPE_CHECKING
 
+import yaml
+
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
 #: A line number, starting at 1, and a message about that line.
 Finding = tuple[int, str]
 
+_INVALID = re.compile("[\udc80-\udcff]")  # as the error handler "surrogateescape" decodes invalid bytes
 _FENCE = re.compile(r"\s*(```|~~~)")
 _COMMENT = re.compile(r"(^|\s)#.*")
 #: The placeholders that Helm, Ansible, Jinja, shells, envsubst and ERB replace.
@@ -46,15 +49,33 @@ class EncodingError(ValueError):
 def decode(data: bytes) -> str:
     """Decode a file as UTF-8, or as UTF-16 if it starts with a UTF-16 byte order mark (YAML 1.2.2, 5.2).
 
-    :raises EncodingError: if the bytes are not valid in that encoding.
+    A comment in a UTF-8 file may have another encoding, such as Windows-1252.
+
+    :raises EncodingError: if other bytes are not valid in that encoding.
     """
     encoding = "utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
     try:
         return data.decode(encoding)
     except UnicodeDecodeError as error:
-        line = data.count(b"\n", 0, error.start) + 1
-        what = f"not {encoding.removesuffix('-sig').upper()}: byte 0x{data[error.start]:02x}"
-        raise EncodingError(line, f"{what}; save the file as UTF-8") from None
+        start = error.start if encoding == "utf-16" else _find_invalid_outside_comments(data)
+    if start is None:
+        return data.decode(encoding, errors="replace")
+    line = data.count(b"\n", 0, start) + 1
+    what = f"not {encoding.removesuffix('-sig').upper()}: byte 0x{data[start]:02x}"
+    raise EncodingError(line, f"{what}; save the file as UTF-8")
+
+
+def _find_invalid_outside_comments(data: bytes) -> int | None:
+    """Return the offset of the first byte that is not UTF-8 and not in a comment; None if there is none."""
+    body = data.removeprefix(codecs.BOM_UTF8)
+    text = body.decode(errors="surrogateescape")
+    try:  # only the scanner knows whether a "#" begins a comment, or is part of a value
+        marks = [(token.start_mark, token.end_mark) for token in yaml.scan(_INVALID.sub("x", text), yaml.SafeLoader)]
+        spans = [(start.index, end.index) for start, end in marks]
+    except yaml.YAMLError:
+        spans = [(0, len(text))]
+    found = next(filter(None, (_INVALID.search(text, start, end) for start, end in spans)), None)
+    return None if found is None else len(data) - len(text[found.start() :].encode(errors="surrogateescape"))
 
 
 def explain(text: str, line: int, message: str) -> list[Finding]:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Self, cast
 
 import yaml
 from attrs import Factory, define, frozen
@@ -57,6 +57,27 @@ class Document:
 
     value: object
     places: Places
+
+
+class _Written:
+    """A number whose `str` is its text in the file, so that a password such as 0123 or 1e3 keeps its characters."""
+
+    _text = ""
+
+    def spelled(self, text: str) -> Self:
+        self._text = text
+        return self
+
+    def __str__(self) -> str:
+        return self._text
+
+
+class _WrittenInt(_Written, int):
+    pass
+
+
+class _WrittenFloat(_Written, float):
+    pass
 
 
 class _RefusedError(Exception):
@@ -311,9 +332,10 @@ def _resolve(text: str) -> object:
     if _BOOL.fullmatch(text):
         return text.lower() == "true"
     if _INT.fullmatch(text):
-        return int(text, 0) if text.startswith(("0o", "0x")) else int(text)
+        number = int(text, 0) if text.startswith(("0o", "0x")) else int(text)
+        return number if str(number) == text else _WrittenInt(number).spelled(text)
     if _FLOAT.fullmatch(text):
-        return float(text)
+        return _WrittenFloat(text).spelled(text)
     match = _NOT_FINITE.fullmatch(text)
     if match is not None:
         return float(match[1] + match[2])

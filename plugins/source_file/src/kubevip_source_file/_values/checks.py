@@ -61,7 +61,7 @@ def backend_host(_: object, attribute: Attribute[Any], host: IPAddress | str | N
     if not isinstance(host, str):
         host_address(_, attribute, host)
     elif not _HOST_NAME.fullmatch(host) or re.search(r"^\d+$|\.\d[^.]*\.?$", host):
-        hint = "; the port has a key of its own" if re.fullmatch(r"[^:]+:\d+", host) else ""
+        hint = "; write the port once, like 192.168.0.81:8080" if re.fullmatch(r"[^:]+:\d+", host) else ""
         raise ValueError(f'expected an IPv4 or IPv6 address, or a host name, got "{host[:80]}"{hint}')
 
 
