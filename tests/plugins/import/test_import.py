@@ -660,3 +660,17 @@ def test_lost_line_is_a_mistake_or_a_missing_feature(text, reason) -> None:
     remarks = convert([File(name="f", text=text)]).remarks
     (found,) = {remark.reason for remark in remarks if remark.kind is RemarkKind.LOST}
     assert reason in found
+
+
+@pytest.mark.parametrize(
+    ("block", "check"),
+    [
+        ("DNS_CHECK {\n}", {"type": "dns", "query": ".", "queryType": "SOA", "fall": 4}),
+        ("DNS_CHECK {\ntype a\nname x.test\n}", {"query": "x.test", "queryType": "A", "connectTimeout": None}),
+        ("UDP_CHECK {\npayload 0a 0b\nrequire_reply 0cXX\n}", {"sendHex": "0a0b", "expectPattern": r"(?s)^\x0c."}),
+    ],
+)
+def test_checks_of_udp_servers_are_converted(block, check) -> None:
+    server = "virtual_server 192.0.2.75 53 {\nlb_algo rr\nprotocol UDP\nreal_server 192.0.2.81 53 {\n%s\n}\n}\n"
+    config, lost = run(server % block)
+    assert ({key: config["loadBalancers"][0]["healthCheck"].get(key) for key in check}, lost) == (check, [])
