@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 #: The longest text that a check sends or expects, in bytes.
 MAX_TEXT_BYTES = 4096
 
+_DNS_NAME = re.compile(r"\.|(?=.{1,253}$)[\w-]{1,63}(?:\.[\w-]{1,63})*\.?", re.ASCII)  # RFC 1035 2.3.4
+
 #: The types of check that each of these keys is for.
 _TYPES = {
     "path": ("http", "https"),
@@ -28,6 +30,9 @@ _TYPES = {
     "host": ("tls", "http", "https"),
     "caFile": ("tls", "https"),
     "then": ("tcp", "tls"),
+    "connectTimeout": ("tcp", "tls", "http", "https"),
+    "query": ("dns",),
+    "queryType": ("dns",),
 }
 
 
@@ -81,10 +86,12 @@ class BackendCheck:
     Every node checks the backends, including the standby nodes, so a failover does not have to wait for a check.
     """
 
-    type: Literal["tcp", "tls", "http", "https"]
+    type: Literal["tcp", "tls", "http", "https", "udp", "dns"]
     """The kind of check. With `tcp` the backend has to accept a connection, and with `tls` the backend has to complete
     a TLS handshake. With `http` and `https` the backend has to answer a request. `http` also uses TLS if the backend's
-    URL begins with `https://`.
+    URL begins with `https://`. With `dns` the backend has to answer a DNS query over UDP. `udp` sends one datagram,
+    and the response has to match `expect`. If you expect nothing, a `udp` check fails only when the backend's machine
+    reports that the port is closed, so it does not detect a machine that is down.
     """
     port: int | None = None
     """The port to check, if it is not the port that serves the clients. A check on another port sends no PROXY protocol
@@ -127,6 +134,12 @@ class BackendCheck:
     """Further steps of a `tcp` or `tls` check, each of which sends data, expects data, or both. A step begins when the
     step before it has received the response that it expects.
     """
+    query: str | None = None
+    """The name that a `dns` check asks for, such as `example.org`. The backend passes if it responds without an error.
+    By default the check asks for the root zone, and any response passes, even a refusal.
+    """
+    query_type: Literal["A", "AAAA", "CNAME", "MX", "NS", "PTR", "SOA", "SRV", "TXT"] = "A"
+    """The type of record that a `dns` check asks for."""
     close_connections: bool = False
     """If true, kubevip resets the open connections of a backend when the check marks it as down. The clients can then
     reconnect to a healthy backend.
@@ -182,6 +195,7 @@ class BackendCheck:
 
     def __attrs_post_init__(self) -> None:
         problems = [*self._misplaced_keys(), *_step_problems(self), *self._time_problems()]
+        problems += self._datagram_problems()
         if self.port is not None and not 1 <= self.port <= 65535:
             problems.append(f"expected a port of 1-65535, got {self.port}")
         if self.host is not None and not re.fullmatch(
@@ -201,6 +215,15 @@ class BackendCheck:
         if problems:
             raise ValueError("; ".join(problems))
 
+    def _datagram_problems(self) -> Iterator[str]:
+        has_data = self.send is not None or self.send_hex is not None
+        if self.type == "udp" and not has_data:
+            yield "a udp check needs send or sendHex; for a name server, use `type: dns`"
+        if self.type == "dns" and has_data:
+            yield "a dns check makes its own query, so it excludes send and sendHex; set query, or use `type: udp`"
+        if self.query is not None and not _DNS_NAME.fullmatch(self.query):
+            yield f"query: expected a name like example.org, got {self.query[:80]!r}"
+
     def _time_problems(self) -> Iterator[str]:
         if not 0.1 <= self.interval <= 3600:
             yield f"expected an interval of 100ms-1h, got {self.interval:g} s"
@@ -218,10 +241,23 @@ class BackendCheck:
         """Yield a message for each key that does not fit the check's `type`, or conflicts with `send`."""
         path = None if self.path == "/" else self.path
         method = None if self.method == "GET" else self.method
-        values = (path, method, self.status, self.host, self.ca_file, self.then or None)
+        query_type = None if self.query_type == "A" else self.query_type
+        steps = self.then or None
+        values = (
+            path,
+            method,
+            self.status,
+            self.host,
+            self.ca_file,
+            steps,
+            self.connect_timeout,
+            self.query,
+            query_type,
+        )
         for (key, types), value in zip(_TYPES.items(), values, strict=True):
             if value is not None and self.type not in types:
-                yield f"{key} is for {', '.join(types[:-1])} and {types[-1]}, not for {self.type}"
+                listed = " and ".join(filter(None, (", ".join(types[:-1]), types[-1])))
+                yield f"{key} is for {listed}, not for {self.type}"
         if self.type in ("http", "https") and (self.send or self.send_hex):
             if path or method:
                 yield "send is the whole request, so it excludes path and method"

@@ -325,6 +325,8 @@ def wire_check(check: BackendCheck) -> Message:
         "path": check.path,
         **_wire_step(check),
         "then": [_wire_step(step) for step in check.then] or None,
+        "query": check.query,
+        "queryType": check.query_type if check.type == "dns" else None,
         "method": check.method,
         "status": min_status if check.status is not None else None,
         "highestStatus": max_status,

@@ -73,6 +73,9 @@ def _refuse_keys_of_check(balancer: LoadBalancer) -> Iterator[Problem]:
     check = balancer.health_check
     if not isinstance(check, BackendCheck):
         return
+    if check.type in ("udp", "dns"):
+        message = f"proxy envoy has no check of type {check.type}: choose another type, or use proxy http"
+        yield balancer.places.problem(message, "healthCheck", "type")
     is_http = check.type in ("http", "https")
     keys = {
         "connectTimeout": check.connect_timeout,

@@ -13,6 +13,7 @@ from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING
 
+from kubevip_dataplane._worker.datagram_probe import DatagramProbe
 from kubevip_dataplane._worker.probe import Probe, ProbeSettings
 
 if TYPE_CHECKING:
@@ -222,7 +223,7 @@ class _CheckedBackend:
         )
         self.offset_seconds = 0.0
         """How much earlier the second check runs, so that the checks of different backends are spread out."""
-        self._probe: Probe | None = None
+        self._probe: Probe | DatagramProbe | None = None
         self._is_stopped = False
         self._next_at = 0.0  # a timer for any other time is out of date
 
@@ -239,7 +240,8 @@ class _CheckedBackend:
         self.offset_seconds = 0.0
         self._schedule_check(pause)
         if self._probe is None:
-            self._probe = Probe(self._loop, self._settings, self.target, self._record_answer)
+            kind = DatagramProbe if self._settings.is_datagram else Probe
+            self._probe = kind(self._loop, self._settings, self.target, self._record_answer)
             self._probe.begin()
 
     def _schedule_check(self, seconds: float) -> None:

@@ -123,6 +123,10 @@ class ProbeSettings:
         self._wire = wire
         self._backend_tls = cast("Message", wire.get("backendTls") or {})
         self._is_http = wire["type"] in ("http", "https")
+        self.is_datagram = wire["type"] in ("udp", "dns")
+        self.query: str | None = wire.get("query")
+        self.query_type: str | None = wire.get("queryType")
+        """The name and the record type that a DNS check asks for. Other checks have no type."""
         self._send = bytes.fromhex(wire.get("sendHex", ""))
         self._contexts: dict[bool, SSLContext] = {}  # by the result of `_verifies_like_traffic`
         self.ca_file: str | None = wire.get("caFile") or self._backend_tls.get("caFile")
@@ -168,7 +172,7 @@ class ProbeSettings:
 
         :raises OSError: when the file of the CAs or of the client certificate cannot be used.
         """
-        if not self._is_encrypted(target):
+        if self.is_datagram or not self._is_encrypted(target):
             return None
         is_like_traffic = self._verifies_like_traffic(target)
         if is_like_traffic not in self._contexts:

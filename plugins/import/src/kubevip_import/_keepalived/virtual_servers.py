@@ -16,7 +16,14 @@ if TYPE_CHECKING:
     from kubevip_import._draft import Draft, Section
     from kubevip_import._statement import Statement
 
-_CHECKS = {"TCP_CHECK": "tcp", "SMTP_CHECK": "tcp", "HTTP_GET": "http", "SSL_GET": "https"}
+_CHECKS = {
+    "TCP_CHECK": "tcp",
+    "SMTP_CHECK": "tcp",
+    "HTTP_GET": "http",
+    "SSL_GET": "https",
+    "DNS_CHECK": "dns",
+    "UDP_CHECK": "udp",
+}
 _MAX_WEIGHT = 256
 _MAX_PERSISTENCE_SECONDS = 31 * 86400
 _HASHED = "a client's address is hashed: it keeps its backend while that is up"
@@ -195,21 +202,40 @@ def _read_check(block: Statement, server: Statement, check: Statement, draft: Dr
     if check.begins("SMTP_CHECK"):
         hello = f"HELO {check.value('helo_name') or 'smtpchecker.keepalived.org'}\r\n"
         found |= {"expectPattern": "^220", "then": [{"send": hello, "expectPattern": "^250"}, {"send": "QUIT\r\n"}]}
-    if kind != "tcp" and (urls := check.take("url")):
+    if kind == "dns":
+        found |= {"query": check.value("name") or ".", "queryType": check.value("type").upper() or "SOA"}
+    if kind == "udp":
+        found |= _read_datagrams(check, draft)
+    if kind in ("http", "https") and (urls := check.take("url")):
         for other in urls[1:]:
             draft.remark_lost(other, "a check requests one path")
         host = urls[0].last("virtualhost") or inherit("virtualhost")
         found["send"] = _write_request(check, urls[0].value("path") or "/", host.word(1) if host else "${backend}")
         found["host"] = kind == "https" and check.last("enable_sni") and host and host.word(1)
         found["status"] = _read_status(urls[0].last("status_code"), draft)
+    default_retries = 3 if kind == "dns" else 1
+    default_pause = {"tcp": 1, "udp": 1, "dns": None}.get(kind, 3)  # None: as long as `delay_loop`
     retries = draft.read_integer(inherit("retry", "nb_get_retry"), 0, 99)
     interval = draft.read_number(inherit("delay_loop"), 0, 86400) or 60
     timeout = draft.read_number(inherit("connect_timeout"), 0, 86400) or 5
     pause = draft.read_number(inherit("delay_before_retry"), 0, 86400)
-    found |= write_check_timing(interval, timeout, rise=1, fall=1 + (1 if retries is None else retries))
-    found["connectTimeout"] = write_wait(timeout, 0.01)
-    found["retryInterval"] = write_wait((1 if kind == "tcp" else 3) if pause is None else pause)
+    found |= write_check_timing(interval, timeout, rise=1, fall=1 + (default_retries if retries is None else retries))
+    found["connectTimeout"] = None if kind in ("dns", "udp") else write_wait(timeout, 0.01)
+    found["retryInterval"] = write_wait(default_pause if pause is None else pause)
     return without_empty(found)
+
+
+def _read_datagrams(check: Statement, draft: Draft) -> Section:
+    """Return what a `UDP_CHECK` sends and expects, from lines such as `payload 0a0b` and `require_reply 0c XX 0d`."""
+    payload = check.last("payload")
+    if payload is None:
+        draft.remark(RemarkKind.CHANGED, check, "the check sends one byte, instead of keepalived's own filler")
+    keys: Section = {"sendHex": "".join(payload.words[1:]) if payload else "00"}
+    reply = check.last("require_reply")
+    if reply:
+        pairs = re.findall("..", "".join(reply.words[1:]).lower())
+        keys["expectPattern"] = "(?s)^" + "".join("." if pair == "xx" else rf"\x{pair}" for pair in pairs)
+    return keys
 
 
 def _write_request(check: Statement, path: str, host: str) -> str:
