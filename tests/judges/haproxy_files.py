@@ -131,6 +131,7 @@ _CHECKS = (
 )
 _SERVER_OPTIONS = (
     *("maxconn 50 maxqueue 100 minconn 50", "slowstart 10ms", "on-marked-down shutdown-sessions", "tfo"),
+    "source 127.0.0.9",
     *("downinter 500ms fastinter 500ms", "init-addr last,libc,none resolvers dns resolve-prefer ipv4"),
 )
 _BIND_OPTIONS = ("name one", "thread 1", "process 1", "defer-accept", "tfo", "transparent")
@@ -154,7 +155,7 @@ _HARMLESS = {
     "backend": (
         "option log-health-checks|no option log-health-checks|option redispatch|option srvtcpka|option abortonclose"
         "|no option abortonclose|option tcp-smart-connect|hash-type consistent|fullconn 100|timeout server-fin 5s"
-        "|retries 2|timeout queue 20s|timeout check 5s|contimeout 6000"
+        "|source 0.0.0.0|retries 2|timeout queue 20s|timeout check 5s|contimeout 6000"
     ),
     "http frontend": (
         "capture request header Host len 32|http-request capture req.hdr(Host) len 32|option httplog|option httpslog"

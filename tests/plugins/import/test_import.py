@@ -674,3 +674,18 @@ def test_checks_of_udp_servers_are_converted(block, check) -> None:
     server = "virtual_server 192.0.2.75 53 {\nlb_algo rr\nprotocol UDP\nreal_server 192.0.2.81 53 {\n%s\n}\n}\n"
     config, lost = run(server % block)
     assert ({key: config["loadBalancers"][0]["healthCheck"].get(key) for key in check}, lost) == (check, [])
+
+
+@pytest.mark.parametrize(
+    ("line", "option", "source", "is_lost"),
+    [
+        ("source 192.0.2.75", "", "192.0.2.75", False),
+        ("source 192.0.2.75", "source 192.0.2.76:0", "192.0.2.76", False),
+        ("source 0.0.0.0", "", None, False),
+        ("source 0.0.0.0 usesrc clientip", "", None, True),
+        ("", "source 192.0.2.75:1000-2000", None, True),
+    ],
+)
+def test_source_address_is_converted(line, option, source, is_lost) -> None:
+    config, lost = run(LISTEN % (line, option))
+    assert (config["loadBalancers"][0]["tcp"].get("sourceAddress"), bool(lost)) == (source, is_lost)
