@@ -12,7 +12,7 @@ from ipaddress import ip_address
 from typing import TYPE_CHECKING, Literal
 
 from kubevip import BackendCheck, Description, Opening, Severity
-from kubevip_dataplane.options import WorkerTls, path_of
+from kubevip_dataplane.options import BackendOptions, WorkerTls, path_of
 from kubevip_dataplane.pem import list_directory, read_pem, read_text
 
 if TYPE_CHECKING:
@@ -32,6 +32,8 @@ def describe(workers: int | Literal["auto", "kernel"], outlook: Outlook, *, uses
     problems = [problem for balancer in outlook.load_balancers for problem in _find_loops(balancer, outlook)]
     for balancer in outlook.load_balancers:
         problems += _validate_own_address(balancer, outlook, is_translated=workers == "kernel")
+        if isinstance(options := balancer.options.get(balancer.proxy), BackendOptions):
+            problems += _validate_source_address(balancer, options, outlook)
         if isinstance(check := balancer.health_check, BackendCheck) and check.ca_file is not None:
             problems += find_broken_files(balancer, "healthCheck", [(("caFile",), (str(check.ca_file),))], outlook)
     if not uses_paths:
@@ -58,6 +60,28 @@ def _validate_own_address(balancer: LoadBalancer, outlook: Outlook, *, is_transl
     elif not own.is_unspecified and not own.is_loopback and not outlook.machine.device_of(own):
         message = f"{own} is no virtual IP and no address of this machine: clients reach it only on a node that has it"
         yield balancer.places.problem(message, "bindTo", severity=Severity.WARNING)
+
+
+def _validate_source_address(balancer: LoadBalancer, options: BackendOptions, outlook: Outlook) -> Iterator[Problem]:
+    """Report a `sourceAddress` that the serving node may lack, or that applies to no backend."""
+    source = options.source_address
+    if source is None:
+        return
+    path = (balancer.proxy, "sourceAddress")
+    groups = {vip.group for vip in _vips(balancer, outlook)}
+    vip = next((vip for vip in outlook.vips if vip.address == source), None)
+    if source.is_unspecified or source.is_multicast:
+        yield balancer.places.problem(f"{source} is no address of one machine: name one, or remove the key", *path)
+    elif vip is not None and groups != {vip.group}:
+        message = f"another node may hold {source}: bind the load balancer only to virtual IPs of group {vip.group!r}"
+        yield balancer.places.problem(message, *path)
+    elif vip is None and not source.is_loopback and not outlook.machine.device_of(source):
+        message = f"{source} is neither in bindTo nor on this machine: only a node that has it reaches the backends"
+        yield balancer.places.problem(message, *path, severity=Severity.WARNING)
+    with suppress(ValueError):  # a host name may have addresses of both versions
+        if balancer.backends and all(ip_address(it.address).version != source.version for it in balancer.backends):
+            message = f"no backend has an IPv{source.version} address: name an address of the backends' IP version"
+            yield balancer.places.problem(message, *path)
 
 
 def _openings(balancer: LoadBalancer, outlook: Outlook, is_translated: bool) -> Iterator[Opening]:

@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 
 from attrs import field, frozen
 
-from kubevip import CaFile, ClientCertificateFile, Duration, ServerCertificateFile
+from kubevip import CaFile, ClientCertificateFile, Duration, IPAddress, ServerCertificateFile
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
@@ -95,7 +95,24 @@ class BackendLimit:
 
 
 @frozen(kw_only=True)
-class RelayOptions:
+class BackendOptions:
+    """The options of a load balancer that the proxies tcp, http and nft have in common."""
+
+    source_address: IPAddress | None = None
+    """The address from which kubevip connects to the backends, such as the load balancer's virtual IP. Use this key for
+    a backend that allows only one address. It applies to the backends of its IP version. Health checks use the address
+    too, so only the node that serves the load balancer runs them, and their results do not move the virtual IP. By
+    default the kernel chooses one of the node's own addresses.
+    """
+
+    @property
+    def wired_source(self) -> str | None:
+        """`source_address`, as the workers read it."""
+        return None if self.source_address is None else str(self.source_address)
+
+
+@frozen(kw_only=True)
+class RelayOptions(BackendOptions):
     """The options of a load balancer that the proxies tcp and http have in common."""
 
     connect_timeout: Duration = field(default=Duration(1.0))
@@ -178,6 +195,7 @@ class RelayOptions:
             "slowStartSeconds": self.slow_start,
             "proxyProtocolFrom": [str(network) for network in self.proxy_protocol_from],
             "clientAffinity": self.client_affinity,
+            "sourceAddress": self.wired_source,
         }
 
 

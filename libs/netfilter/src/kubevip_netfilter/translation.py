@@ -34,6 +34,7 @@ if TYPE_CHECKING:
 
 _WORD_0 = 8  # NFT_REG32_00
 _VERDICT = 0  # NFT_REG_VERDICT
+_NFT_NAT_SNAT = 0
 _NFT_NAT_DNAT = 1
 _NFT_NG_INCREMENTAL = 0
 _NFT_NG_RANDOM = 1
@@ -269,6 +270,17 @@ def lead_to(protocol: int, word: int, port_word: int) -> bytes:
 def masquerade() -> bytes:
     """Translate the source to this machine and a random port, so that two new connections do not collide."""
     return expression("masq", number(uapi.NFTA_MASQ_FLAGS, _FULLY_RANDOM))
+
+
+def send_from(protocol: int, word: int) -> bytes:
+    """Translate the source (SNAT) to the address in `word`, of family `protocol`, and to a random port."""
+    return expression(
+        "nat",
+        number(uapi.NFTA_NAT_TYPE, _NFT_NAT_SNAT),
+        number(uapi.NFTA_NAT_FAMILY, protocol),
+        number(uapi.NFTA_NAT_REG_ADDR_MIN, _WORD_0 + word),
+        number(uapi.NFTA_NAT_FLAGS, _FULLY_RANDOM),
+    )
 
 
 def duplicate(word: int) -> bytes:

@@ -8,6 +8,7 @@ from typing import Literal
 from attrs import frozen
 
 from kubevip import LoadBalancer
+from kubevip_dataplane.options import BackendOptions
 
 
 @frozen(kw_only=True)
@@ -26,7 +27,7 @@ class NftConfig:
 
 
 @frozen(kw_only=True)
-class NftOptions:
+class NftOptions(BackendOptions):
     """These options apply to one load balancer that uses the proxy `nft`."""
 
     balance: Literal["random", "roundRobin"] = "random"
@@ -58,6 +59,10 @@ class NftOptions:
 
         :raises ValueError: naming the field.
         """
+        if self.source_address is not None and (self.direct or not self.masquerade):
+            raise ValueError(
+                "sourceAddress: with `direct` or `masquerade: false` the backends see the client; remove one"
+            )
         if self.direct and self.balance != "random":
             raise ValueError("balance: with `direct` all nodes choose a backend by a hash of the client; leave it out")
 

@@ -105,7 +105,7 @@ class KernelListener(ABC):
         self._health.name = listener.name
         if not self._is_bound:
             self._drain_seconds = listener.drain_seconds
-        self._watch.set_check(_check_of(listener))
+        self._set_check()
         self.set_backends(listener.backends)
         return True
 
@@ -121,6 +121,7 @@ class KernelListener(ABC):
 
     def relay(self) -> None:
         """Log that balancing has begun. The core calls this when the virtual IP has been assigned."""
+        self._follow_role()
         log.info("balancing listener=%r on=%s backends=%d", self._listener.name, self._on, len(self._listener.backends))
 
     @abstractmethod
@@ -131,6 +132,7 @@ class KernelListener(ABC):
 
     def enter(self) -> None:
         """Begin the checks, and queue the rules for the kernel."""
+        self._set_check()
         self._watch.enter()
         self._update()
 
@@ -167,7 +169,9 @@ class KernelListener(ABC):
         if self._traffic is None:
             self._traffic = {str(backend): self._traffic_of(end) for end, backend in self._known.items()}
         problem, is_unusable = self._find_problem()
-        is_all_down = self._listener.health_check is not None and bool(self._used) and self._used <= self._down.keys()
+        # With a source address, standby nodes check nothing, so a failover would not help clients.
+        is_checked_everywhere = self._listener.health_check is not None and self._balanced.source_address is None
+        is_all_down = is_checked_everywhere and bool(self._used) and self._used <= self._down.keys()
         self._health.tell(
             self._backends,
             self._down,
@@ -204,6 +208,18 @@ class KernelListener(ABC):
         return {}
 
     # Updates of the kernel
+
+    def _set_check(self) -> None:
+        """Run the listener's check, unless this is a standby node that may lack the check's source address."""
+        source = options_of(self._listener).wired_source
+        can_check = self._is_listening or source is None
+        self._watch.set_check(_check_of(self._listener) if can_check else None, source)
+
+    def _follow_role(self) -> None:
+        """Apply the options that differ between a node that serves the listener and a standby node."""
+        if not self._is_leaving and self._balanced.source_address is not None:
+            self._set_check()
+            self._update()
 
     def _update(self) -> None:
         """Give the kernel the backends for new connections, and report the health to the core."""
@@ -291,4 +307,10 @@ def _with_options(balanced: Balanced, listener: Listener) -> Balanced:
         draws = "turns"
     else:
         draws = "random"
-    return evolve(balanced, is_masqueraded=options.masquerade, draws=draws, sources=options.source_ranges)
+    return evolve(
+        balanced,
+        is_masqueraded=options.masquerade,
+        source_address=options.source_address,
+        draws=draws,
+        sources=options.source_ranges,
+    )

@@ -90,6 +90,7 @@ class TranslatingListener(KernelListener):
         self._is_listening = False
         if self._balanced.address is not None:
             self._translations.stop_serving(self._balanced.address, self)
+        self._follow_role()
         with CancelScope(shield=True):  # bounded by the drain
             if self._is_leaving or self.tasks is None:
                 with move_on_after(SETTLE_SECONDS):

@@ -52,9 +52,15 @@ class RouteWatches:
         self._order: dict[str, int] = {}  # the position of each backend in the configuration
         self._routes: Sequence[Message] = ()
         self._known_layout: _Layout | None = None
+        self._has_source_address = False  # then standby nodes check nothing, so a failover would not help clients
 
-    def configure(self, listener: Listener, options: Message) -> None:
-        """Watch the backends of `listener` from now on; those that keep their check keep their state."""
+    def configure(self, listener: Listener, options: Message, *, is_serving: bool = True) -> None:
+        """Watch the backends of `listener` from now on; those that keep their check keep their state.
+
+        :param is_serving: False on a standby node, which may lack the source address of the checks.
+        """
+        self._has_source_address = bool(options.get("sourceAddress"))
+        can_check = is_serving or not self._has_source_address
         self._routes = options.get("routes", ())
         self._known_layout = None
         self._order = {str(backend): index for index, backend in enumerate(listener.backends)}
@@ -83,7 +89,7 @@ class RouteWatches:
                 watch.enter()
             self._watches[index] = watch
             watch.uses_drained = bool(options.get("usesDrained"))
-            watch.set_wired_check(checks[index])
+            watch.set_wired_check(checks[index] if can_check else None)
             watch.set_backends(backends)
         for watch in before.values():
             watch.leave()
@@ -126,14 +132,14 @@ class RouteWatches:
 
     def find_outage(self) -> str:
         """Return a message if health checks have found every backend down; otherwise return ""."""
-        if not all(watch.is_all_down() for watch in self._watches.values()):
+        if self._has_source_address or not all(watch.is_all_down() for watch in self._watches.values()):
             return ""
         used = self._layout().used
         return f"none of its {used} backends answers" if used else ""
 
     def find_failed_route_share(self) -> float:
         """Return the share of the routes whose backends have all failed their checks."""
-        if not self._routes:
+        if not self._routes or self._has_source_address:
             return 0.0
         failed = {key for watch in self._watches.values() for key in watch.failed()}
         if not failed:

@@ -258,7 +258,7 @@ class ServedListener:
         """Pass the listener to the workers."""
         if self._is_bound and self._pool.has_many_listeners:
             self._log_level = logging.DEBUG
-        self._setup.user = self
+        self._setup.set_user(self)
         self._pool.admit(self)
         self._pool.on_failure[self] = self._report
         self._pool.predecessors.follow(self._listener, self._report)
@@ -280,7 +280,7 @@ class ServedListener:
         stop_listening(self._sockets)
         self._is_leaving = True
         if self._setup.user is self:
-            self._setup.user = None
+            self._setup.set_user(None)
         try:
             self._send_close()
             if self._open_in:

@@ -55,18 +55,27 @@ class Setup:
         """Whether the first files are read, so that a worker can serve the listener."""
         self.watch = RouteWatches(pool, self._on_backends)
         self.user: SetupUser | None = None
+        self._is_entered = False
         self.on_unused_change: Callable[[], None] = lambda: None
         """Called when something changes while `user` is None, that is, on standby."""
 
     def enter(self) -> None:
         """Begin to read the files, to look up the names, and to check the backends."""
-        self.watch.configure(self.listener, self.options)
+        self._is_entered = True
+        self._configure()
         self._apply_wanted()
 
     def leave(self) -> None:
         """Stop reading the files, resolving the names and checking the backends."""
+        self._is_entered = False
         self.watch.leave()
         self._pool.files.forget(self)
+
+    def set_user(self, user: SetupUser | None) -> None:
+        """Note that this node begins to serve the listener through `user`, or with None that it stops."""
+        self.user = user
+        if self._is_entered and self.options.get("sourceAddress"):
+            self._configure()
 
     def edit(self, listener: Listener) -> bool:
         """Apply the edited `listener`; see `kubevip.abc.SupportsEdits`."""
@@ -106,11 +115,14 @@ class Setup:
         self.listener = listener
         self.options = options
         self.is_ready = True
-        self.watch.configure(listener, options)
+        self._configure()
         if self.user is not None and is_edited:
             self.user.send_options()
         else:
             self._on_backends()
+
+    def _configure(self) -> None:
+        self.watch.configure(self.listener, self.options, is_serving=self.user is not None)
 
     def _on_backends(self) -> None:
         if self.user is not None:

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from kubevip_dataplane.pem import PemFiles
 
 #: The options that control how client traffic reaches a backend. Health checks use them too.
-_SHARED_WITH_CHECKS = ("proxyProtocol", "backendTls")
+_SHARED_WITH_CHECKS = ("proxyProtocol", "backendTls", "sourceAddress")
 
 #: The settings that only control the timing of a check. Changing them does not invalidate earlier results.
 _SCHEDULE = (
@@ -106,12 +106,13 @@ class BackendWatch:
             self._pool.names.follow(self, backends, self.names_changed)
         self._resolve()
 
-    def set_check(self, check: BackendCheck | None) -> None:
+    def set_check(self, check: BackendCheck | None, source_address: str | None = None) -> None:
         """Run `check` from now on. If it tests something else, healthy backends are unchecked until their next result.
 
         Backends that are down stay down until they pass.
         """
-        self.set_wired_check(None if check is None else wire_check(check))
+        source = {"sourceAddress": source_address} if source_address else {}
+        self.set_wired_check(None if check is None else wire_check(check) | source)
 
     def set_wired_check(self, wire: Message | None) -> None:
         """Like `set_check`, but for a check that is already encoded."""

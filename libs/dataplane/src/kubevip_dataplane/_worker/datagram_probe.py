@@ -41,6 +41,10 @@ class DatagramProbe:
         except OSError:
             self.end(None)  # this machine lacks a resource, which says nothing about the backend
             return
+        problem = self._settings.bind(sock)
+        if problem:
+            self.end(problem)
+            return
         self._loop.add(sock.fileno(), self, select.EPOLLIN)
         self._loop.call_at(self._loop.now + self._settings.timeout_seconds, self._time_out)
         try:

@@ -25,7 +25,7 @@ from kubevip_dataplane._worker.admission.acceptor import OUT_OF_RESOURCES, Accep
 from kubevip_dataplane._worker.admission.access import Admission
 from kubevip_dataplane._worker.admission.queue import BackendQueue
 from kubevip_dataplane._worker.relayed import Settings
-from kubevip_dataplane._worker.sockets import new_socket, set_keepalive
+from kubevip_dataplane._worker.sockets import bind_source, new_socket, set_keepalive
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
@@ -210,6 +210,10 @@ class BalancedListener(Generic[SettingsT]):
             if last is None:
                 return None
             sock = last
+        if self.options.source_address and (problem := bind_source(sock, self.options.source_address)):
+            sock.close()
+            self.failed(target, problem, is_silent=False)
+            return None
         if has_data:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
         code = sock.connect_ex(target.address)

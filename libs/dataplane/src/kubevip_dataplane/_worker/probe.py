@@ -14,7 +14,7 @@ import socket
 from typing import TYPE_CHECKING, NamedTuple, cast
 
 from kubevip_dataplane._worker.admission.proxy_protocol import encode_header
-from kubevip_dataplane._worker.sockets import new_socket, reset_on_close
+from kubevip_dataplane._worker.sockets import bind_source, new_socket, reset_on_close
 from kubevip_dataplane.patterns import Pattern, SearchTimeoutError
 
 if TYPE_CHECKING:
@@ -147,6 +147,11 @@ class ProbeSettings:
         host, port = target.address
         return host, self._wire.get("port") or port
 
+    def bind(self, sock: Socket) -> str:
+        """Give `sock` the source address of the clients' traffic. Return why that failed; "" after success."""
+        address = self._wire.get("sourceAddress")
+        return bind_source(sock, address) if address else ""
+
     def _is_traffic_port(self, target: Target) -> bool:
         return self.address_of(target) == target.address
 
@@ -241,6 +246,10 @@ class Probe:
             return
         self._fd = sock.fileno()
         self._sock = sock
+        problem = self._settings.bind(sock)
+        if problem:
+            self.end(problem)
+            return
         sock.connect_ex(self._settings.address_of(self._target))  # an error is reported as an event
         self._loop.add(self._fd, self, _WATCH)
         if self._settings.connect_seconds is None:

@@ -35,6 +35,7 @@ class Settings:
         "most_connections",
         "routed",
         "slow_start_seconds",
+        "source_address",
         "source_ranges",
         "tries",
     )
@@ -57,6 +58,7 @@ class Settings:
         """Whether to balance by least connections instead of round robin."""
         self.has_one_backup = wire.get("backups") == "first"
         """Whether only the first backup that is up gets clients, instead of all backups."""
+        self.source_address: str | None = wire.get("sourceAddress")
         self.source_ranges = SourceRanges(wire.get("sourceRanges", ()))
         self.closes_when_down = bool(wire.get("closeConnections"))
         """Whether the connections to a backend are reset when it fails its health check."""

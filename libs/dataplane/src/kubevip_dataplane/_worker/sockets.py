@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 __all__ = [
     "Socket",
     "Stream",
+    "bind_source",
     "count_waiting",
     "make_accept",
     "new_socket",
@@ -34,6 +35,8 @@ LINGER_ZERO = b"\x01\0\0\0\0\0\0\0"
 
 #: The beginning of struct tcp_info (linux/tcp.h), up to `tcpi_unacked`: of a listening socket, its queue's length.
 _TCP_INFO_BYTES = 28
+
+_IP_BIND_ADDRESS_NO_PORT = 24  # linux/in.h; also for IPv6
 
 _KIND = socket.SOCK_STREAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC
 
@@ -79,6 +82,19 @@ def new_socket(family: int) -> Socket:
     sock = Socket(family, _KIND)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     return sock
+
+
+def bind_source(sock: Socket, address: str) -> str:
+    """Make `sock` connect from `address`, if that is of its IP version. Return why that failed; "" after success."""
+    if (":" in address) != (sock.family == socket.AF_INET6):
+        return ""
+    try:
+        # connect(2) then chooses the port, so that connections to different backends can share one (ip(7)).
+        sock.setsockopt(socket.IPPROTO_IP, _IP_BIND_ADDRESS_NO_PORT, 1)
+        sock.bind((address, 0))
+    except OSError as error:
+        return f"this node cannot use the sourceAddress {address}: {str(error.strerror).lower()}"
+    return ""
 
 
 def make_accept(listening: socket.socket) -> Callable[[], tuple[Socket, str]]:

@@ -35,6 +35,7 @@ SERVER_OPTIONS = {
     "downinter": 1,
     "fastinter": 1,
     "minconn": 1,
+    "source": 1,
     "tfo": 0,
 }
 BALANCES = {"roundrobin": None, "static-rr": None, "source": None, "random": None, "leastconn": "leastConnections"}
@@ -249,9 +250,24 @@ def _read_server_keys(backend: Statement, server: Statement, port: int, draft: D
         _remark_on_server(server, "only TCP sends a PROXY header; HTTP sends X-Forwarded-For", draft)
     elif header:
         keys["proxyProtocol"] = "v2" if header.begins("send-proxy-v2") else "v1"
+    keys["sourceAddress"] = _read_source(backend, server, draft)
     if server.last("ssl"):
         keys["backendTls"] = _read_server_tls(server, draft)
     return keys
+
+
+def _read_source(backend: Statement, server: Statement, draft: Draft) -> str | None:
+    """Return `sourceAddress`, from a line `source 10.0.0.9` or from that option of a server."""
+    inherited = backend.last("source")
+    line = server.last("source") or inherited
+    if line is None:
+        return None
+    address = parse_address(line.word(1).removesuffix(":0")) or parse_address(line.word(1))
+    if address is None or line.words[2:]:
+        reason = "kubevip can choose the source address, but not its port or interface, nor use the client's address"
+        draft.remark(RemarkKind.LOST, line, reason)
+        return None
+    return None if address.is_unspecified else str(address)
 
 
 def _read_server_tls(server: Statement, draft: Draft) -> Section:

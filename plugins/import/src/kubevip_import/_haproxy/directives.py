@@ -27,7 +27,7 @@ KEPT = _split(
     "http-check comment, http-request set-path, http-request replace-path, http-request replace-uri, "
     "option http-keep-alive, option http-server-close, option httpclose, no option http-server-close, "
     "no option httpclose, http-reuse, timeout http-keep-alive, stats enable, stats auth, option abortonclose, "
-    "no option abortonclose"
+    "no option abortonclose, source"
 )
 
 #: The directives of proxies that change nothing for clients and backends, by the reason for leaving them out.
@@ -65,7 +65,7 @@ _CHECK_STEPS = tuple(it for it in KEPT if it.split()[0] in ("http-check", "tcp-c
 #: Directives that have an effect only together with others. If no reader looked one up, it had no effect.
 _DEPENDENT = (
     *_split("mode, maxconn, retries, acl, errorfile, tcp-request inspect-delay, default-server, balance, http-reuse"),
-    *(it for it in KEPT if it.split()[0] in ("timeout", "option", "no", "stats")),
+    *(it for it in KEPT if it.split()[0] in ("timeout", "option", "no", "stats", "source")),
 )
 
 #: The first words of the lines that are left out if no reader asked for them, by the reason.

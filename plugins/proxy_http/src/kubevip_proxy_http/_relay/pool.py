@@ -74,9 +74,9 @@ class ServerPool:
             elif reason and target.unanswered and not probe.is_timed_out:  # a slow backend may only be busy
                 self._listener.failed(target, "it accepts connections but sends no response", is_silent=False)
 
-        settings = ProbeSettings(
-            {**_PROBE, "backendTls": self.backend_tls.settings_of(target), "pem": self._listener.options.pem}
-        )
+        options = self._listener.options
+        like_traffic = {"backendTls": self.backend_tls.settings_of(target), "sourceAddress": options.source_address}
+        settings = ProbeSettings({**_PROBE, **like_traffic, "pem": options.pem})
         probe = self._probes[target] = Probe(self._loop, settings, target, on_probe_done)
         probe.begin()
 

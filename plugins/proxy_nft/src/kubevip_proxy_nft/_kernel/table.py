@@ -92,7 +92,7 @@ class Table(KeptTable):
     def describe(self) -> dict[str, object]:
         """See `KeptTable.describe`."""
         own = {"can_refuse": self._can_refuse, "served": [*map(str, self._served)], "has_flowtable": self.has_flowtable}
-        return super().describe() | own
+        return super().describe() | own | {"has_snat": True}
 
     def adopt(self, described: Mapping[str, Any]) -> None:
         """See `KeptTable.adopt`."""
@@ -101,7 +101,8 @@ class Table(KeptTable):
         self._served = {ip_address(address): {None} for address in described["served"]}
         self.has_flowtable = bool(self._interfaces)
         self._can_refuse = described["can_refuse"]
-        self._is_installed = self.has_flowtable == described["has_flowtable"]
+        # A table without the maps `snat` is replaced in one transaction. Older versions can adopt one that has them.
+        self._is_installed = self.has_flowtable == described["has_flowtable"] and "has_snat" in described
 
     async def remove_unadopted(self) -> None:
         """See `KeptTable.remove_unadopted`."""

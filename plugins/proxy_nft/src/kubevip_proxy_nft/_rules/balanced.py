@@ -31,6 +31,8 @@ class Balanced:
     targets: tuple[Target, ...] = ()
     is_masqueraded: bool = True
     """Whether backends see this machine as the client, so that their answers come back here."""
+    source_address: IPv4Address | IPv6Address | None = None
+    """The address under which backends of its IP version see this machine; None: the kernel chooses."""
     draws: Literal["random", "turns", "source"] = "random"
     """How a new connection gets its backend: at random, in turn, or by its client's address."""
     sources: tuple[IPv4Network | IPv6Network, ...] = ()

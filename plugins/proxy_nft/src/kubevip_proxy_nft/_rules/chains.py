@@ -128,8 +128,10 @@ def rules_of_sources() -> Iterator[bytes]:
             ends += to.load_payload(word + family.words, nft.NETWORK, family.destination, family.size)
             # A hairpin is a backend that connects to itself. It would drop a packet that comes from its own address.
             yield start + key + ends + to.is_in(f"hairpins{version}_{scope}") + to.masquerade()
+            with_backend = key + _load_backend(version, word)
+            yield start + with_backend + to.look_up(f"snat{version}_{scope}", 0) + to.send_from(family.protocol, 0)
             if scope == "any":
-                key += _load_backend(version, word)
+                key = with_backend
             yield start + key + to.is_in(f"masquerade{version}_{scope}") + to.masquerade()
 
 

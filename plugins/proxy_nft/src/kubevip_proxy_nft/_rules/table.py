@@ -11,6 +11,7 @@ The table is called `kubevip_balance_INSTANCE`, of the family inet. For each ver
     map backends4_at     listener and bucket -> a backend and its port
     set sources4_at_tcp  address, port, and ranges of clients: the only clients that are let in, if any
     set masquerade4_at   listeners whose backends see this machine as the client
+    map snat4_at         listener, backend and its port -> the address that the backend sees instead
     set hairpins4_at     listener and a backend's address twice: masquerades a backend that connects to itself
     set forwarded4_at    listener: counts new connections that leave this machine
     set ports4_at        listener: clients that got no backend are refused, and reach no server of this machine
@@ -277,7 +278,9 @@ def elements_of(balanced: Balanced, order: Callable[[Sequence[Target]], Sequence
         }
         if balanced.sources:
             found[f"sources{version}_{scope}_{TRANSPORT_NAMES[balanced.transport]}"] = sources_of(balanced, version)
-        if balanced.is_masqueraded:
+        if balanced.source_address is not None and balanced.source_address.version == version:
+            found[f"snat{version}_{scope}"] = {key + end: balanced.source_address.packed for end in ends}
+        elif balanced.is_masqueraded:
             keys = [key] if balanced.address is not None else [key + end for end in ends]
             found[f"masquerade{version}_{scope}"] = dict.fromkeys(keys)
         else:  # a backend would drop a packet that comes from its own address
@@ -365,6 +368,7 @@ def _sets() -> Iterator[tuple[str, _Fields, _Fields, bytes]]:
                 fields = [*key[1:], address]
                 yield f"sources{version}_{scope}_{transport}", fields, (), to.fields_of(size for _, size in fields)
             yield f"masquerade{version}_{scope}", key if scope == "at" else ends, (), b""
+            yield f"snat{version}_{scope}", ends, (address,), b""
             yield f"hairpins{version}_{scope}", [*key, address, address], (), b""
             yield f"forwarded{version}_{scope}", key, (), to.counts()
             if scope == "at":
