@@ -131,7 +131,7 @@ _CHECKS = (
 )
 _SERVER_OPTIONS = (
     *("maxconn 50 maxqueue 100 minconn 50", "slowstart 10ms", "on-marked-down shutdown-sessions", "tfo"),
-    "source 127.0.0.9",
+    *("source 127.0.0.9", "on-marked-up shutdown-backup-sessions"),
     *("downinter 500ms fastinter 500ms", "init-addr last,libc,none resolvers dns resolve-prefer ipv4"),
 )
 _BIND_OPTIONS = ("name one", "thread 1", "process 1", "defer-accept", "tfo", "transparent")

@@ -689,3 +689,16 @@ def test_checks_of_udp_servers_are_converted(block, check) -> None:
 def test_source_address_is_converted(line, option, source, is_lost) -> None:
     config, lost = run(LISTEN % (line, option))
     assert (config["loadBalancers"][0]["tcp"].get("sourceAddress"), bool(lost)) == (source, is_lost)
+
+
+@pytest.mark.parametrize(
+    ("lines", "options", "key"),
+    [
+        ("stick-table type ip size 1 nopurge\nstick on dst", "check", "singleBackend"),
+        ("stick-table type integer size 1\nstick on int(1)", "check", "singleBackend"),
+        ("", "check on-marked-up shutdown-backup-sessions", "closeBackupConnections"),
+    ],
+)
+def test_one_active_database_is_converted(lines, options, key) -> None:
+    config, lost = run(LISTEN % (lines, options) + "server s2 192.0.2.82:8080 check backup\n")
+    assert (config["loadBalancers"][0]["tcp"][key], lost) == (True, [])
