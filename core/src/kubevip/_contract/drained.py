@@ -32,6 +32,8 @@ class DrainedBackends:
     without a leader or a clock. For example, n1 drains a backend (count 1), and n2 later enables it (count 2).
     Whichever message n3 receives first, n3 ends with the count 2, which means enabled.
 
+    The same counts record the active backend of a load balancer that uses one backend at a time: see `activate`.
+
     An election plugin copies the counts between the nodes, in one of two ways:
     - If its nodes exchange messages, the election sends `text` (all counts as JSON) to the other nodes, passes the
       texts that it receives to `merge`, and sets `is_shared` to True.
@@ -43,6 +45,8 @@ class DrainedBackends:
         """All counts as JSON; "" while there is none. Nodes with the same counts have the same text."""
         self.names: frozenset[str] = frozenset()
         """The drained backends, as `str(Backend)` names them."""
+        self.active: Mapping[str, str] = {}
+        """The backend that was last passed to `activate` on any node, by the key of its load balancer."""
         self.is_shared = False  # whether an election replicates the counts
         self._counts: Mapping[str, int] = {}
 
@@ -51,6 +55,17 @@ class DrainedBackends:
         self._raise_counts(
             {name: self._counts.get(name, 0) + 1 for name in names if (name in self.names) != is_drained}
         )
+
+    def activate(self, backends: Mapping[str, str]) -> None:
+        """Record the active backend of some load balancers, each of which has a short key without spaces.
+
+        A record is the count of "KEY BACKEND", and the highest count of a key wins. These counts are even, so that a
+        version that knows only drained backends passes them on, and otherwise ignores them.
+        """
+        newer: dict[str, int] = {}
+        for key, backend in backends.items():
+            newer[f"{key} {backend}"] = self._counts.get(f"{key} {self.active.get(key)}", 0) + 2
+        self._raise_counts(newer)
 
     def merge(self, text: str) -> None:
         """Take the newer counts from another node's `text`; ignore malformed entries."""
@@ -97,6 +112,8 @@ class DrainedBackends:
         kept = {name: counts[name] for name in drained_first[:MAX_BACKENDS]}
         if kept != self._counts:
             self.names = frozenset(name for name, count in kept.items() if count % 2)
+            records = sorted((count, name.partition(" ")) for name, count in kept.items() if " " in name)
+            self.active = {key: backend for _, (key, _, backend) in records}
             self._counts = kept
             self.text.set(json.dumps(kept, separators=(",", ":")))
 

@@ -34,6 +34,9 @@ def describe(workers: int | Literal["auto", "kernel"], outlook: Outlook, *, uses
         problems += _validate_own_address(balancer, outlook, is_translated=workers == "kernel")
         if isinstance(options := balancer.options.get(balancer.proxy), BackendOptions):
             problems += _validate_source_address(balancer, options, outlook)
+            if options.switching_key and balancer.health_check is None:
+                message = "only a health check switches the backend: add one, such as `healthCheck: {type: tcp}`"
+                problems.append(balancer.places.problem(message, balancer.proxy, options.switching_key))
         if isinstance(check := balancer.health_check, BackendCheck) and check.ca_file is not None:
             problems += find_broken_files(balancer, "healthCheck", [(("caFile",), (str(check.ca_file),))], outlook)
     if not uses_paths:

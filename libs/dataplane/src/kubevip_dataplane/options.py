@@ -98,12 +98,36 @@ class BackendLimit:
 class BackendOptions:
     """The options of a load balancer that the proxies tcp, http and nft have in common."""
 
+    single_backend: bool = False
+    """If true, all clients go to one backend, and stay there until it fails its `healthCheck` or is drained. kubevip
+    then resets its connections, and switches to the first backend in the list that is up. It does not switch back, not
+    even after a failover. Use this key for a database cluster that should get writes on one server. The key needs a
+    `healthCheck`, and excludes routes that name backends.
+    """
+    close_backup_connections: bool = False
+    """If true, kubevip resets the connections to a backup backend as soon as the backup is no longer needed, so that
+    all clients return together. A backup then gets clients only after the other backends have failed their
+    `healthCheck`, and not after a single refused connection. The key needs a `healthCheck`, and excludes routes that
+    name backends.
+    """
     source_address: IPAddress | None = None
     """The address from which kubevip connects to the backends, such as the load balancer's virtual IP. Use this key for
     a backend that allows only one address. It applies to the backends of its IP version. Health checks use the address
     too, so only the node that serves the load balancer runs them, and their results do not move the virtual IP. By
     default the kernel chooses one of the node's own addresses.
     """
+
+    @property
+    def switching_key(self) -> str:
+        """The key that makes health checks decide which backends are active; "" if neither is set."""
+        if self.single_backend:
+            return "singleBackend"
+        return "closeBackupConnections" if self.close_backup_connections else ""
+
+    def find_route_conflicts(self, routes: Iterable[Sequence[str]]) -> list[str]:
+        """Return a problem if these options exclude the routes, each of which is given as its backends."""
+        message = f"{self.switching_key}: it cannot apply to the backends of routes; give them their own load balancer"
+        return [message] if self.switching_key and any(routes) else []
 
     @property
     def wired_source(self) -> str | None:
@@ -195,6 +219,8 @@ class RelayOptions(BackendOptions):
             "slowStartSeconds": self.slow_start,
             "proxyProtocolFrom": [str(network) for network in self.proxy_protocol_from],
             "clientAffinity": self.client_affinity,
+            "singleBackend": self.single_backend,
+            "closeBackupConnections": self.close_backup_connections,
             "sourceAddress": self.wired_source,
         }
 

@@ -7,6 +7,7 @@ checks, and `HealthTeller` for reports. `kubevip_dataplane.worker` is the API fo
 
 from __future__ import annotations
 
+from kubevip_dataplane._backends.active import Inactive, SingleBackend, find_spare_backups
 from kubevip_dataplane._backends.choice import Rendezvous, RoundRobin
 from kubevip_dataplane._backends.health import HealthTeller, Traffic, read_requests
 from kubevip_dataplane._control.listening import close_sockets, reserve_port, show_place
@@ -22,14 +23,17 @@ from kubevip_dataplane._messages import Message
 __all__ = [
     "BackendWatch",
     "HealthTeller",
+    "Inactive",
     "Message",
     "Rendezvous",
     "RoundRobin",
+    "SingleBackend",
     "Traffic",
     "WorkerPool",
     "WorkerProcess",
     "WorkerProxy",
     "close_sockets",
+    "find_spare_backups",
     "open_pool",
     "read_proc_address",
     "read_requests",

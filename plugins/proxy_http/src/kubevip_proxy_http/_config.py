@@ -219,6 +219,7 @@ class HttpOptions(RelayOptions):
         problems += find_bad_numbers(
             httpsPort=(self.https_port, 1, 65535), maxHeaderBytes=(self.max_header_bytes, 1024, 1 << 20)
         )
+        problems += self.find_route_conflicts(route.backends for route in self.routes)
         problems += find_bad_cookie(self.cookie_affinity)
         problems += find_disagreements("healthCheck", ((it.backends, it.health_check) for it in self.routes))
         problems += find_disagreements("backendTls", ((it.backends, it.backend_tls) for it in self.routes))

@@ -63,6 +63,8 @@ class NftOptions(BackendOptions):
             raise ValueError(
                 "sourceAddress: with `direct` or `masquerade: false` the backends see the client; remove one"
             )
+        if self.direct and self.switching_key:
+            raise ValueError(f"{self.switching_key}: with `direct` connections outlive a switch; remove one of the two")
         if self.direct and self.balance != "random":
             raise ValueError("balance: with `direct` all nodes choose a backend by a hash of the client; leave it out")
 

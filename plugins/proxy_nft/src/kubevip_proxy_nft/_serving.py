@@ -20,7 +20,15 @@ from attrs import evolve
 
 from kubevip import BackendCheck, Duration
 from kubevip.errors import ProxyError
-from kubevip_dataplane.pool import BackendWatch, HealthTeller, Traffic, show_place
+from kubevip_dataplane.pool import (
+    BackendWatch,
+    HealthTeller,
+    Inactive,
+    SingleBackend,
+    Traffic,
+    find_spare_backups,
+    show_place,
+)
 from kubevip_proxy_nft._config import NftOptions
 from kubevip_proxy_nft._rules.balanced import TRANSPORTS, Balanced, Target
 from kubevip_proxy_nft._rules.table import key_of
@@ -28,7 +36,7 @@ from kubevip_proxy_nft._selection import read_address, select, without_other_ver
 from kubevip_proxy_nft._traffic import TrafficCounter
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Collection, Mapping, Sequence
 
     from kubevip import Backend, Listener, ListenerHealth, Tenure
     from kubevip_dataplane.pool import WorkerPool
@@ -70,6 +78,8 @@ class KernelListener(ABC):
         self._listener = listener
         self._health = HealthTeller(listener.name, report)
         self._watch = BackendWatch(pool, listener.backends, _check_of(listener), self._update)
+        self._single = SingleBackend(pool.active_records, self._update)
+        self._inactive = Inactive()
         self._balanced = _with_options(bare_listener(listener), listener)
         self.key = key_of(self._balanced)
         """The listener's key in the table."""
@@ -217,7 +227,8 @@ class KernelListener(ABC):
 
     def _follow_role(self) -> None:
         """Apply the options that differ between a node that serves the listener and a standby node."""
-        if not self._is_leaving and self._balanced.source_address is not None:
+        options = options_of(self._listener)
+        if not self._is_leaving and (options.source_address is not None or options.single_backend):
             self._set_check()
             self._update()
 
@@ -255,6 +266,15 @@ class KernelListener(ABC):
         down = self._find_unusable() | down
         targets, self._down = select(checked, down, watch.address, self._balanced.versions)
 
+        self._inactive = self._find_inactive(unchecked)
+        inactive = self._inactive.keys
+        if self._inactive.is_undecided:
+            return (), True
+        if inactive:
+            checked = [backend for backend in checked if str(backend) not in inactive]
+            unchecked = {*unchecked} - inactive
+            targets, _ = select(checked, down, watch.address, self._balanced.versions)
+
         has_primary = any(it.weight and not it.is_backup and str(it) not in self._down for it in checked)
         # An unchecked backend is worth waiting for, unless it is a backup and there are targets already.
         pending = (it for it in self._backends if it.weight and str(it) in unchecked)
@@ -264,7 +284,24 @@ class KernelListener(ABC):
 
         # Until the check completes, keep those of the previous targets that are still usable.
         unusable = {end for end, it in self._known.items() if str(it) in self._down or not it.weight}
+        unusable |= self._find_inactive_ends()
         return tuple(it for it in self._balanced.targets if (it.address, it.port) not in unusable), True
+
+    def _find_inactive(self, unchecked: Collection[str]) -> Inactive:
+        options = options_of(self._listener)
+        if options.single_backend:
+            name = self._listener.name
+            return self._single.choose(name, self._backends, self._down, unchecked, is_serving=self._is_listening)
+        self._single.leave()
+        if options.close_backup_connections:
+            return find_spare_backups(self._backends, self._down, unchecked, has_one_backup=False)
+        return Inactive()
+
+    def _find_inactive_ends(self) -> set[End]:
+        """Return the backends that must have no connections, because other backends are active."""
+        if not self._inactive.keys or self._inactive.is_undecided:
+            return set()
+        return {end for end, backend in self._known.items() if str(backend) in self._inactive.keys}
 
     @property
     def _closes_when_down(self) -> bool:

@@ -114,6 +114,7 @@ class TranslatingListener(KernelListener):
         """End the checks, remove the rules, and close."""
         self._is_leaving = True
         self._watch.leave()
+        self._single.leave()
         self._table.remove(self.key, self)
         await self.close()
 
@@ -164,7 +165,7 @@ class TranslatingListener(KernelListener):
         self.drainer.plan(
             in_use,
             known,
-            closing,
+            {*closing, *self._find_inactive_ends()},
             lambda backend: not is_udp and self._watch.is_still_named(backend),
             self._listener.drain_seconds,
         )

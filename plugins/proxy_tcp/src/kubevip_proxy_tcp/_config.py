@@ -111,7 +111,8 @@ class TcpOptions(RelayOptions):
         names = Counter(route.server_name.lower() for route in self.routes)
         twice = [f"routes: {name} has {count} routes; keep one" for name, count in names.items() if count > 1]
         checks = [(route.backends, route.health_check) for route in self.routes]
-        return super().find_problems() + twice + find_disagreements("healthCheck", checks)
+        conflicts = self.find_route_conflicts(route.backends for route in self.routes)
+        return super().find_problems() + twice + conflicts + find_disagreements("healthCheck", checks)
 
 
 def wire_options(options: TcpOptions, workers: int) -> Message:

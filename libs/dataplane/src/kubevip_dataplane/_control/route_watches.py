@@ -126,6 +126,14 @@ class RouteWatches:
             down |= watch.down()
         return down
 
+    def failed(self) -> set[str]:
+        """Return the backends that have failed their check or have no address."""
+        return {key for watch in self._watches.values() for key in watch.failed()}
+
+    def unchecked(self) -> set[str]:
+        """Return the backends whose first check or lookup is under way."""
+        return {key for watch in self._watches.values() for key in watch.unchecked()}
+
     def has_unchecked(self) -> bool:
         """Return whether the first check or lookup of a backend is under way."""
         return any(watch.unchecked() for watch in self._watches.values())
@@ -141,7 +149,7 @@ class RouteWatches:
         """Return the share of the routes whose backends have all failed their checks."""
         if not self._routes or self._has_source_address:
             return 0.0
-        failed = {key for watch in self._watches.values() for key in watch.failed()}
+        failed = self.failed()
         if not failed:
             return 0.0
         routes = [keys for keys in self.backends_of_routes().values() if keys]

@@ -124,7 +124,7 @@ class ServedListener:
         """Return the message and socket that open this listener in worker `index`; None if not ready, or closing."""
         if self._is_leaving or not self._setup.is_ready:
             return None
-        self._open_in[index] = self._setup.watch.wire_backends()
+        self._open_in[index] = self._setup.wire_backends()
         backends = [*self._open_in[index].values()]
         message: Message = {"do": "open", "id": self.name, "backends": backends, "options": self._setup.options}
         return message, self._sockets[index]
@@ -180,7 +180,7 @@ class ServedListener:
             self._pool.admit(self)
             self._report()
             return
-        backends = self._setup.watch.wire_backends()
+        backends = self._setup.wire_backends()
         for index in self._open_in:
             self._open_in[index] = backends
             self._send(index, {"do": "edit", "options": self._setup.options, "backends": [*backends.values()]})
@@ -188,7 +188,7 @@ class ServedListener:
 
     def send_backends(self) -> None:
         """Give the workers the backends that have changed, or whose states have."""
-        backends = self._setup.watch.wire_backends()
+        backends = self._setup.wire_backends()
         for index, before in self._open_in.items():
             self._open_in[index] = backends
             update = encode_update(before, backends)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from attrs import evolve
 
+from kubevip_dataplane._backends.active import Inactive, SingleBackend, find_spare_backups
 from kubevip_dataplane._control.route_watches import RouteWatches
 
 if TYPE_CHECKING:
@@ -20,6 +21,11 @@ if TYPE_CHECKING:
     from kubevip_dataplane._control.workers.pool import WorkerPool
     from kubevip_dataplane._messages import Message
     from kubevip_dataplane.pem import PemFiles
+
+
+#: How an inactive backend is encoded. Workers of every version reset the connections to a backend with these keys.
+_CLOSED: Message = {"weight": 0, "isUnchecked": False, "illness": "another backend is active", "closesWhenDown": True}
+_AWAITED: Message = {"weight": 0, "isUnchecked": True}
 
 
 class SetupUser(Protocol):
@@ -54,6 +60,8 @@ class Setup:
         self.is_ready = False
         """Whether the first files are read, so that a worker can serve the listener."""
         self.watch = RouteWatches(pool, self._on_backends)
+        self._single = SingleBackend(pool.active_records, self._on_backends)
+        self._inactive = Inactive()
         self.user: SetupUser | None = None
         self._is_entered = False
         self.on_unused_change: Callable[[], None] = lambda: None
@@ -69,12 +77,13 @@ class Setup:
         """Stop reading the files, resolving the names and checking the backends."""
         self._is_entered = False
         self.watch.leave()
+        self._single.leave()
         self._pool.files.forget(self)
 
     def set_user(self, user: SetupUser | None) -> None:
         """Note that this node begins to serve the listener through `user`, or with None that it stops."""
         self.user = user
-        if self._is_entered and self.options.get("sourceAddress"):
+        if self._is_entered and (self.options.get("sourceAddress") or self.options.get("singleBackend")):
             self._configure()
 
     def edit(self, listener: Listener) -> bool:
@@ -91,6 +100,13 @@ class Setup:
         if tuple(backends) != listener.backends:
             self._wanted = evolve(listener, backends=tuple(backends)), options
             self._apply_wanted()
+
+    def wire_backends(self) -> dict[str, Message]:
+        """Encode the backends for a listener in a worker, by key."""
+        backends = self.watch.wire_backends()
+        for key in self._inactive.keys & backends.keys():
+            backends[key] = backends[key] | (_AWAITED if self._inactive.is_undecided else _CLOSED)
+        return backends
 
     def find_outage(self) -> str:
         """Return why this node could not serve any client; "" if it could. Also works on standby."""
@@ -123,8 +139,22 @@ class Setup:
 
     def _configure(self) -> None:
         self.watch.configure(self.listener, self.options, is_serving=self.user is not None)
+        self._inactive = self._find_inactive()
+
+    def _find_inactive(self) -> Inactive:
+        watch = self.watch
+        if self.options.get("singleBackend"):
+            name = self.listener.name
+            is_serving = self.user is not None
+            return self._single.choose(name, watch.backends(), watch.failed(), watch.unchecked(), is_serving=is_serving)
+        self._single.leave()
+        if self.options.get("closeBackupConnections"):
+            has_one = self.options["backups"] == "first"
+            return find_spare_backups(watch.backends(), watch.failed(), watch.unchecked(), has_one_backup=has_one)
+        return Inactive()
 
     def _on_backends(self) -> None:
+        self._inactive = self._find_inactive()
         if self.user is not None:
             self.user.send_backends()
         else:

@@ -35,6 +35,7 @@ SERVER_OPTIONS = {
     "downinter": 1,
     "fastinter": 1,
     "minconn": 1,
+    "on-marked-up": 1,
     "source": 1,
     "tfo": 0,
 }
@@ -42,6 +43,7 @@ BALANCES = {"roundrobin": None, "static-rr": None, "source": None, "random": Non
 _MODES = ("http-keep-alive", "http-server-close", "httpclose")
 #: The options of `ssl-default-server-options` that change nothing for a server that speaks TLS 1.2 or 1.3.
 _USUAL_TLS = {"no-sslv3", "no-tlsv10", "no-tlsv11", "no-tls-tickets", "ssl-min-ver", "TLSv1.2"}
+_SHARED_KEY = re.compile(r"dst|dst_port|be_id|fe_id|be_name|always_true|(?:int|str)\(\w+\)")
 _LOCAL_RESOLVERS = {"127.0.0.11", "127.0.0.53"}  # of Docker and of systemd-resolved
 _HOST_NAME = re.compile(r"(?:\w[\w-]{0,62}\.){0,16}[A-Za-z_][\w-]{0,62}\.?", re.ASCII)
 
@@ -66,6 +68,7 @@ def read_pool(backend: Proxy, frontend: Proxy, port: int, settings: Statement, d
     check: Section | None = None  # the first health check of any server
     unchecked: list[str] = []  # the servers without `check`
     cookies: list[str] = []
+    closes_backups = False
     for server in _list_servers(backend, settings, draft):
         endpoint = _read_endpoint(server, port)
         if endpoint is None or (server.last("ssl") and not is_http):
@@ -91,6 +94,7 @@ def read_pool(backend: Proxy, frontend: Proxy, port: int, settings: Statement, d
             continue
         servers[name] = _write_server(server, name, endpoint, weight)
         cookies.append(server.value("cookie"))
+        closes_backups |= server.value("on-marked-up") == "shutdown-backup-sessions" and not server.last("backup")
         if not own_check:
             unchecked.append(name)
         if server.last("ssl", "check-ssl"):
@@ -102,6 +106,8 @@ def read_pool(backend: Proxy, frontend: Proxy, port: int, settings: Statement, d
 
     keys = first | _read_balance(backend.settings, draft) | _read_limits(frontend, backend, draft)
     keys["healthCheck"] = check
+    keys["closeBackupConnections"] = closes_backups and bool(check)
+    keys["singleBackend"] = _read_single_backend(backend.settings, draft, has_check=bool(check))
     if sum("backup" in it for it in servers.values()) > 1:
         keys["backups"] = "all" if backend.settings.last("option allbackups") else "first"
     keys["cookieAffinity"] = is_http and _read_cookie(backend.settings, cookies, draft)
@@ -314,6 +320,20 @@ def _read_balance(backend: Statement, draft: Draft) -> Section:
                 RemarkKind.LEFT_OUT, line, "a table binds clients only if one rule fills it and another reads it"
             )
     return {"balance": BALANCES.get(algorithm), "clientAffinity": is_sticky or algorithm == "source"}
+
+
+def _read_single_backend(backend: Statement, draft: Draft, *, has_check: bool) -> bool:
+    """Return whether a rule such as `stick on dst` binds all clients to one server, by a key that they all share."""
+    rules = (line for line in backend.children if line.begins("stick on") and len(line.words) == 3)
+    line = next((rule for rule in rules if _SHARED_KEY.fullmatch(rule.word(2))), None)
+    if line is None:
+        return False
+    if has_check:
+        reason = "the first server that is up gets all clients until it fails; its connections are then closed"
+        draft.remark(RemarkKind.CHANGED, line, reason)
+    else:
+        draft.remark_lost(line, "`singleBackend` needs a health check; add `check` to the servers")
+    return has_check
 
 
 def _read_cookie(backend: Statement, values: list[str], draft: Draft) -> str:

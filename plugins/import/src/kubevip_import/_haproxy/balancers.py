@@ -87,6 +87,10 @@ class Balancer:
             keys["routes"] = self._write_tcp_routes(routes, pools, own)
         else:
             keys |= self._write_http(routes, pools, own, uses_client_address=bool(rejected))
+        has_routed_backends = any(route.get("backends") for route in keys.get("routes", ()))
+        for key in ("singleBackend", "closeBackupConnections"):
+            if has_routed_backends and keys.pop(key, None):
+                self._draft.remark(RemarkKind.LOST, self._bind.line, f"kubevip lacks `{key}` on a port with routes")
         balancer = {"type": self._type, "port": self._bind.port, "bindTo": self._bind.bind_to}
         balancer |= {"backends": self._list_servers(pools), "healthCheck": keys.pop("healthCheck", None)}
         return without_empty(balancer | {self._type: _write_keys(keys)})

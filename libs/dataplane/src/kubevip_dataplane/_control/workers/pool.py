@@ -17,8 +17,9 @@ from typing import TYPE_CHECKING, Protocol
 
 from anyio import CancelScope, Event, create_task_group, current_time, move_on_after, sleep
 
-from kubevip import Backoff, Handover, Latest
+from kubevip import Backoff, DrainedBackends, Handover, Latest
 from kubevip.errors import ProxyError
+from kubevip_dataplane._backends.active import ActiveRecords
 from kubevip_dataplane._control.files import Files
 from kubevip_dataplane._control.names import Names
 from kubevip_dataplane._control.problem_log import ProblemLog
@@ -41,7 +42,6 @@ if TYPE_CHECKING:
 
     from anyio.abc import TaskStatus
 
-    from kubevip import DrainedBackends
     from kubevip_dataplane._messages import Message
 
 logger = logging.getLogger("kubevip.dataplane")
@@ -246,6 +246,7 @@ class WorkerPool:
         self.rng = rng
         self.predecessors = Predecessors(before)
         self.names = Names(state_dir, drained)
+        self.active_records = ActiveRecords(drained or DrainedBackends())
         self.problem_log = ProblemLog()
         inherited: Message = {} if before is None else dict(before.state)
         self.reserved_ports = ReservedPorts()
@@ -361,6 +362,7 @@ async def open_pool(
         for worker in pool.workers:
             await tg.start(worker.run)
         tg.start_soon(pool.names.run)
+        tg.start_soon(pool.active_records.run)
         tg.start_soon(pool.files.run)
         tg.start_soon(pool.reserved_ports.run)
         tg.start_soon(pool.problem_log.run)
