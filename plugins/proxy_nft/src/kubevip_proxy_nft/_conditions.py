@@ -16,9 +16,16 @@ from kubevip import Finding
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
 
+    from kubevip import IPAddress
+
 #: The setting that switches forwarding on, by the version of IP.
 FORWARDING = {4: "net.ipv4.ip_forward", 6: "net.ipv6.conf.all.forwarding"}
 
+#: The setting that passes bridged packets through the packet filter, by the version of IP.
+BRIDGE_FILTER = {4: "net.bridge.bridge-nf-call-iptables", 6: "net.bridge.bridge-nf-call-ip6tables"}
+#: The setting that lets packets from other machines reach 127.0.0.0/8. kubevip does not turn it on, because it opens
+#: every server on loopback to the neighbours unless a firewall rule protects them.
+ROUTE_LOOPBACK = "net.ipv4.conf.all.route_localnet"
 #: The conntrack table is reported as nearly full from NEARLY_FULL on, until its usage drops below EMPTIER.
 NEARLY_FULL = 0.9
 EMPTIER = 0.8
@@ -34,6 +41,9 @@ class Conditions:
     """
 
     forwards: Mapping[int, bool] = field(factory=dict[int, bool])
+    filters_bridges: frozenset[int] = frozenset()
+    """The versions of IP for which br_netfilter is on."""
+    routes_loopback: bool = False
     tracked: int = 0
     """Connections that the kernel tracks, of all programs."""
     max_tracked: int = 0
@@ -54,6 +64,16 @@ def forwarding(conditions: Conditions, versions: Collection[int]) -> Finding | N
         consequence="the kernel passes nothing on to backends on other machines",
         remedy=f"sysctl -w {' '.join(f'{name}=1' for name in off)}",
     )
+
+
+def why_no_loopback(address: IPAddress, *, is_routed: bool) -> str:
+    """Return why clients cannot reach a backend on loopback; "" if they can, or if `address` is another address."""
+    if not address.is_loopback or (is_routed and address.version == 4):
+        return ""
+    remedy = "let the server also listen on an address of the node, and name that"
+    if address.version == 6:
+        return f"the kernel leads no client to ::1: {remedy}"
+    return f"the kernel leads no client to a loopback address: {remedy}; or set {ROUTE_LOOPBACK}=1 behind a firewall"
 
 
 def full_table(conditions: Conditions) -> Finding:
@@ -78,12 +98,19 @@ def dropping_chain(family: str, table: str, chain: str) -> Finding:
     )
 
 
-def blocked(version: int) -> Finding:
+def blocked(version: int, *, filters_bridges: bool = False) -> Finding:
     """Return the finding for new connections that got a backend, and never left this machine."""
+    accept = f"ip{'6' if version == 6 else ''}tables {_ACCEPT_TRANSLATED}"
+    if filters_bridges:
+        return Finding(
+            fact="a firewall drops forwarded packets, a bridge with br_netfilter drops them, or there is no route",
+            consequence="new connections do not get from this node to their backends",
+            remedy=f"`kubevip doctor` tells which; for a firewall: {accept}",
+        )
     return Finding(
         fact="a firewall drops forwarded packets (as those of Docker and ufw do), or there is no route",
         consequence="new connections do not get from this node to their backends",
-        remedy=f"ip{'6' if version == 6 else ''}tables {_ACCEPT_TRANSLATED}",
+        remedy=accept,
     )
 
 

@@ -25,6 +25,7 @@ from kubevip_netfilter.translation import FAMILIES
 from kubevip_proxy_nft import _conditions
 from kubevip_proxy_nft._config import is_direct
 from kubevip_proxy_nft._kernel.settings import read_conditions
+from kubevip_proxy_nft._paths import examine_paths
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Sequence
@@ -39,12 +40,15 @@ _STATE_DNAT = 0x80
 
 
 async def examine(outlook: Outlook) -> Sequence[Finding]:
-    """Return findings about forwarding, firewalls, `rp_filter`, the table of connections, and ports of TCP."""
+    """Return findings about forwarding, firewalls, bridges, routing, the table of connections, and ports of TCP."""
     outlook = evolve(outlook, load_balancers=tuple(it for it in outlook.load_balancers if not is_direct(it)))
     if not outlook.load_balancers:  # DSR needs none of these
         return ()
     versions = set(_versions(outlook))
-    findings = [*_conditions.examine(read_conditions(), versions), *_strict_filters(outlook)]
+    conditions = read_conditions()
+    findings = [*_conditions.examine(conditions, versions), *_strict_filters(outlook)]
+    with suppress(OSError):  # a kernel without policy routing
+        findings += await to_thread.run_sync(examine_paths, outlook, conditions)
     if versions:
         with suppress(OSError):  # without CAP_NET_ADMIN, which doctor names by itself
             chains = await to_thread.run_sync(find_dropping_chains, versions)

@@ -6,6 +6,7 @@ from functools import lru_cache
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
+from kubevip_proxy_nft._conditions import why_no_loopback
 from kubevip_proxy_nft._rules.balanced import Target
 
 if TYPE_CHECKING:
@@ -39,6 +40,8 @@ def select(
     down: Mapping[str, str],
     address_of: Callable[[Backend], str | None],
     versions: Collection[int],
+    *,
+    routes_loopback: bool = False,
 ) -> tuple[tuple[Target, ...], dict[str, str]]:
     """Return where new connections go, and why backends are down, by `str(backend)`.
 
@@ -46,6 +49,7 @@ def select(
 
     :param down: the reasons that are known already.
     :param versions: the IP versions of the clients. The kernel does not translate between IPv4 and IPv6.
+    :param routes_loopback: whether the kernel passes packets of other machines to 127.0.0.0/8.
     """
     reasons = dict(down)
     up: list[tuple[Backend, Target]] = []
@@ -56,8 +60,8 @@ def select(
         target = _make_target(host, backend.port, backend.weight)
         if target.address.version not in versions:
             reasons[str(backend)] = f"clients come over IPv{min(versions)}: the kernel leads them to such backends only"
-        elif _is_loopback(host):
-            reasons[str(backend)] = "the kernel leads nobody to a loopback address: name one of this machine's others"
+        elif _is_loopback(host) and (reason := why_no_loopback(target.address, is_routed=routes_loopback)):
+            reasons[str(backend)] = reason
         else:
             up.append((backend, target))
     used = [(backend, target) for backend, target in up if not backend.is_backup] or up

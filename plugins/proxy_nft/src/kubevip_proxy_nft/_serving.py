@@ -65,6 +65,8 @@ class KernelListener(ABC):
     is_direct: ClassVar[bool]
     """Whether the subclass uses direct server return instead of NAT."""
 
+    _routes_loopback = False  # whether clients can reach a backend on 127.0.0.1
+
     def __init__(
         self,
         table: KeptTable,
@@ -264,7 +266,8 @@ class KernelListener(ABC):
         checked = [it for it in self._backends if str(it) not in unchecked] if unchecked else self._backends
         down = {key: reason for key, reason in watch.down().items() if key not in unchecked}
         down = self._find_unusable() | down
-        targets, self._down = select(checked, down, watch.address, self._balanced.versions)
+        versions = self._balanced.versions
+        targets, self._down = select(checked, down, watch.address, versions, routes_loopback=self._routes_loopback)
 
         self._inactive = self._find_inactive(unchecked)
         inactive = self._inactive.keys
@@ -273,7 +276,7 @@ class KernelListener(ABC):
         if inactive:
             checked = [backend for backend in checked if str(backend) not in inactive]
             unchecked = {*unchecked} - inactive
-            targets, _ = select(checked, down, watch.address, self._balanced.versions)
+            targets, _ = select(checked, down, watch.address, versions, routes_loopback=self._routes_loopback)
 
         has_primary = any(it.weight and not it.is_backup and str(it) not in self._down for it in checked)
         # An unchecked backend is worth waiting for, unless it is a backup and there are targets already.

@@ -65,6 +65,7 @@ class TranslatingListener(KernelListener):
         super().__init__(table, pool, listener, report, is_bound=is_bound)
         self._translations = table
         self._settings = settings
+        self._routes_loopback = settings.conditions.routes_loopback
         self._versions = set[int]()  # the IP versions that have a target
         self.drainer = Drainer(closer, bare_listener(listener), table.settle, before)
         self.tasks: TaskGroup | None = None
@@ -121,6 +122,13 @@ class TranslatingListener(KernelListener):
     def describe(self) -> list[Described]:
         """See `KernelListener.describe`."""
         return self.drainer.describe()
+
+    def report_health(self) -> None:
+        """See `KernelListener.report_health`. The proxy also calls this when a setting of the kernel has changed."""
+        if self._routes_loopback != self._settings.conditions.routes_loopback:
+            self._routes_loopback = not self._routes_loopback
+            self._update()
+        super().report_health()
 
     def retry_refused_udp(self) -> None:
         """Give backends to the clients of UDP that began to send while the kernel had none for them."""
@@ -179,7 +187,9 @@ class TranslatingListener(KernelListener):
         """Return a message if new connections to remote backends are not being forwarded; otherwise ""."""
         for target in self._balanced.targets if self._traffic_counter.stuck else ():
             if end_of(target.address, target.port) in self._traffic_counter.stuck and not is_local(target.address):
-                return _conditions.show(_conditions.blocked(target.address.version))
+                version = target.address.version
+                filters_bridges = version in self._settings.conditions.filters_bridges
+                return _conditions.show(_conditions.blocked(version, filters_bridges=filters_bridges))
         return ""
 
     def _traffic_of(self, end: End) -> Traffic:

@@ -6,6 +6,8 @@ from contextlib import asynccontextmanager, closing
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from attrs import evolve
+
 from kubevip import Provider, hookimpl
 from kubevip_proxy_nft._config import NftConfig, NftOptions, is_direct
 
@@ -62,10 +64,12 @@ async def open_nft(config: NftConfig, host: Host) -> AsyncGenerator[Proxy]:
 
 
 def describe_nft(config: NftConfig, outlook: Outlook) -> Description:
-    """Describe the listeners that would be balanced here."""
+    """Describe the listeners that would be balanced here, and report the backends that they cannot reach."""
     from kubevip_proxy_nft._direct.description import describe_direct
+    from kubevip_proxy_nft._restrictions import find_unreachable_backends
 
-    return describe_direct(outlook)
+    described = describe_direct(outlook)
+    return evolve(described, problems=(*described.problems, *find_unreachable_backends(outlook)))
 
 
 async def examine_nft(config: NftConfig, outlook: Outlook) -> Sequence[Finding]:

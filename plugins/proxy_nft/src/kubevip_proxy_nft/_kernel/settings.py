@@ -16,7 +16,7 @@ from anyio import sleep, to_thread
 from kubevip import Finding
 from kubevip_netfilter.reverse_path import strict_filter
 from kubevip_proxy_nft import _conditions
-from kubevip_proxy_nft._conditions import EMPTIER, FORWARDING, NEARLY_FULL, Conditions
+from kubevip_proxy_nft._conditions import BRIDGE_FILTER, EMPTIER, FORWARDING, NEARLY_FULL, ROUTE_LOOPBACK, Conditions
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -40,7 +40,13 @@ _MAX_TRACKED = "net.netfilter.nf_conntrack_max"
 def read_conditions() -> Conditions:
     """Return the kernel's current settings."""
     forwards = {version: value != 0 for version, name in FORWARDING.items() if (value := _read(name)) is not None}
-    return Conditions(forwards=forwards, tracked=_read(_TRACKED) or 0, max_tracked=_read(_MAX_TRACKED) or 0)
+    return Conditions(
+        forwards=forwards,
+        filters_bridges=frozenset(version for version, name in BRIDGE_FILTER.items() if _read(name)),
+        routes_loopback=bool(_read(ROUTE_LOOPBACK)),
+        tracked=_read(_TRACKED) or 0,
+        max_tracked=_read(_MAX_TRACKED) or 0,
+    )
 
 
 class Settings:
@@ -57,6 +63,11 @@ class Settings:
         self._machine = machine()
         self._strict: dict[str, Finding | None] = {}  # by interface: the cached result of `strict_filter`
         self._is_nearly_full = False
+
+    @property
+    def conditions(self) -> Conditions:
+        """The settings as they were last read."""
+        return self._conditions
 
     def problem(self, balanced: Balanced) -> str:
         """Return the setting that prevents a listener from working, with the fix; "" if there is none."""
@@ -105,7 +116,9 @@ class Settings:
                 log.warning("%s", _conditions.show(_conditions.full_table(self._conditions)))
             else:
                 log.info("the kernel's table of connections has room again")
-        if self._is_nearly_full != was_nearly_full or self._conditions.forwards != before.forwards:
+        now = self._conditions
+        is_switched = now.forwards != before.forwards or now.routes_loopback != before.routes_loopback
+        if self._is_nearly_full != was_nearly_full or is_switched:
             self._changed()
 
 
