@@ -5,6 +5,7 @@ import pytest
 from kubevip import Backend
 from kubevip._daemon import backend_drain
 from kubevip.errors import ControlError
+from kubevip.status import BackendRow, ListenerRow
 
 pytestmark = pytest.mark.anyio
 
@@ -33,3 +34,15 @@ async def test_address_behind_a_name_is_drained(drain, resolved, name, drained):
 async def test_address_that_no_name_can_have_is_refused(drain, name, resolved):
     with pytest.raises(ControlError, match="there is no backend"):
         await drain.change(name, NAMED, resolved, is_drained=True)
+
+
+@pytest.mark.parametrize(
+    ("states", "counts"),
+    [((True, True, False), (2, 2)), ((True, False, False), (1, 2)), ((False, False, False), (0, 3))],
+)
+def test_name_needs_only_one_ip_version(states, counts):
+    names = ("192.0.2.1:80", "192.0.2.2:80", "[2001:db8::1]:80")
+    rows = tuple(
+        BackendRow(name=name, host="shop.test", is_up=is_up) for name, is_up in zip(names, states, strict=True)
+    )
+    assert ListenerRow(backends=rows).count_backends() == counts

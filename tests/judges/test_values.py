@@ -18,11 +18,11 @@ from kubevip_lab._network.sandbox import call
 
 PASSWORDS = [
     *(b"plain", b"'secret'", b'"secret"', b"'a b'", b'"a b"', b"it's", b'ab"cd"', b'"ab"cd', b'""', b"0", b"0012"),
-    *(b"a\\b", b'"a\\\\b"', b"a#b", b"a!b", b"a\\#b", b'"a#b"', b"'a#b'", b"a{b}", b"a;", b"$abc", b"123456789"),
-    *("caf\xe9".encode(), b"a # caf\xe9"),
+    *(b"a\\b", b'"a\\\\b"', b"a#b", b"a!b", b'"a#b"', b"'a#b'", b"a;", b"$abc", b"123456789"),
+    "caf\xe9".encode(),
 ]
 #: kubevip cannot send these, or the file's author did not mean them.
-LOST_PASSWORDS = ["1234567\xe9".encode(), b"caf\xe9", "\u201cab\u201d".encode()]
+LOST_PASSWORDS = [b"a\\#b", b"a{b}", "1234567\xe9".encode(), b"caf\xe9", "\u201cab\u201d".encode()]
 
 
 def write_instance(number, password):

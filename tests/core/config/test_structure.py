@@ -153,7 +153,7 @@ def test_structure_names_the_path_of_a_problem(data: dict[str, object], problem:
     assert problems_of(data) == [problem]
 
 
-@pytest.mark.parametrize("port", [0, 65536, -1, "80", True, 80.0, None, "http"])
+@pytest.mark.parametrize("port", [0, 65536, -1, "0", True, 80.0, None, "http"])
 def test_structure_refuses_what_is_no_port(port: object) -> None:
     (problem,) = problems_of({"members": [{"name": "n", "address": "10.0.0.1", "port": port}]})
     assert problem.startswith("members[0].port: expected an integer 1-65535, got ")

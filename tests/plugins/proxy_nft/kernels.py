@@ -75,14 +75,14 @@ class Scene:
     backends: dict[str, Host]
     servers: dict[str, list[socket.socket]] = field(factory=dict)
 
-    def start(self, name: str, port: int = 9000) -> None:
+    def start(self, name: str, port: int = 9000, address: str = "::") -> None:
         """Start a backend that answers every client with its name and the address that it sees."""
         with self.backends[name].entered():
             for kind, work in ((socket.SOCK_STREAM, _serve_tcp), (socket.SOCK_DGRAM, _serve_udp)):
                 server = socket.socket(socket.AF_INET6, kind)
                 server.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                 server.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-                server.bind(("::", port))
+                server.bind((address, port))
                 if kind == socket.SOCK_STREAM:
                     server.listen()
                 self.servers.setdefault(name, []).append(server)

@@ -36,8 +36,7 @@ def set_kernel(setting):
 
 
 @pytest.mark.skipif(not Path("/proc/sys/net/bridge").exists(), reason="br_netfilter is not loaded")
-@pytest.mark.parametrize("fix", [r"sysctl -w (\S+0)", r"ip link .*"])
-def test_bridge_with_br_netfilter_is_named(fix):
+def test_bridge_with_br_netfilter_is_named():
     async def act(scene, proxy):
         run("ip", "address", "flush", "dev", "e0")
         run("ip", "link", "add", "vmbr0", "up", "type", "bridge")
@@ -49,8 +48,7 @@ def test_bridge_with_br_netfilter_is_named(fix):
         async with proxy.serve(listener("udp", 4, backend), ignore):
             assert [ask_once(scene) for _ in range(3)] == [""] * 3
             (finding,) = examine(backend, "vmbr0")
-            command = re.search(fix, finding.remedy)
-            set_kernel(command[1]) if command.groups() else run(*command[0].split())
+            set_kernel(re.search(r"sysctl -w (\S+0)", finding.remedy)[1])
             await until(lambda: ask_once(scene), "a")
             assert examine(backend, "vmbr0") == []
 
@@ -81,7 +79,7 @@ def test_source_rule_that_misses_the_replies_is_named():
 def test_loopback_backend_serves_once_the_kernel_routes_it(protocol):
     async def act(scene, proxy):
         scene = evolve(scene, backends={"n": scene.node}, servers={})
-        scene.start("n")
+        scene.start("n", address="::ffff:127.0.0.1")
         reports = []
         async with proxy.serve(listener(protocol, 4, Backend(address="127.0.0.1", port=9000)), reports.append):
             assert "route_localnet" in reports[-1].backends[0].reason

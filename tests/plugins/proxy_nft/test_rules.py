@@ -15,7 +15,7 @@ from kubevip_dataplane.pool import Traffic
 from kubevip_netfilter import nftables as nft
 from kubevip_netfilter.netlink import attributes_of, each_attribute
 from kubevip_proxy_nft._buckets import MAX_BUCKETS, allocate_buckets, order_at_random, order_by_client
-from kubevip_proxy_nft._conditions import Conditions, examine
+from kubevip_proxy_nft._conditions import Conditions, examine, why_no_loopback
 from kubevip_proxy_nft._kernel import settings
 from kubevip_proxy_nft._kernel.counters import Counted
 from kubevip_proxy_nft._rules.balanced import Balanced, Target
@@ -75,7 +75,7 @@ def test_change_costs_what_it_changes() -> None:
         (Backend(address="fd00::1", port=80), "clients come over IPv4: the kernel leads them to such backends only"),
         (
             Backend(address="127.0.0.1", port=80),
-            "the kernel leads nobody to a loopback address: name one of this machine's others",
+            why_no_loopback(ip_address("127.0.0.1"), is_routed=False),
         ),
     ],
 )

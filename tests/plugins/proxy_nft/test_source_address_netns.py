@@ -62,7 +62,7 @@ def test_backend_sees_the_virtual_ip_after_a_failover(provider, protocol, versio
             client.send(b"?")
             return client.recv(99).decode().replace("::ffff:", "")
 
-    assert play(act) == ([f"a {vip}"] * 2, [])
+    assert play(act) == [[f"a {vip}"] * 2, []]
 
 
 def test_backend_is_down_for_a_source_that_the_node_lacks():

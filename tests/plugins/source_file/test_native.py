@@ -287,7 +287,7 @@ def test_reader_refuses_what_is_no_name_of_an_interface(interface: str) -> None:
     assert "virtualIPs[0].interface: expected the name of a network device" in problem
 
 
-@pytest.mark.parametrize("port", [0, 65536, -1, "80", True, None, 80.0])
+@pytest.mark.parametrize("port", [0, 65536, -1, "0", True, None, 80.0])
 @pytest.mark.parametrize("path", [("loadBalancers", 0, "port"), ("loadBalancers", 0, "backends", 0, "port")])
 def test_reader_refuses_what_is_no_port(path: tuple[str | int, ...], port: object) -> None:
     (problem,) = problems_of(variant(path, port))
@@ -299,7 +299,7 @@ def test_reader_refuses_what_is_no_port(path: tuple[str | int, ...], port: objec
     [
         (("apiVersion",), "kubevip/v2", "apiVersion: expected kubevip/v1, got 'kubevip/v2'"),
         (("virtualIPs",), {"v": {}}, "virtualIPs: expected a list, got a mapping"),
-        (("virtualIPs", 0), "v", "virtualIPs[0]: expected a mapping, got a string"),
+        (("virtualIPs", 0), "v", "virtualIPs[0].address: expected an IPv4 or IPv6 address"),
         (("virtualIPs", 0, "name"), "all", 'virtualIPs[0]: a virtual IP cannot be called "all"'),
         (("virtualIPs", 0, "name"), "a b", "virtualIPs[0].name: expected a name"),
         (("virtualIPs", 0, "announce"), [], "virtualIPs[0]: announce lists nothing"),
@@ -501,7 +501,7 @@ def test_mistyped_address_is_no_host_name(text: str) -> None:
 
 
 def test_port_in_the_address_of_a_backend_gets_a_hint() -> None:
-    with pytest.raises(ConfigError, match="the port has a key of its own"):
+    with pytest.raises(ConfigError, match="write the port once"):
         balancer_with("type: tcp, backends: [{address: 'db:80', port: 80}]")
 
 

@@ -104,7 +104,7 @@ def test_schema_knows_the_keys_of_every_provider(validator):
     ("balancer", "is_good"),
     [
         ("type: tcp, port: 80", True),
-        ("type: tcp, port: '80'", False),
+        ("type: tcp, port: '80'", True),
         ("type: tcp, port: 65536", False),
         ("type: tcp, port: 80, drain: 1m30s", True),
         ("type: tcp, port: 80, drain: 10", False),

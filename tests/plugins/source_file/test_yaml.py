@@ -64,7 +64,8 @@ def value_of(text: str) -> object:
 def test_reader_follows_the_core_schema_of_yaml_1_2(text: str, value: object) -> None:
     found = value_of(text)
     assert found == value
-    assert type(found) is type(value)
+    assert isinstance(found, type(value))
+    assert isinstance(found, bool) == isinstance(value, bool)
 
 
 def test_reader_knows_line_and_path_of_every_value() -> None:

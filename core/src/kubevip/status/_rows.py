@@ -206,8 +206,16 @@ class ListenerRow(NamedTuple):
     expect_healthy: int | None = None  #: how many backends pass their check when nothing is wrong; null: all
 
     def count_backends(self) -> tuple[int, int]:
-        """Return how many backends are up, and how many should be up. Neither number includes drained backends."""
-        used = [it.is_up for it in self.backends if it.weight != 0]
+        """Return how many backends are up, and how many should be up. Neither number includes drained backends.
+
+        A server often listens on only one IP version of its host name, such as `localhost`. So the addresses of a name
+        in one version are not expected to be up if all of them are down, and the name works in the other version.
+        """
+        rows = [row for row in self.backends if row.weight != 0]
+        keys = [(row.host, row.name.rpartition(":")[2], row.name.startswith("[")) for row in rows]
+        working = {key for key, row in zip(keys, rows, strict=True) if row.is_up and row.host}
+        unused = {(host, port, not is_ipv6) for host, port, is_ipv6 in working} - working
+        used = [row.is_up for key, row in zip(keys, rows, strict=True) if key not in unused]
         return sum(used), max(min(self.expect_healthy or len(used), len(used)), sum(used))
 
 

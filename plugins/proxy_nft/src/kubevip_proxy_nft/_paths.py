@@ -43,8 +43,8 @@ def _find_bridges(
     """Yield a finding for each bridge through which clients come, and which would have to send their packets back.
 
     br_netfilter translates a packet inside the bridge. If the route to the backend uses the same bridge, the packet is
-    bridged instead of routed, and a bridge sends no frame back through the port by which it came. A promiscuous bridge
-    also hands the packet to its own machine, which routes it (net/bridge/br_netfilter_hooks.c, br_input.c).
+    bridged instead of routed, and a bridge sends no frame back through the port by which it came
+    (net/bridge/br_netfilter_hooks.c).
     """
     machine = outlook.machine
     entrances = {outlook.devices.get(name) for name in balancer.bind_to} or bridges.keys()
@@ -59,12 +59,12 @@ def _find_bridges(
             version = address.version
             name = machine.device_for(address)
         bridge = bridges.get(name) if name in entrances and version in conditions.filters_bridges else None
-        if bridge is not None and not bridge.is_promiscuous and address not in bridge.guests:
+        if bridge is not None and address not in bridge.guests:
             setting = BRIDGE_FILTER[version]
             yield Finding(
                 fact=f"clients and backends are behind the bridge {name}, and {setting} is 1 (br_netfilter)",
                 consequence="a client gets no answer from a backend that is behind the same port of the bridge",
-                remedy=f"sysctl -w {setting}=0; if a firewall or Kubernetes needs it: ip link set {name} promisc on",
+                remedy=f"sysctl -w {setting}=0; if a firewall or Kubernetes needs that setting, use `proxy: tcp`",
             )
 
 

@@ -81,6 +81,8 @@ loadBalancers:
       - {certFile: /etc/ssl/site.pem}
     headerTimeout: 60s
     requestTimeout: 60s
+    halfClosedTimeout: 30s
+    keepAbsoluteUrls: true
     trustedProxies: [0.0.0.0/0, '::/0']
     routeOrder: written
     routes:

@@ -32,6 +32,7 @@ _PASSWORD_WORD = re.compile(r'"[^"]*"?|[^\s"]+')  # a brace may be part of a pas
 _COMMAND_WORD = re.compile(r"""[{}]|(?:"(?:\\.|[^"\\])*"?|'[^']*'?|\\.?|\$\{\w*\}|[^\s"'\\{}])+""")
 _HAS_COMMAND = re.compile(r"(?:^|\{)\s*(?:script|notify\w*|misc_path)\s")
 _HAS_PASSWORD = re.compile(r"\bauth_pass\s")
+_HAS_UNCLEAR_PASSWORD = re.compile(r"auth_pass\s+\S*(?:[{}]|\\[#!])")
 _ESCAPED_COMMENT = re.compile(r"\\([#!])")
 _PIECE = re.compile(r""""((?:\\.|[^"\\])*)"?|'([^']*)'?|\\(.?)""")
 _CONDITION = re.compile(r"@(\^?)(\S+)\s*(.*)")
@@ -64,6 +65,11 @@ class Reader:
             if _HAS_PASSWORD.search(line) and verbatim.get(number, line).strip() != line:
                 reason = "this line has a typographic quote, an unusual space, or bytes that are not UTF-8, which "
                 self._draft.remark(RemarkKind.LOST, place, reason + "keepalived sends; use an ASCII password in both")
+            elif _HAS_UNCLEAR_PASSWORD.match(line):
+                reason = (
+                    "keepalived does not send a password with a brace, \\# or \\! as it is written; change it in both"
+                )
+                self._draft.remark(RemarkKind.LOST, place, reason)
             self._read_line(line, place, depth)
         self._reading.pop()
 

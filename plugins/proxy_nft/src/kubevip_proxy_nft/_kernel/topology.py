@@ -31,7 +31,6 @@ _NDA_DST = 1
 _NDA_LLADDR = 2
 _NUD_PERMANENT = 0x80
 _AF_BRIDGE = 7
-_IFF_PROMISC = 0x100
 _STANDARD_TABLES = (0, 253, 254, 255)  # none, default, main and local
 
 
@@ -46,7 +45,6 @@ class Rule(NamedTuple):
 class Bridge(NamedTuple):
     """A bridge. `guests` has the addresses that are alone behind one of several ports, as a virtual machine is."""
 
-    is_promiscuous: bool
     guests: frozenset[IPAddress]
 
 
@@ -82,7 +80,7 @@ def read_bridges() -> dict[str, Bridge]:
     for bridge in (device for device in devices if device.kind == "bridge"):
         ports = [learned.get(device.ifindex, set()) for device in devices if device.master == bridge.ifindex]
         guests = (address for address, hardware in neighbours.items() if len(ports) > 1 and {hardware} in ports)
-        bridges[bridge.name] = Bridge(bool(bridge.flags & _IFF_PROMISC), frozenset(guests))
+        bridges[bridge.name] = Bridge(frozenset(guests))
     return bridges
 
 
