@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 from kubevip import Backend, BackendCheck, Latest, Listener
 from kubevip_dataplane.pool import Rendezvous, WorkerPool
 from kubevip_proxy_nft._buckets import MAX_BUCKETS, allocate_buckets, order_by_client, order_round_robin
+from kubevip_proxy_nft._conditions import Conditions
 from kubevip_proxy_nft._config import NftOptions
 from kubevip_proxy_nft._rules.balanced import Target
 from kubevip_proxy_nft._translating import TranslatingListener
@@ -63,7 +64,7 @@ async def test_check_result_takes_few_calls_per_backend(options) -> None:
         options=NftOptions(**options),
         health_check=BackendCheck(type="tcp"),
     )
-    settings, pool = SimpleNamespace(problem=lambda balanced: ""), WorkerPool((), 1, Random(1))
+    settings, pool = SimpleNamespace(conditions=Conditions(), problem=lambda balanced: ""), WorkerPool((), 1, Random(1))
     served = TranslatingListener(table, None, pool, listener, settings, lambda health: None, (), is_bound=True)
     served.enter()
     served._watch.handle_message(0, {"do": "checked", "found": {str(it): "" for it in BACKENDS}, "problem": ""})

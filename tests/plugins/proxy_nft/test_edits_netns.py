@@ -69,7 +69,9 @@ def hears_nothing(at) -> bool:
 
 
 def test_every_option_applies_beside_an_open_connection() -> None:
-    assert EDITS.keys() == fields_dict(NftOptions).keys() - {"direct"}  # which restarts the listener
+    # `direct` restarts the listener, and the switching options close connections on purpose.
+    others = {"direct", "single_backend", "close_backup_connections", "source_address"}
+    assert EDITS.keys() == fields_dict(NftOptions).keys() - others
 
     async def act(at, proxy):
         now, seen = listener("tcp", 4, at.backend("a"), at.backend("b"), options=NftOptions()), {}

@@ -16,7 +16,7 @@ HTTP = {"type": "http", "proxy": "envoy"}
         ({"backends": ["localhost:5335", *NEAR]}, False, "no client to a loopback address"),
         ({"backends": ["[::1]:5335"], "bindTo": "all"}, True, "no client to ::1"),
         ({"backends": ["[2001:db8::81]:53"]}, True, "cannot lead clients over IPv4"),
-        ({"bindTo": ["v4", "v6"]}, False, "clients over IPv6 are refused"),
+        ({"bindTo": ["v4", "v6"]}, False, "ok: "),
         ({"nft": {"singleBackend": True}}, True, "only a health check switches"),
         ({"nft": {"sourceAddress": "192.0.2.75", "masquerade": False}}, True, "backends see the client"),
         ({"nft": {"sourceAddress": "192.0.2.75"}, "bindTo": "all"}, True, "another node may hold 192.0.2.75"),

@@ -32,7 +32,8 @@ def find_unreachable_backends(outlook: Outlook) -> Iterator[Problem]:
     routes_loopback = outlook.asker != "elsewhere" and read_conditions().routes_loopback
     vips = {vip.name: vip.address.version for vip in outlook.vips}
     for balancer in outlook.load_balancers:
-        versions = {vips[name] for name in balancer.bind_to if name in vips}
+        # An outlook has the virtual IPs of one group. With those of other groups, any IP version may be needed.
+        versions = {vips[name] for name in balancer.bind_to} if vips.keys() >= {*balancer.bind_to} else set[int]()
         addresses = [address_of(backend) for backend in balancer.backends]
         reasons = [_why_unreachable(it, versions, balancer, routes_loopback=routes_loopback) for it in addresses]
         is_useless = all(reasons) and not balancer.backend_sources
