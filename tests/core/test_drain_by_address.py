@@ -22,7 +22,7 @@ def drain(tmp_path, monkeypatch):
 @pytest.mark.parametrize("resolved", [RESOLVED, []], ids=["holder", "standby"])
 @pytest.mark.parametrize(
     ("name", "drained"),
-    [("192.0.2.1:80", "192.0.2.1:80"), ("192.0.2.1", "192.0.2.1:80"), ("[2001:db8::1]:80", "[2001:db8::1]:80")],
+    [("192.0.2.1:80", "192.0.2.1:80"), ("[2001:db8::1]:80", "[2001:db8::1]:80")],
 )
 async def test_address_behind_a_name_is_drained(drain, resolved, name, drained):
     report = await drain.change(name, NAMED, resolved, is_drained=True)
@@ -30,7 +30,7 @@ async def test_address_behind_a_name_is_drained(drain, resolved, name, drained):
     assert ("Only the holder can tell" in report) == (not resolved)
 
 
-@pytest.mark.parametrize(("name", "resolved"), [("192.0.2.9:80", RESOLVED), ("192.0.2.1:81", []), ("other", [])])
+@pytest.mark.parametrize(("name", "resolved"), [("192.0.2.9:80", RESOLVED), ("192.0.2.1:81", []), ("192.0.2.1", [])])
 async def test_address_that_no_name_can_have_is_refused(drain, name, resolved):
     with pytest.raises(ControlError, match="there is no backend"):
         await drain.change(name, NAMED, resolved, is_drained=True)

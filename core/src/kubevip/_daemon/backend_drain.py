@@ -97,14 +97,17 @@ class BackendDrain:
 
 
 def _find_possible(name: str, backends: Collection[Backend], resolved: Collection[Backend]) -> set[str]:
-    """Return the backends that `name` could be, behind the host names that no listener of this node reports."""
-    address = _parse_address(name) or _parse_address(name.rpartition(":")[0])
+    """Return `name` if it could be behind a host name that no listener of this node reports.
+
+    It needs its port, because otherwise every mistyped address would be accepted.
+    """
+    address = _parse_address(name.rpartition(":")[0])
     if address is None:
         return set()
     reported = {backend.host for backend in resolved}
     named = (backend for backend in backends if backend.address not in reported and not _parse_address(backend.address))
     possible = {str(evolve(backend, address=address)) for backend in named}
-    return {backend for backend in possible if _matches(name, backend)}
+    return possible & {name}
 
 
 def _parse_address(text: str) -> str | None:
