@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
 
@@ -70,6 +70,19 @@ async def leading(recorded: Recorded, *vips: VirtualIP, config: AddressConfig = 
             ):
                 yield tenure
         tg.cancel_scope.cancel()
+
+
+@asynccontextmanager
+async def holding(recorded, *vips):
+    """Hold any number of addresses, which are added in a batch as in a failover."""
+    tenure = make_tenure(group="api", seconds=80)
+    async with ADDRESS.open(QUIET, recorded.host) as announcer, AsyncExitStack() as stack:
+        for vip in vips:
+            await stack.enter_async_context(announcer.prepare(vip))
+        await announcer.raise_all([(vip, tenure) for vip in vips])
+        for vip in vips:
+            await stack.enter_async_context(announcer.announce(vip, tenure, recorded.report))
+        yield announcer
 
 
 async def addresses(shell: Shell) -> dict[str, dict[str, Any]]:

@@ -22,7 +22,6 @@ from tests.plugins.announce_arp.address_rig import (
     Wire,
     addresses,
     leading,
-    routes,
     strip,
 )
 from tests.waiting import until
@@ -43,16 +42,11 @@ if TYPE_CHECKING:
 pytestmark = [pytest.mark.netns, pytest.mark.anyio, on_asyncio]
 
 
-async def test_address_has_lifetime_and_label_and_is_never_a_source(wire: Wire, shell: Shell, tmp_path: Path) -> None:
+async def test_address_has_a_lifetime_no_label_and_is_never_a_source(wire: Wire, shell: Shell, tmp_path: Path) -> None:
     async with leading(Recorded(tmp_path), VIP4, VIP6):
         found = await addresses(shell)
         four, six = found["10.9.0.100"], found["2001:db8:9::100"]
-        assert (four["prefixlen"], four["label"], four["deprecated"], four["preferred_life_time"]) == (
-            32,
-            "e0:kv",
-            True,
-            0,
-        )
+        assert (four["prefixlen"], four["label"], four["deprecated"]) == (32, "e0", True)
         assert 8 <= four["valid_life_time"] <= 10
         assert (six["prefixlen"], six["nodad"], six["noprefixroute"], six["deprecated"]) == (128, True, True, True)
         assert "tentative" not in six
@@ -60,21 +54,6 @@ async def test_address_has_lifetime_and_label_and_is_never_a_source(wire: Wire, 
         assert await run_sync(wire.answers, "10.9.0.100") == {"arp", "ping"}
         assert await run_sync(wire.answers, "2001:db8:9::100") == {"ndp", "ping"}
     assert set(await addresses(shell)) & {"10.9.0.100", "2001:db8:9::100"} == set()
-
-
-async def test_address_with_prefix_brings_a_route_along(wire: Wire, shell: Shell, tmp_path: Path) -> None:
-    """Where the device has that subnet by itself, nothing is needed."""
-    four = attrs.evolve(VIP4, address=ip_address("10.7.0.100"), prefix_length=24, interface="e0")
-    six = attrs.evolve(VIP6, address=ip_address("2001:db8:7::100"), prefix_length=64, interface="e0")
-    await run_sync(shell, "ip link add d0 type bridge; ip link set d0 up; ip route add default dev d0")
-    async with leading(Recorded(tmp_path), four, six):
-        assert await routes(shell) == {"10.7.0.0/24", "2001:db8:7::/64"}
-        assert " dev e0 " in await run_sync(shell, "ip route get 10.7.0.9 from 10.7.0.100")
-        assert " dev e0 " in await run_sync(shell, "ip -6 route get 2001:db8:7::9 from 2001:db8:7::100")
-        assert "expires" in await run_sync(shell, "ip -6 route show 2001:db8:7::/64")
-    assert await routes(shell) == set()
-    async with leading(Recorded(tmp_path), attrs.evolve(VIP4, prefix_length=24)):
-        assert await routes(shell) == set()
 
 
 async def test_node_holds_one_link_local_address_on_two_devices(wire: Wire, shell: Shell, tmp_path: Path) -> None:

@@ -3,19 +3,16 @@
 from __future__ import annotations
 
 import socket
-from contextlib import AsyncExitStack, asynccontextmanager
 from ipaddress import ip_address, ip_network
 
 import anyio
 import pytest
 from anyio import sleep
 from tests.event_loops import on_asyncio
-from tests.plugins.announce_arp.address_rig import QUIET, VIP4, Recorded, addresses, routes
+from tests.plugins.announce_arp.address_rig import VIP4, Recorded, addresses, holding, routes
 
 from kubevip import Level, VirtualIP
-from kubevip.testing import make_tenure
 from kubevip_announce_arp._address.order import SETTLE_SECONDS, find_misplaced
-from kubevip_announce_arp.plugin import ADDRESS
 from kubevip_netfilter.devices import AddressEvent, read_devices
 
 pytestmark = pytest.mark.anyio
@@ -31,18 +28,6 @@ CHANGES = {
         "10.9.0.8",
     ),
 }
-
-
-@asynccontextmanager
-async def holding(recorded, *vips):
-    tenure = make_tenure(group="api", seconds=80)
-    async with ADDRESS.open(QUIET, recorded.host) as announcer, AsyncExitStack() as stack:
-        for vip in vips:
-            await stack.enter_async_context(announcer.prepare(vip))
-        await announcer.raise_all([(vip, tenure) for vip in vips])
-        for vip in vips:
-            await stack.enter_async_context(announcer.announce(vip, tenure, recorded.report))
-        yield
 
 
 async def wait_until_first(shell, own, count):
