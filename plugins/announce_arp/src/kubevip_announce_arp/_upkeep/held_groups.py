@@ -123,6 +123,10 @@ class FencePlan:
     close: frozenset[str]
     fence_keys: Mapping[str, str]
 
+    def key_of(self, group: str) -> str:
+        """Return the name of the key that opens the fence for a group."""
+        return self.fence_keys.get(group, group)
+
 
 class HeldGroups:
     """Follows tenures. An ordinary renewal goes directly to the kernel thread; any other change causes a new plan.

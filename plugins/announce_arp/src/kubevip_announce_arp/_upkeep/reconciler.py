@@ -58,7 +58,7 @@ from kubevip.errors import AnnounceError
 from kubevip_announce_arp._sizes import BATCH, CHUNK_SIZE
 from kubevip_announce_arp._upkeep.fence_members import FenceMembers, FenceState
 from kubevip_announce_arp._upkeep.held import Held, Lifetimes, State
-from kubevip_announce_arp._upkeep.held_groups import HeldGroups
+from kubevip_announce_arp._upkeep.held_groups import FencePlan, HeldGroups
 from kubevip_announce_arp._upkeep.jobs import JobScheduler, Plan
 from kubevip_announce_arp._upkeep.kernel import CHECK_SECONDS, TENURE_OVER, Cause, Failure, Kernel, Outcome, Work
 from kubevip_announce_arp._upkeep.kernel_thread import KernelThread
@@ -379,55 +379,76 @@ class AddressReconciler:
     def _plan(self) -> Plan:
         """Take all queued changes, and return them as the next job."""
         now = current_time()
-        missing = self._in_state[State.MISSING]
-        check = self._is_check_due
+        is_check = self._is_check_due
         self._is_check_due = False
-        if check or self.fence.problem:  # until this check, the fence blocks expired addresses
-            for held in [held for held in self._in_state[State.ADDING] if held.tenure.valid_until <= now]:
-                if held not in self._to_put:  # the thread refuses those itself, and reports why
-                    self._queue_removal(held)
+        if is_check or self.fence.problem:  # until this check, the fence blocks expired addresses
+            self._abandon_expired(now)
         before = self._health.shared_problems()
         self._health.step_links(now)
 
-        # Choose the addresses to add, to remove and to renew.
         moving = self._next_to_move()
-        self._to_put.update(dict.fromkeys(moving))
-        putting = [held for held in self._to_put if self._is_current(held)]
-        self._to_put = {}
+        requested = self._next_to_put(moving)
         removing = self._next_to_remove()
-        for held in removing:
-            self._groups.note_removal(held.tenure)
-        refresh = [held for held in self._lifetimes.take_due(now, self._held.values()) if self._is_current(held)]
-
-        # Plan the fence for their groups.
-        named = {held.place.group for held in (*refresh, *missing)}
-        fence_plan = self._groups.plan(now, {held.place.group for held in putting}, named)
-        if check:
-            groups = {held.place.group for held in missing} & fence_plan.until.keys()
-            fence_plan.renew.update(fence_plan.fence_keys.get(group, group) for group in groups)
-        putting += [  # a missing address is put back whenever the fence of its group is renewed
-            held
-            for held in (missing.keys() - putting if missing else ())
-            if fence_plan.fence_keys.get(held.place.group, held.place.group) in fence_plan.renew
-        ]
-        putting = self._skip_down_interfaces(putting)
+        refreshing = self._next_to_refresh(now)
+        fence_plan = self._plan_fence(now, requested, removing, refreshing, retries_missing=is_check)
+        putting = self._skip_down_interfaces(requested + self._missing_to_put(fence_plan, requested))
+        moving = [held for held in moving if held in putting]
 
         to_fence, to_unfence = self.fence_members.next_changes(BATCH if self._held else None)
         work = Work(
+            close=fence_plan.close,
             to_fence=to_fence,
             to_unfence=to_unfence,
             parked=self.fence_members.take_parked(),
-            close=fence_plan.close,
-            remove=tuple(held.place for held in (*removing, *(held for held in moving if held in putting))),
-            owned=self.owned_addresses.add(held.place for held in putting),
+            remove=_places(removing + moving),
+            owned=self.owned_addresses.add(_places(putting)),
             until=fence_plan.until,
             renew=frozenset(fence_plan.renew),
             fence_keys=fence_plan.fence_keys,
-            put=tuple(held.place for held in putting),
-            refresh=tuple(held.place for held in refresh),
-            check=check and self.fence.has_tables,
+            put=_places(putting),
+            refresh=_places(refreshing),
+            check=is_check and self.fence.has_tables,
         )
         return Plan(work, partial(self._finish, work, putting, removing, before))
+
+    def _abandon_expired(self, now: float) -> None:
+        """Queue the removal of the addresses whose tenure ended before their task entered `announce`."""
+        expired = [held for held in self._in_state[State.ADDING] if held.tenure.valid_until <= now]
+        for held in expired:
+            if held not in self._to_put:  # the thread refuses those itself, and reports why
+                self._queue_removal(held)
+
+    def _plan_fence(
+        self, now: float, putting: list[Held], removing: list[Held], refreshing: list[Held], *, retries_missing: bool
+    ) -> FencePlan:
+        """Plan the fence for the groups of a job's addresses.
+
+        :param retries_missing: whether to renew the groups that have a missing address, too.
+        """
+        for held in removing:
+            self._groups.note_removal(held.tenure)
+        with_missing = _groups_of(self._in_state[State.MISSING])
+        plan = self._groups.plan(now, wanted=_groups_of(putting), named=_groups_of(refreshing) | with_missing)
+        if retries_missing:
+            still_held = with_missing & plan.until.keys()
+            plan.renew.update(map(plan.key_of, still_held))
+        return plan
+
+    def _missing_to_put(self, fence_plan: FencePlan, requested: list[Held]) -> list[Held]:
+        """Return the missing addresses that a job adds without a request, because it renews their group's fence."""
+        missing = self._in_state[State.MISSING].keys() - requested
+        return [held for held in missing if fence_plan.key_of(held.place.group) in fence_plan.renew]
+
+    def _next_to_put(self, moving: list[Held]) -> list[Held]:
+        """Return the addresses that were queued for adding, and those in `moving`."""
+        queued = self._to_put | dict.fromkeys(moving)
+        self._to_put = {}
+        return [held for held in queued if self._is_current(held)]
+
+    def _next_to_refresh(self, now: float) -> list[Held]:
+        """Return the addresses whose lifetime this job renews."""
+        due = self._lifetimes.take_due(now, self._held.values())
+        return [held for held in due if self._is_current(held)]
 
     def _next_to_move(self) -> list[Held]:
         """Return the next chunk of the addresses that `move_to_end` has queued."""
@@ -541,3 +562,11 @@ class AddressReconciler:
     def _put_again(self, held: Held) -> None:
         self._to_put[held] = None
         self._jobs.start()
+
+
+def _places(addresses: Iterable[Held]) -> tuple[Placement, ...]:
+    return tuple(held.place for held in addresses)
+
+
+def _groups_of(addresses: Iterable[Held]) -> set[str]:
+    return {held.place.group for held in addresses}
