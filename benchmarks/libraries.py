@@ -73,11 +73,11 @@ def address_cases() -> Iterator[Case]:
     from scapy.layers import l2
 
     def prepared() -> list[bytes]:
-        return [route.set_address(it, 2, "eth0", lifetime_seconds=10, is_new=True) for it in ADDRESSES]
+        return [route.set_address(it, 2, 32, lifetime_seconds=10, is_new=True) for it in ADDRESSES]
 
     def by_pyroute2(address: str) -> bytes:
         message = ifaddrmsg()
-        attributes = [("IFA_LOCAL", address), ("IFA_ADDRESS", address), ("IFA_LABEL", "eth0:kv")]
+        attributes = [("IFA_LOCAL", address), ("IFA_ADDRESS", address)]
         message.update(family=socket.AF_INET, prefixlen=32, index=2, attrs=attributes)
         return encoded(message)
 

@@ -28,8 +28,8 @@ from kubevip_netfilter import nftables
 
 four, six = ip_address("192.0.2.7"), ip_address("2001:db8::7")
 for address, subnet in ((four, ip_network("192.0.2.0/24")), (six, ip_network("2001:db8::/64"))):
-    print(route.set_address(address, 3, "eth0", lifetime_seconds=10, is_new=True).hex())
-    print(route.delete_address(address, 3).hex())
+    print(route.set_address(address, 3, address.max_prefixlen, lifetime_seconds=10, is_new=True).hex())
+    print(route.delete_address(address, 3, address.max_prefixlen).hex())
     print(route.set_route(subnet, address, 3, lifetime_seconds=10).hex())
     print(sock_diag.program_for([address]).hex())
 print(Envelope(cluster="x", sender=Process(name="n1", incarnation=1 << 40, disk_id=1 << 47)).enclose(Ping()).hex())

@@ -51,7 +51,7 @@ async def announcer(state_dir: Path) -> AsyncGenerator[AddressAnnouncer]:
     devices = cast("Devices", OneDevice())
     reconciler = AddressReconciler(
         devices=devices,
-        kernel=cast("Kernel", SimpleNamespace(prepare=lambda address, device: None)),  # nothing is put up
+        kernel=cast("Kernel", SimpleNamespace(prepare=lambda place: None)),  # nothing is put up
         owned_addresses=OwnedAddresses(host, ""),
         table="",
         unfenced="not needed here",

@@ -3,7 +3,6 @@ from __future__ import annotations
 import struct
 from ipaddress import ip_address
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from pyroute2.netlink.rtnl.ifaddrmsg import ifaddrmsg
@@ -21,22 +20,23 @@ def decoded(data: bytes) -> ifaddrmsg:
 
 
 def test_ipv4_address_is_encoded_as_a_library_reads_it() -> None:
-    data = rt.set_address(ip_address("192.0.2.1"), 7, "ens18", lifetime_seconds=10, is_new=True)
+    data = rt.set_address(ip_address("192.0.2.1"), 7, 32, lifetime_seconds=10, is_new=True)
     message = decoded(numbered([data, data], 8)[len(data) :])
     assert (message["family"], message["prefixlen"], message["index"]) == (2, 32, 7)
     assert message["header"]["type"] == 20
     assert message["header"]["sequence_number"] == 9
     assert message["header"]["flags"] == 0x1 | 0x4 | 0x400 | 0x200  # request, ack, create, exclusive
     assert message.get_attr("IFA_LOCAL") == message.get_attr("IFA_ADDRESS") == "192.0.2.1"
-    assert message.get_attr("IFA_LABEL") == "ens18:kv"
+    assert message.get_attr("IFA_LABEL") is None
+    assert message.get_attr("IFA_RT_PRIORITY") == 27510
     assert message.get_attr("IFA_PROTO") == 107
     cache = message.get_attr("IFA_CACHEINFO")
     assert (cache["ifa_preferred"], cache["ifa_valid"]) == (0, 10)
-    assert message.get_attr("IFA_FLAGS") is None
+    assert message.get_attr("IFA_FLAGS") == 0x200  # no prefix route
 
 
 def test_ipv6_address_skips_duplicate_detection_and_prefix_route() -> None:
-    data = rt.set_address(ip_address("2001:db8::1"), 7, "ens18", lifetime_seconds=2, is_new=False)
+    data = rt.set_address(ip_address("2001:db8::1"), 7, 128, lifetime_seconds=2, is_new=False)
     message = decoded(data)
     assert (message["family"], message["prefixlen"]) == (10, 128)
     assert message["header"]["flags"] == 0x1 | 0x400 | 0x100  # request, create, replace
@@ -45,7 +45,7 @@ def test_ipv6_address_skips_duplicate_detection_and_prefix_route() -> None:
 
 
 def test_deletion_names_the_host_address_and_nothing_else() -> None:
-    message = decoded(rt.delete_address(ip_address("192.0.2.1"), 7))
+    message = decoded(rt.delete_address(ip_address("192.0.2.1"), 7, 32))
     assert message["header"]["type"] == 21
     assert message["prefixlen"] == 32
     assert [(slot[0], slot[1]) for slot in message["attrs"]] == [
@@ -54,18 +54,18 @@ def test_deletion_names_the_host_address_and_nothing_else() -> None:
     ]
 
 
-@pytest.mark.parametrize(
-    ("device", "label"), [("e0", "e0:kv"), ("enp0s31f6abc", "enp0s31f6abc:kv"), ("enp0s31f6abcd", "")]
-)
-def test_label_has_at_most_fifteen_characters(device: str, label: str) -> None:
-    assert rt.label(device) == label
+def test_virtual_ip_is_recognized_without_a_protocol_number() -> None:
+    """Linux before 5.18 does not keep IFA_PROTO."""
+    (entry,) = events(rt.set_address(ip_address("192.0.2.1"), 7, 24, lifetime_seconds=10, is_new=True))
+    assert not entry._replace(protocol=0).has_own_subnet
+    assert entry._replace(protocol=0, metric=1024).has_own_subnet  # from DHCP
 
 
 def test_reader_finds_the_address_in_an_event() -> None:
-    data = rt.set_address(ip_address("2001:db8::1"), 7, "e0", lifetime_seconds=2, is_new=True)
-    gone = rt.delete_address(ip_address("192.0.2.1"), 3)
+    data = rt.set_address(ip_address("2001:db8::1"), 7, 128, lifetime_seconds=2, is_new=True)
+    gone = rt.delete_address(ip_address("192.0.2.1"), 3, 32)
     assert list(events(data + gone)) == [
-        AddressEvent(7, ip_address("2001:db8::1"), 128, False, False, 107),
+        AddressEvent(7, ip_address("2001:db8::1"), 128, False, False, 107, 27510),
         AddressEvent(3, ip_address("192.0.2.1"), 32, True, False, 0),
     ]
 
@@ -131,7 +131,7 @@ def test_reader_never_raises_for_noise(data: bytes) -> None:
 
 @given(st.data())
 def test_reader_never_raises_for_a_damaged_message(data: st.DataObject) -> None:
-    whole = bytearray(rt.set_address(ip_address("192.0.2.1"), 7, "e0", lifetime_seconds=2, is_new=True) + link())
+    whole = bytearray(rt.set_address(ip_address("192.0.2.1"), 7, 32, lifetime_seconds=2, is_new=True) + link())
     for _ in range(data.draw(st.integers(0, 4))):
         whole[data.draw(st.integers(0, len(whole) - 1))] = data.draw(st.integers(0, 255))
     list(events(bytes(whole[: data.draw(st.integers(0, len(whole)))])))

@@ -72,8 +72,8 @@ class Machine:
     def is_own(self, address: IPAddress) -> bool:
         """Return whether `address` is one of the machine's own addresses, as opposed to a virtual IP.
 
-        An address counts as the machine's own if it is assigned with a subnet, because kubevip never assigns a virtual
-        IP with a subnet.
+        An address counts as the machine's own if it has a subnet, because a `Machine` lists every virtual IP of kubevip
+        without a subnet.
         """
         return address in self._interface_by_address and any(own.ip == address for _, own in self._with_subnets)
 

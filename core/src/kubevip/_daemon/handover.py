@@ -46,9 +46,10 @@ if TYPE_CHECKING:
 logger = logging.getLogger("kubevip.app")
 
 FORMAT = 1
-#: The formats that this version reads. Both use the same file. A service sets `handover_format = 2` if a version that
-#: reads only format 1 cannot use its state.
-FORMATS = (FORMAT, 2)
+#: The formats that this version reads. All use the same file. A service sets `handover_format = 2` if a version that
+#: reads only format 1 cannot use its state. A service that can fall back to an earlier format has a method
+#: `note_successor_formats` instead. In format 3, a virtual IP may be assigned with a prefix.
+FORMATS = (FORMAT, 2, 3)
 LIMIT = 1 << 26  # bytes of the file; ten thousand addresses take some three million
 
 #: How long the trial start of the new version may take. If the trial took 3 s, the real start gets 5 x 3 = 15 s.
@@ -139,6 +140,7 @@ class Successor:
     def __init__(self, program: str, arguments: Iterable[str]) -> None:
         self._command = [program, "-P", "-m", "kubevip", *arguments]
         self._start_seconds = 0.0
+        self._formats: Sequence[int] = (FORMAT,)
 
     @property
     def seconds(self) -> float:
@@ -166,13 +168,14 @@ class Successor:
         if done.returncode != 0 or not output:
             raise ControlError(f"the installed version does not start:\n{error_output}")
         answer = cast("dict[str, Any]", json.loads(output[-1]))
-        if needed_format not in answer["formats"]:
+        self._formats = answer["formats"]
+        if needed_format not in self._formats:
             raise ControlError(f"kubevip {answer['version']} cannot read the state of this version: restart the daemon")
         return str(answer["version"])
 
     async def take_over(
         self,
-        services: Iterable[tuple[Kind, str, SupportsHandover]],
+        services: Sequence[tuple[Kind, str, SupportsHandover]],
         core: Callable[[], Mapping[str, object]],
         link: KeeperLink,
         pause: Callable[[], None],
@@ -183,6 +186,9 @@ class Successor:
         :param pause: gives up the real-time scheduling of this process: the new version asks for it again.
         :raises KubevipError: when a service cannot be handed over now, or the program cannot be run. Nothing changed.
         """
+        for _, _, service in services:
+            if note_formats := getattr(service, "note_successor_formats", None):
+                note_formats(self._formats)
         async with AsyncExitStack() as stack:
             prepared = [
                 (kind, name, await stack.enter_async_context(service.hand_over(self.seconds)))

@@ -39,9 +39,15 @@ NEWROUTE = 24
 DELROUTE = 25
 GETROUTE = 26
 
+#: The metric ("kv" in ASCII) that marks an address as a virtual IP of kubevip. It affects no route, because the kernel
+#: adds no route for these addresses. A label would hide the address from programs that look for its interface by name,
+#: and IFA_PROTO needs Linux 5.18.
+VIRTUAL_IP_METRIC = 0x6B76
+
 _IFA_ADDRESS = 1
 _IFA_LOCAL = 2
 _IFA_FLAGS = 8
+_IFA_RT_PRIORITY = 9
 _IFA_PROTO = 11
 _IFA_F_PERMANENT = 0x80
 _IFLA_ADDRESS = 1
@@ -83,11 +89,22 @@ class AddressEvent(NamedTuple):
     is_gone: bool
     is_permanent: bool
     protocol: int
+    metric: int = 0
 
     @property
     def is_host_address(self) -> bool:
-        """Whether the address is a /32 or /128. Virtual IPs are always assigned as host addresses."""
+        """Whether the address is a /32 or /128."""
         return self.prefix_length == self.address.max_prefixlen
+
+    @property
+    def is_marked(self) -> bool:
+        """Whether the address has the mark of a virtual IP. Releases up to 0.3 do not mark their addresses."""
+        return self.metric == VIRTUAL_IP_METRIC
+
+    @property
+    def has_own_subnet(self) -> bool:
+        """Whether the address gives the machine a subnet of its own. The subnet of a virtual IP leaves with it."""
+        return not self.is_host_address and not self.is_marked
 
 
 class Device(NamedTuple):
@@ -287,10 +304,9 @@ def _address_event(body: bytes, *, is_gone: bool) -> AddressEvent | None:
     else:
         return None
     flags = flags if (wide := _number(found.get(_IFA_FLAGS))) is None else wide
-    protocol = found.get(_IFA_PROTO, b"\0")
-    return AddressEvent(
-        index, address, prefix_length, is_gone, bool(flags & _IFA_F_PERMANENT), protocol[0] if protocol else 0
-    )
+    protocol = found.get(_IFA_PROTO) or b"\0"
+    metric = _number(found.get(_IFA_RT_PRIORITY)) or 0
+    return AddressEvent(index, address, prefix_length, is_gone, bool(flags & _IFA_F_PERMANENT), protocol[0], metric)
 
 
 def _link_event(body: bytes, *, is_gone: bool) -> Device | None:

@@ -12,6 +12,7 @@ from kubevip_netfilter.devices import read_default_devices, read_devices
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
+    from ipaddress import IPv4Interface, IPv6Interface
 
     from kubevip_netfilter.devices import AddressEvent, Device
 
@@ -23,14 +24,17 @@ def kubevip_machine() -> Machine | None:
 
 
 def make_machine(devices: Iterable[Device], addresses: Iterable[AddressEvent], defaults: tuple[str, str]) -> Machine:
-    """Build a `Machine` from interfaces, their addresses, and the default interfaces for IPv4 and IPv6."""
+    """Build a `Machine` from interfaces, their addresses, and the default interfaces for IPv4 and IPv6.
+
+    A virtual IP is listed as a host address, even if it is assigned with a prefix.
+    """
     entries: dict[int, list[AddressEvent]] = {}
     for entry in addresses:
         entries.setdefault(entry.ifindex, []).append(entry)
     interfaces: list[Interface] = []
     for device in devices:
-        own = {ip_interface((it.address.packed, it.prefix_length)): it for it in entries.get(device.ifindex, ())}
-        temporary = (each.ip for each, it in own.items() if not it.is_permanent and it.is_host_address)
+        own = {_with_own_subnet(entry): entry for entry in entries.get(device.ifindex, ())}
+        temporary = (each.ip for each, entry in own.items() if not entry.is_permanent and not entry.has_own_subnet)
         interfaces.append(
             Interface(
                 name=device.name,
@@ -44,3 +48,8 @@ def make_machine(devices: Iterable[Device], addresses: Iterable[AddressEvent], d
     return Machine(
         host_name=socket.gethostname(), interfaces=tuple(interfaces), default_device4=default4, default_device6=default6
     )
+
+
+def _with_own_subnet(entry: AddressEvent) -> IPv4Interface | IPv6Interface:
+    prefix_length = entry.prefix_length if entry.has_own_subnet else entry.address.max_prefixlen
+    return ip_interface((entry.address.packed, prefix_length))

@@ -32,7 +32,9 @@ def describe_address(config: AddressConfig, outlook: Outlook) -> Description:
     for vip in outlook.vips:
         device = outlook.devices.get(vip.name, "")
         if device:
-            by_device.setdefault(device, []).append(f"{vip.address}/{vip.address.max_prefixlen}")
+            has_prefix = vip.subnet is not None and not outlook.machine.has_subnet_for(vip.address, device)
+            prefix_length = vip.prefix_length if has_prefix else vip.address.max_prefixlen
+            by_device.setdefault(device, []).append(f"{vip.address}/{prefix_length}")
             current = outlook.machine.device_of(vip.address)
             if current and not outlook.machine.is_own(vip.address):
                 problems.append(

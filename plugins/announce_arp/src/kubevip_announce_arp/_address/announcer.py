@@ -67,7 +67,8 @@ _logger = logging.getLogger("kubevip.address")
 _FIRST_PAUSE_SECONDS = 0.01
 _ADD_SECONDS = 1.0  # how long to retry adding an address whose attempts keep being late
 _MAX_PROBE_PAUSE_SECONDS = 0.5  # the longest pause between probes for an address that another machine still answers for
-_ADOPTION_SECONDS = 30.0  # an adopted address is removed after this time, unless this node holds it
+ADOPTION_SECONDS = 30  # an adopted address is removed after this time, unless this node holds it
+_FORMAT_WITH_PREFIXES = 3  # a version that does not read this handover format knows only host addresses
 
 
 class AddressAnnouncer:
@@ -118,6 +119,7 @@ class AddressAnnouncer:
             self._parked.has_any,
         )
         self._is_stopping = False
+        self._successor_knows_prefixes = False
 
     def status(self) -> Mapping[str, object]:
         """Return the fence's state, the addresses with no known holder, and how many connections other nodes listed."""
@@ -177,10 +179,14 @@ class AddressAnnouncer:
         """Return whether this instance added the address that a kernel event or listing describes."""
         return self._owned_addresses.owns(entry)
 
+    def note_successor_formats(self, formats: Collection[int]) -> None:
+        """Record which handover formats the next version reads. The core calls this before `hand_over`."""
+        self._successor_knows_prefixes = _FORMAT_WITH_PREFIXES in formats
+
     @asynccontextmanager
     async def hand_over(self, seconds: float) -> AsyncGenerator[Callable[[], Handover]]:
         """Keep addresses and fence for `seconds` without this process; see `kubevip.abc.SupportsHandover`."""
-        async with self._reconciler.paused_for_upgrade(seconds) as state:
+        async with self._reconciler.paused_for_upgrade(seconds, keeps_prefixes=self._successor_knows_prefixes) as state:
             yield lambda: Handover(state=state)
 
     def adopt(self, places: Collection[Placement]) -> None:
@@ -192,7 +198,7 @@ class AddressAnnouncer:
 
     async def remove_unused(self, places: Collection[Placement]) -> None:
         """Wait a while, then remove the adopted addresses that this node does not hold."""
-        await sleep(_ADOPTION_SECONDS)
+        await sleep(ADOPTION_SECONDS)
         self._reconciler.remove_adopted(places)
 
     @asynccontextmanager
@@ -206,7 +212,7 @@ class AddressAnnouncer:
         """
         device = await self._devices.find(vip)
         vip = placed(vip, device)
-        place = Placement(address=vip.address, group=vip.group, index=device.ifindex, device=device.name)
+        place = self._place(vip, vip.group, device)
         async with self._local_conflicts.cancel_on_conflict(vip):
             try:
                 await self._owned_addresses.record(place)
@@ -220,7 +226,7 @@ class AddressAnnouncer:
                 if self._local_conflicts.has_other_instances:  # another may have begun to fence it just now
                     await fenced.wait()
                     await self._local_conflicts.refuse_if_in_other_instance(vip)
-                self._reconciler.kernel.prepare(vip.address, device)
+                self._reconciler.kernel.prepare(place)
                 self._prepared[vip.address] = _Prepared(place)
                 try:
                     with self._standby.watching(vip, device) as local:
@@ -245,7 +251,7 @@ class AddressAnnouncer:
             vip = placed(vip, device)
             self._local_conflicts.refuse_if_on_interface(vip)
             await self._probe_network(vip, tenure, device, report)
-            held = self._make_held(vip, tenure, device)
+            held = Held(vip, tenure, self._place(vip, tenure.group, device))
         was_entered = False
         try:
             if held.problem:
@@ -312,7 +318,7 @@ class AddressAnnouncer:
     async def _add_free(self, free: Sequence[_Addition]) -> Collection[str]:
         """Add the addresses that are still wanted, and that no other program on this machine has."""
         batch = [
-            self._make_held(vip, tenure, device, prepared.place)
+            Held(vip, tenure, self._place(vip, tenure.group, device, prepared.place))
             for vip, tenure, device, prepared in free
             if self._prepared.get(vip.address) is prepared and self._is_free(vip)
         ]
@@ -345,19 +351,14 @@ class AddressAnnouncer:
             raise AnnounceError(f"virtual IP {vip.name}: {vip.address}: {held.problem}")
         self._log("raised vip=%s address=%s device=%s group=%s", vip.name, vip.address, held.place.device, tenure.group)
 
-    def _make_held(self, vip: VirtualIP, tenure: Tenure, device: Device, place: Placement | None = None) -> Held:
-        """Return a new `Held`, which is the reconciler's record of one address in one tenure.
+    def _place(self, vip: VirtualIP, group: str, device: Device, place: Placement | None = None) -> Placement:
+        """Return where and how to assign an address now.
 
         :param place: the placement that `prepare` computed; it is reused if it is still correct.
         """
-        subnet = vip.subnet  # it needs a route, unless the interface already has an address in that subnet
-        if subnet is not None and self._devices.machine().has_subnet_for(vip.address, device.name):
-            subnet = None
-        if place is None or (place.group, place.device, place.subnet) != (tenure.group, device.name, subnet):
-            place = Placement(
-                address=vip.address, group=tenure.group, index=device.ifindex, device=device.name, subnet=subnet
-            )
-        return Held(vip, tenure, place)
+        if place is None or (place.group, place.device) != (group, device.name):
+            place = Placement(address=vip.address, group=group, index=device.ifindex, device=device.name)
+        return place if vip.prefix_length is None else place.with_subnet(vip.subnet, self._devices.machine())
 
     async def silence_all(self, tenures: Collection[Tenure]) -> bool:
         """Close the fence for all these tenures; see `kubevip.abc.SupportsBatches`.

@@ -14,13 +14,13 @@ import os
 import socket
 from contextlib import asynccontextmanager, closing, suppress
 from functools import partial
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_network
 from typing import TYPE_CHECKING, Any
 
 from anyio import CancelScope, create_task_group, to_thread, wait_readable
 
 from kubevip.errors import AnnounceError
-from kubevip_announce_arp._address.announcer import AddressAnnouncer
+from kubevip_announce_arp._address.announcer import ADOPTION_SECONDS, AddressAnnouncer
 from kubevip_announce_arp._address.conflict_probe import ConflictProbe
 from kubevip_announce_arp._address.local_conflicts import other_instances
 from kubevip_announce_arp._address.lost import LostAddresses
@@ -36,7 +36,7 @@ from kubevip_announce_arp._netlink.devices import Devices
 from kubevip_announce_arp._netlink.route import PROTOCOL
 from kubevip_announce_arp._upkeep import records, will
 from kubevip_announce_arp._upkeep.addresses import AddressSocket, Placement
-from kubevip_announce_arp._upkeep.kernel import Kernel
+from kubevip_announce_arp._upkeep.kernel import UNLABELLED_KEY, Kernel
 from kubevip_announce_arp._upkeep.owned import OwnedAddresses
 from kubevip_announce_arp._upkeep.reconciler import AddressReconciler
 from kubevip_announce_arp._watch.network_watch import NetworkWatch
@@ -74,6 +74,8 @@ async def open_instance(config: AddressConfig, host: Host) -> AsyncGenerator[Add
         kept = frozenset(records.Ownership(str(place.address), place.device) for place in adopted)
         left = await to_thread.run_sync(records.read_owned, host.state_dir)
         await to_thread.run_sync(remove_leftovers, host.state_dir, addresses, kept)
+        if not before.get(UNLABELLED_KEY):
+            await to_thread.run_sync(addresses.remove_labels, adopted, 2 * ADOPTION_SECONDS)
 
         await devices.open()
         fenced = await to_thread.run_sync(fenced_before, host.instance)
@@ -290,10 +292,17 @@ def _present(owned: frozenset[records.Ownership]) -> list[Placement]:
     devices, entries = read_devices()
     names = {device.ifindex: device.name for device in devices}
     return [
-        Placement(address=entry.address, group="", index=entry.ifindex, device=names[entry.ifindex])
-        for entry in entries
+        Placement(
+            address=entry.address,
+            group="",
+            index=entry.ifindex,
+            device=names[entry.ifindex],
+            subnet=ip_network((entry.address.packed, entry.prefix_length), strict=False),
+            has_prefix=True,
+        )
+        for entry in reversed(entries)  # secondary addresses first, which is faster
         if not entry.is_permanent
-        and entry.is_host_address
+        and not entry.has_own_subnet
         and entry.protocol in (0, PROTOCOL)  # 0: a kernel before 5.18
         and records.Ownership(str(entry.address), names.get(entry.ifindex, "")) in owned
     ]

@@ -117,7 +117,7 @@ class LocalConflicts:
                 continue
             device = self._devices.device(entry.ifindex)
             name = device.name if device is not None else f"device {entry.ifindex}"
-            belongs_to_machine = entry.is_permanent or not entry.is_host_address
+            belongs_to_machine = entry.is_permanent or entry.has_own_subnet
             whose = "as an address of this machine" if belongs_to_machine else "put there by another program"
             raise AddressInUse(
                 f"virtual IP {vip.name}: {vip.address} is already on {name}, {whose}; remove it there, or choose "

@@ -96,7 +96,7 @@ class LostAddresses:
         if event is None:  # some events are missing
             self._lose({address for address in self._up if not self._devices.where(address)})
         elif isinstance(event, AddressEvent) and self._is_ours(event):
-            if event.is_gone:
+            if event.is_gone and not self._devices.has(event.ifindex, event.address):  # it may have another prefix now
                 self._lose({event.address})
             else:
                 self._up.add(event.address)

@@ -53,7 +53,7 @@ def _is_virtual(entry: AddressEvent, ours: list[AddressEvent]) -> bool:
     """
     # Before Linux 5.18 the protocol of every address is 0, so compare with one of our own addresses, not a constant.
     protocol = ours[0].protocol if ours else entry.protocol
-    return entry.is_host_address and not entry.is_permanent and entry.protocol == protocol
+    return not entry.has_own_subnet and not entry.is_permanent and entry.protocol == protocol
 
 
 class AddressOrder:

@@ -82,7 +82,7 @@ class StandbyWatch:
 
     def on_event(self, event: AddressEvent | Device | None) -> None:
         """Schedule a check if an event may matter. Most do not: a Kubernetes node adds and removes many interfaces."""
-        if isinstance(event, AddressEvent) and event.is_host_address:
+        if isinstance(event, AddressEvent) and not event.has_own_subnet:
             return
         if event is None or self._has_problem or event.ifindex in self._indexes:
             self._changed.set()

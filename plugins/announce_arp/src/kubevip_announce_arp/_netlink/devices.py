@@ -1,8 +1,7 @@
 """A cache of this machine's network interfaces ("devices") and addresses, kept up to date by netlink events.
 
 The plugins that assign and announce virtual IPs use it to find the interface of an address without a system call, and
-to learn when a link or an address changes. A "host address" has a full-length prefix (/32 or /128), as every virtual IP
-does.
+to learn when a link or an address changes.
 """
 
 from __future__ import annotations
@@ -143,7 +142,7 @@ class Devices:
 
     def apply_event(self, event: AddressEvent | Device) -> bool:
         """Apply one event. Return False if it changes nothing, as when an address was only renewed."""
-        if not isinstance(event, AddressEvent) or not event.is_host_address:
+        if not isinstance(event, AddressEvent) or event.has_own_subnet:
             self._machine = None
             self._defaults = ("", "")
         if isinstance(event, AddressEvent):
@@ -179,13 +178,13 @@ class Devices:
         return tuple(entries.values()) if entries else ()
 
     def has(self, index: int, address: IPAddress) -> bool:
-        """Return whether `address` is on the interface of that index, as a host address."""
-        return (index, address.max_prefixlen) in self._addresses.get(address, {})
+        """Return whether `address` is on the interface of that index, in the form of a virtual IP."""
+        return any(entry.ifindex == index and not entry.has_own_subnet for entry in self.where(address))
 
     def machine(self) -> Machine:
-        """Return the interfaces with their subnets as a value; host addresses, which may be many, are left out."""
+        """Return the interfaces with their own subnets as a value; virtual IPs, which may be many, are left out."""
         if self._machine is None:
-            with_subnets = (entry for entry in self._all_addresses() if not entry.is_host_address)
+            with_subnets = (entry for entry in self._all_addresses() if entry.has_own_subnet)
             self._machine = make_machine(self._links.values(), with_subnets, self._defaults)
         return self._machine
 

@@ -2,12 +2,6 @@
 
 No library is used, for speed: a failover sends one message of some 60 bytes for each address.
 
-A virtual IP that is configured with a prefix (192.168.0.75/24) may be on an interface that has no address in that
-subnet. The machine then needs a route. Otherwise its replies leave by another interface, and `rp_filter` drops probes.
-The address itself is still a host address, like every virtual IP. An IPv4 route names the address as its source, so the
-kernel removes both together (fib_sync_down_addr). An IPv6 route has a lifetime like the address, and is renewed with
-it.
-
 RFC 3549; numbers from include/uapi/linux/rtnetlink.h, if_addr.h and if_link.h.
 """
 
@@ -18,7 +12,7 @@ import struct
 from functools import lru_cache
 from typing import TYPE_CHECKING
 
-from kubevip_netfilter.devices import DELADDR, DELROUTE, NEWADDR, NEWROUTE, address_family
+from kubevip_netfilter.devices import DELADDR, DELROUTE, NEWADDR, NEWROUTE, VIRTUAL_IP_METRIC, address_family
 from kubevip_netfilter.netlink import REQUEST, attribute, message
 
 if TYPE_CHECKING:
@@ -32,15 +26,13 @@ _NLM_F_APPEND = 0x800
 ABSENT = (errno.EADDRNOTAVAIL, errno.ENODEV)
 _IFA_ADDRESS = 1
 _IFA_LOCAL = 2
-_IFA_LABEL = 3
 _IFA_CACHEINFO = 6
 _IFA_FLAGS = 8
+_IFA_RT_PRIORITY = 9
 _IFA_PROTO = 11
 _IFA_F_NODAD = 0x02
 _IFA_F_NOPREFIXROUTE = 0x200
 PROTOCOL = 107  # the IFA_PROTO of an address that kubevip put there (Linux 5.18)
-
-_LABEL_BYTES = 15  # IFNAMSIZ less the zero byte
 
 #: The size of the message caches: three messages for each of 4,000 addresses. They are encoded before a failover.
 CACHED_MESSAGES = 12_000
@@ -50,64 +42,72 @@ _RTA_PRIORITY = 6
 _RTA_PREFSRC = 7
 _RTA_EXPIRES = 23
 _RT_TABLE_MAIN = 254
+_RT_TABLE_LOCAL = 255
 _RT_SCOPE_LINK = 253
 _RT_SCOPE_UNIVERSE = 0
 _RTN_UNICAST = 1
+_RTN_LOCAL = 2
 
 #: The metric of these routes. It is high, so that the machine's own routes take precedence.
 PRIORITY = 4096
 
 
-def label(device: str) -> str:
-    """Return the label that marks an IPv4 address as kubevip's, DEVICE:kv; "" where it does not fit."""
-    marked = f"{device}:kv"
-    return marked if len(marked.encode()) <= _LABEL_BYTES else ""
-
-
 @lru_cache(maxsize=CACHED_MESSAGES)
 def set_address(
-    address: IPv4Address | IPv6Address, index: int, device: str, *, lifetime_seconds: int, is_new: bool
+    address: IPv4Address | IPv6Address, index: int, prefix_length: int, *, lifetime_seconds: int, is_new: bool
 ) -> bytes:
-    """Encode the message that puts a host address on an interface, or renews its lifetime.
+    """Encode the message that puts an address on an interface, or renews its lifetime.
 
-    It is deprecated from the start (`preferred_lft` 0), so the machine never picks it as a source by itself. IPv6:
-    no duplicate address detection, which would delay it by a second, and no route for the prefix.
+    A host address is deprecated from the start (`preferred_lft` 0), so the machine never picks it as a source by
+    itself. An address with a prefix has to be the source for its subnet. The kernel adds no route for the prefix, and
+    for IPv6 it skips duplicate address detection, which would take a second.
 
     :param is_new: refuse (EEXIST) when it is there already; otherwise replace it.
     """
-    is_ipv4 = address.version == 4
-    flags = 0 if is_ipv4 else _IFA_F_NODAD | _IFA_F_NOPREFIXROUTE
-    body = struct.pack("=BBBBi", address_family(address), address.max_prefixlen, flags & 0xFF, 0, index)
-    body += attribute(_IFA_LOCAL, address.packed) + attribute(_IFA_ADDRESS, address.packed)
-    body += attribute(_IFA_CACHEINFO, struct.pack("=IIII", 0, lifetime_seconds, 0, 0))
+    is_host_address = prefix_length == address.max_prefixlen
+    preferred_seconds = 0 if is_host_address else lifetime_seconds
+    flags = _IFA_F_NOPREFIXROUTE if address.version == 4 else _IFA_F_NOPREFIXROUTE | _IFA_F_NODAD
+    body = _address(address, index, prefix_length)
+    body += attribute(_IFA_CACHEINFO, struct.pack("=IIII", preferred_seconds, lifetime_seconds, 0, 0))
+    body += attribute(_IFA_FLAGS, _word(flags))
+    body += attribute(_IFA_RT_PRIORITY, _word(VIRTUAL_IP_METRIC))
     body += attribute(_IFA_PROTO, bytes((PROTOCOL,)))
-    if is_ipv4 and (marked := label(device)):
-        body += attribute(_IFA_LABEL, marked.encode() + b"\0")
-    if flags:
-        body += attribute(_IFA_FLAGS, _word(flags))
     how = EXCLUSIVE if is_new else REPLACE
     return message(NEWADDR, REQUEST | CREATE | how, 0, body)
 
 
 @lru_cache(maxsize=CACHED_MESSAGES)
-def delete_address(address: IPv4Address | IPv6Address, index: int) -> bytes:
-    """Encode the message that removes a host address from an interface; the same address with a subnet stays.
+def delete_address(address: IPv4Address | IPv6Address, index: int, prefix_length: int) -> bytes:
+    """Encode the message that removes an address from an interface; the same address with another prefix stays."""
+    return message(DELADDR, REQUEST, 0, _address(address, index, prefix_length))
 
-    IPv4 compares the prefix length only when IFA_ADDRESS is given (inet_rtm_deladdr); IPv6 always does.
-    """
-    body = struct.pack("=BBBBi", address_family(address), address.max_prefixlen, 0, 0, index)
-    body += attribute(_IFA_LOCAL, address.packed) + attribute(_IFA_ADDRESS, address.packed)
-    return message(DELADDR, REQUEST, 0, body)
+
+def _address(address: IPv4Address | IPv6Address, index: int, prefix_length: int) -> bytes:
+    # IPv4 compares the prefix length only when IFA_ADDRESS is given (inet_rtm_deladdr); IPv6 always does.
+    header = struct.pack("=BBBBi", address_family(address), prefix_length, 0, 0, index)
+    return header + attribute(_IFA_LOCAL, address.packed) + attribute(_IFA_ADDRESS, address.packed)
 
 
 def set_route(
     subnet: IPv4Network | IPv6Network, address: IPv4Address | IPv6Address, index: int, *, lifetime_seconds: int
 ) -> bytes:
-    """Encode the message that routes `subnet` to the interface `index` of `address`. An IPv6 route expires."""
+    """Encode the message that routes `subnet` to the interface `index` of `address`.
+
+    An IPv4 route names the address as its source, so the kernel removes both together (fib_sync_down_addr). An IPv6
+    route expires. If the route exists, the kernel answers EEXIST, and only renews the lifetime (fib6_add_rt2node).
+    """
     body = _route(subnet, index)
     if subnet.version == 4:
         return message(NEWROUTE, REQUEST | CREATE | _NLM_F_APPEND, 0, body + attribute(_RTA_PREFSRC, address.packed))
-    return message(NEWROUTE, REQUEST | CREATE | REPLACE, 0, body + attribute(_RTA_EXPIRES, _word(lifetime_seconds)))
+    return message(NEWROUTE, REQUEST | CREATE, 0, body + attribute(_RTA_EXPIRES, _word(lifetime_seconds)))
+
+
+def set_local_route(address: IPv6Address, index: int, *, lifetime_seconds: int) -> bytes:
+    """Encode the message that makes the machine accept packets for an address for a while, even if it is unassigned."""
+    family = address_family(address)
+    body = struct.pack("=BBBBBBBBI", family, 128, 0, 0, _RT_TABLE_LOCAL, PROTOCOL, _RT_SCOPE_UNIVERSE, _RTN_LOCAL, 0)
+    body += attribute(_RTA_DST, address.packed) + attribute(_RTA_OIF, _word(index))
+    return message(NEWROUTE, REQUEST | CREATE, 0, body + attribute(_RTA_EXPIRES, _word(lifetime_seconds)))
 
 
 def delete_route(subnet: IPv6Network, index: int) -> bytes:

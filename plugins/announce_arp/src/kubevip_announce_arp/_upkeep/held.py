@@ -122,6 +122,11 @@ class Lifetimes:
         self._next_round = 0.0
         self.due_at = 0.0
 
+    def renew_now(self, held: Held) -> None:
+        """Add an address to the current round, and make that round due."""
+        self._round.append(held)
+        self.due_at = 0.0
+
     def take_due(self, now: float, held: Iterable[Held]) -> list[Held]:
         """Return the held addresses that are to be renewed now."""
         if now < self.due_at:

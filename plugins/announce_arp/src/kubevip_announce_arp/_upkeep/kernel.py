@@ -18,25 +18,23 @@ import logging
 import math
 import os
 import time
-from ipaddress import IPv6Network
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from attrs import field, frozen
+from attrs import evolve, field, frozen
 
 from kubevip import IPAddress
 from kubevip_announce_arp._fence.layouts import PLACES_KEYS
-from kubevip_announce_arp._netlink.route import set_address
 from kubevip_announce_arp._sizes import RENEWED_AT_ONCE
 from kubevip_announce_arp._upkeep import records
-from kubevip_announce_arp._upkeep.addresses import MESSAGES_AT_ONCE
+from kubevip_announce_arp._upkeep.addresses import MESSAGES_AT_ONCE, encode
+from kubevip_announce_arp._upkeep.subnets import Subnets
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
+    from collections.abc import Container, Iterable, Iterator, Mapping
 
     from kubevip_announce_arp._fence.fence import Fence
     from kubevip_announce_arp._upkeep.addresses import AddressSocket, FenceMember, Placement
-    from kubevip_netfilter.devices import Device
 
 _logger = logging.getLogger("kubevip.address")
 
@@ -63,8 +61,10 @@ class Failure:
 
 TENURE_OVER = Failure("the leadership ended meanwhile", Cause.LATE)
 FENCE_CLOSED = Failure("the fence did not open in time", Cause.LATE)
-#: How often to check that the fence is there, and to retry failed work.
+#: How often to check that the fence and the routes are there, and to retry failed work.
 CHECK_SECONDS = 0.5
+#: The key of the handover that says that the addresses have no label. Releases up to 0.3 do not set it.
+UNLABELLED_KEY = "unlabelled"
 
 
 @frozen(kw_only=True)
@@ -95,6 +95,8 @@ class Work:
     """Addresses whose lifetime is to be renewed."""
     check: bool = False
     """Whether to check that the fence is still there."""
+    check_subnets: bool = False
+    """Whether to restore the routes and settings of the addresses' subnets."""
 
     def __bool__(self) -> bool:
         return bool(
@@ -107,6 +109,7 @@ class Work:
             or self.put
             or self.refresh
             or self.check
+            or self.check_subnets
         )
 
 
@@ -135,10 +138,11 @@ class Kernel:
 
     def __init__(self, addresses: AddressSocket, fence: Fence | None, lifetime_seconds: int, state_dir: Path) -> None:
         self._addresses = addresses
+        self._subnets = Subnets(addresses)
         self._fence = fence
         self._lifetime = lifetime_seconds
         self._state_dir = state_dir
-        self._known: dict[tuple[str, int], Placement] = {}  # added by this process and not removed since
+        self._known: dict[tuple[str, int], Placement] = {}  # as this process assigned them, oldest first
         self._lives_until: dict[tuple[str, int], float] = {}  # when each of them expires, by time.monotonic()
         self._always_fenced: set[FenceMember] = set()  # these stay fenced while they are not assigned
         self._parked: set[bytes] = set()  # other programs keep these here; they stay fenced for that long
@@ -183,6 +187,8 @@ class Kernel:
                 fence_errors.append(f"the fence cannot be renewed: {error.strerror}")
         failed |= self._put([] if failed else list(work.put), work.until, opened)
         failed |= self._refresh(work)
+        if work.check_subnets or _has_subnet(work.put) or _has_subnet(work.refresh):
+            self._subnets.restore(self._known.values(), self._lifetime)
         return Outcome(
             failed=failed,
             still_up=still_up,
@@ -192,9 +198,9 @@ class Kernel:
             fence_error="; ".join(fence_errors),
         )
 
-    def prepare(self, address: IPAddress, device: Device) -> None:
-        """Build the messages that a failover of the address needs. May be called from any thread."""
-        set_address(address, device.ifindex, device.name, lifetime_seconds=self._lifetime, is_new=True)  # it is cached
+    def prepare(self, place: Placement) -> None:
+        """Build the message that a failover of the address needs. May be called from any thread."""
+        encode(place, self._lifetime, is_new=True)
 
     def renew(self, until: Mapping[str, float]) -> Outcome | None:
         """Renew the open groups in the fence, and periodically check that the fence still exists.
@@ -222,10 +228,14 @@ class Kernel:
             return None
         return Outcome(opened=renewal.opened, lapsed=renewal.lapsed, was_removed=fence.restores != restores)
 
-    def hand_over(self, until: Mapping[str, float], seconds: float) -> Mapping[str, object] | str:
+    def hand_over(
+        self, until: Mapping[str, float], seconds: float, *, keeps_prefixes: bool
+    ) -> Mapping[str, object] | str:
         """Keep the open groups open, and the addresses alive, for `seconds` without this process.
 
         Return the state for the next process, or the reason for a failure. `until` has the latest end of each group.
+
+        :param keeps_prefixes: False turns all addresses into host addresses, until their next renewal.
         """
         fence = self._fence
         if fence is None or not fence.stops_arp:
@@ -235,16 +245,20 @@ class Kernel:
                 return "the fence could not be renewed in time"
         except OSError as error:
             return f"the fence cannot be renewed: {error.strerror}"
-        places = list(self._known.values())
         lifetime = self._renewed_seconds + math.ceil(seconds)
+        if not keeps_prefixes:
+            self._change_prefixes([evolve(it, has_prefix=False) for it in self._known.values()], lifetime)
+        places = list(self._known.values())
         if any(self._addresses.renew(places, lifetime)):
             return "the lifetime of an address cannot be renewed"
         self._note_lifetime(places, lifetime)
-        self._add_routes(
-            (place for place in places if place.subnet is not None and place.subnet.version == 6), lifetime
-        )
+        self._subnets.restore(places, lifetime)
         described = fence.describe()
-        return {PLACES_KEYS[described["layout"]]: [place.describe() for place in places], "fence": described}
+        return {
+            PLACES_KEYS[described["layout"]]: [place.describe() for place in places],
+            "fence": described,
+            UNLABELLED_KEY: True,
+        }
 
     def adopt(self, places: Iterable[Placement]) -> None:
         """Treat the addresses that the previous process added as this process's own."""
@@ -252,7 +266,7 @@ class Kernel:
 
     def clear(self) -> list[str]:
         """Remove this process's addresses and the fence; return the errors."""
-        places = list(self._known.values())
+        places = self._newest_first(self._known)
         errors = self._addresses.delete(places)
         problems = [
             f"{place.address}: {os.strerror(error)}" for place, error in zip(places, errors, strict=True) if error
@@ -271,8 +285,11 @@ class Kernel:
     def _remove(self, places: Iterable[Placement]) -> dict[IPAddress, Failure]:
         """Remove addresses, but only those that this process added. Return the failures."""
         todo = list(places)  # may have duplicates, if two tenures ended in quick succession
-        by_place = {place.key: place for place in todo}
-        known = [place for key, place in by_place.items() if key in self._known]
+        known = self._newest_first({place.key for place in todo}) if todo else []
+        has_subnet = _has_subnet(known)
+        if has_subnet:  # an IPv4 route leaves with its source address, so the remaining addresses need another first
+            leaving = {place.key for place in known}
+            self._subnets.restore((place for key, place in self._known.items() if key not in leaving), self._lifetime)
         still_up: dict[IPAddress, Failure] = {}
         for place, error in zip(known, self._addresses.delete(known), strict=True):
             if error:
@@ -280,9 +297,8 @@ class Kernel:
             else:
                 del self._known[place.key]
                 self._lives_until.pop(place.key, None)
-        routes = {(it.subnet, it.index) for it in known if isinstance(it.subnet, IPv6Network)}
-        if routes:
-            self._addresses.delete_routes(routes - {(it.subnet, it.index) for it in self._known.values()})
+        if has_subnet:
+            self._subnets.remove(known, self._known.values())
         if self._fence is not None:
             gone = {place.fence_member for place in todo if place.address not in still_up}
             try:
@@ -290,6 +306,22 @@ class Kernel:
             except OSError as error:  # harmless: the fence keeps addresses that are gone
                 _logger.debug("fence: addresses cannot be taken out: %s", error)
         return still_up
+
+    def _newest_first(self, keys: Container[tuple[str, int]]) -> list[Placement]:
+        """Return some of the assigned addresses in the order for their removal.
+
+        When the oldest IPv4 address of a subnet is removed, the kernel rebuilds the routes of all the others. With
+        1,000 addresses that takes milliseconds, so it must not happen for each of them.
+        """
+        return [place for key, place in reversed(self._known.items()) if key in keys]
+
+    def _change_prefixes(self, places: list[Placement], seconds: int) -> None:
+        """Record the current placements of assigned addresses, and assign again those whose prefix has changed."""
+        wanted = {place.key: place for place in places if place.key in self._known}
+        changed = {key for key, place in wanted.items() if place.prefix_length != self._known[key].prefix_length}
+        if changed:
+            self._addresses.change_prefixes(((old, wanted[old.key]) for old in self._newest_first(changed)), seconds)
+        self._known |= wanted
 
     def _update_members(self, fence: Fence, work: Work) -> None:
         """Add addresses to the fence, and take out those that are neither wanted nor assigned."""
@@ -360,26 +392,11 @@ class Kernel:
             self._note_lifetime(chunk, self._lifetime)
         for place, error in self._renew(again, until, opened, failed):
             failed[place.address] = Failure(f"it cannot be put back on {place.device}: {os.strerror(error)}")
-        self._add_routes((it for it in places if it.subnet is not None and it.address not in failed), self._lifetime)
         return failed
 
-    def _add_routes(self, places: Iterable[Placement], seconds: int) -> None:
-        """Add routes for the subnets of assigned addresses. IPv6 routes expire after `seconds`."""
-        routed = [place for place in places if place.subnet is not None]
-        for place, error in zip(routed, self._addresses.add_routes(routed, seconds) if routed else (), strict=True):
-            if error:
-                _logger.warning(
-                    "no route to subnet=%s by device=%s, so answers may leave elsewhere: %s",
-                    place.subnet,
-                    place.device,
-                    os.strerror(error),
-                )
-
     def _refresh(self, work: Work) -> dict[IPAddress, Failure]:
-        """Renew the lifetimes of the addresses in `work.refresh`, and of their IPv6 routes; return the failures."""
+        """Renew the lifetimes of the addresses in `work.refresh`; return the failures."""
         errors = list(self._renew(list(work.refresh), work.until, None, {}))  # an ended tenure is no failure here
-        expiring = (place for place in work.refresh if place.subnet is not None and place.subnet.version == 6)
-        self._add_routes(expiring, self._renewed_seconds)
         return {
             place.address: Failure(f"its lifetime cannot be renewed: {os.strerror(error)}") for place, error in errors
         }
@@ -401,6 +418,7 @@ class Kernel:
         """Renew lifetimes; yield each place that the kernel refused, and the errno."""
         lifetime = self._renewed_seconds
         for chunk in self._chunk_while_valid(places, until, opened, failed):
+            self._change_prefixes(chunk, lifetime)
             errors = self._addresses.renew(chunk, lifetime)
             self._note_lifetime(chunk, lifetime)
             yield from ((place, error) for place, error in zip(chunk, errors, strict=True) if error)
@@ -437,6 +455,10 @@ class Kernel:
         for place in places:
             if place.key in self._known:
                 self._lives_until[place.key] = end
+
+
+def _has_subnet(places: Iterable[Placement]) -> bool:
+    return any(place.subnet is not None for place in places)
 
 
 def _remedy(error: int) -> str:

@@ -40,15 +40,19 @@ class KernelThread:
         """Queue `work` behind all earlier work; `done` is called in the event-loop thread."""
         self._queue.put(lambda: from_thread.run_sync(done, self._kernel.carry_out(work)))
 
-    def hand_over(self, seconds: float, done: Callable[[Mapping[str, object] | str], None]) -> Callable[[], None]:
+    def hand_over(
+        self, seconds: float, done: Callable[[Mapping[str, object] | str], None], *, keeps_prefixes: bool
+    ) -> Callable[[], None]:
         """Keep the open groups open for `seconds`, and stop renewing. Return a function that resumes renewing.
 
         :param done: gets the state for the next process, or the reason for a failure.
+        :param keeps_prefixes: as in `Kernel.hand_over`.
         """
         renewing = self._renewing
         self._renewing = {}
         until = {name: lasts_until() for name, lasts_until in renewing.items()}
-        self._queue.put(lambda: from_thread.run_sync(done, self._kernel.hand_over(until, seconds)))
+        hand_over = partial(self._kernel.hand_over, until, seconds, keeps_prefixes=keeps_prefixes)
+        self._queue.put(lambda: from_thread.run_sync(done, hand_over()))
         return lambda: self.set_renewing(renewing)
 
     def set_renewing(self, until: Mapping[str, Callable[[], float]]) -> None:

@@ -48,7 +48,7 @@ class OwnedAddresses:
         The address may have been removed since, by an event that has not been read yet. An assigned address is ours
         even if another program made it permanent, because the next renewal reverts that.
         """
-        if not entry.is_host_address:
+        if entry.has_own_subnet:
             return False
         text = str(entry.address)
         if self._in_cleanup.get(text) == entry.ifindex:

@@ -63,7 +63,7 @@ from kubevip_announce_arp._upkeep.jobs import JobScheduler, Plan
 from kubevip_announce_arp._upkeep.kernel import CHECK_SECONDS, TENURE_OVER, Cause, Failure, Kernel, Outcome, Work
 from kubevip_announce_arp._upkeep.kernel_thread import KernelThread
 from kubevip_announce_arp._upkeep.reports import HealthReports
-from kubevip_netfilter.devices import AddressEvent
+from kubevip_netfilter.devices import AddressEvent, Device
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Collection, Container, Iterable, Sequence
@@ -73,7 +73,6 @@ if TYPE_CHECKING:
     from kubevip_announce_arp._upkeep.addresses import Placement
     from kubevip_announce_arp._upkeep.owned import OwnedAddresses
     from kubevip_announce_arp._upkeep.reports import SharedProblems
-    from kubevip_netfilter.devices import Device
 
 _logger = logging.getLogger("kubevip.address")
 
@@ -273,22 +272,24 @@ class AddressReconciler:
 
     def remove_adopted(self, places: Collection[Placement]) -> None:
         """Remove the adopted addresses that this node does not hold."""
-        unused = tuple(place for place in places if place.address not in self._held)
+        in_use = {held.place.key for held in self._held.values()}  # `auto` may have chosen another interface
+        unused = tuple(place for place in places if place.key not in in_use)
         if unused and not self._jobs.is_over:
             addresses = [place.address for place in unused]
             self._thread.carry_out(Work(remove=unused), lambda _: self.owned_addresses.remove(addresses, self._held))
 
     @asynccontextmanager
-    async def paused_for_upgrade(self, seconds: float) -> AsyncGenerator[Mapping[str, object]]:
+    async def paused_for_upgrade(self, seconds: float, *, keeps_prefixes: bool) -> AsyncGenerator[Mapping[str, object]]:
         """Keep addresses and fence as they are for `seconds` without this process, while the body runs.
 
         Yields the state for the next process.
 
+        :param keeps_prefixes: as in `Kernel.hand_over`.
         :raises AnnounceError: when the fence or the addresses cannot be kept for that long.
         """
         async with self._jobs.paused():
             answer: Latest[Mapping[str, object] | str | None] = Latest(None)
-            renew_again = self._thread.hand_over(seconds, answer.set)
+            renew_again = self._thread.hand_over(seconds, answer.set, keeps_prefixes=keeps_prefixes)
             try:
                 state = await answer.wait_until(lambda value: value is not None)
                 if not isinstance(state, Mapping):
@@ -370,11 +371,15 @@ class AddressReconciler:
         while True:
             await sleep(CHECK_SECONDS)
             is_unsettled = self._in_state[State.MISSING] or self._in_state[State.ADDING]
-            if is_unsettled or self.fence.problem or self._groups.shut or self._due_at() <= current_time():
+            has_fence_problem = self.fence.problem or self._groups.shut
+            if is_unsettled or has_fence_problem or self._has_subnets() or self._due_at() <= current_time():
                 self._is_check_due = True
                 self._jobs.wake()
             else:
                 self._thread.renew()
+
+    def _has_subnets(self) -> bool:
+        return any(held.place.subnet is not None for held in self._held.values())
 
     def _plan(self) -> Plan:
         """Take all queued changes, and return them as the next job."""
@@ -408,6 +413,7 @@ class AddressReconciler:
             put=_places(putting),
             refresh=_places(refreshing),
             check=is_check and self.fence.has_tables,
+            check_subnets=is_check and self._has_subnets(),
         )
         return Plan(work, partial(self._finish, work, putting, removing, before))
 
@@ -520,15 +526,17 @@ class AddressReconciler:
 
     def _on_event(self, event: AddressEvent | Device | None) -> None:
         """Check the held addresses after an event of the kernel about an address or an interface."""
-        if isinstance(event, AddressEvent):
+        if isinstance(event, AddressEvent) and not event.has_own_subnet:
             held = self._held.get(event.address)
             is_gone = event.is_gone and not self._devices.has(event.ifindex, event.address)
             if held is not None and held.is_entered and event.ifindex == held.place.index and is_gone:
                 self._restore(held, "somebody removed it")
             return
         for held in tuple(self._held.values()):
-            if event is None or event.ifindex == held.place.index or event.name == held.place.device:
+            has_its_name = isinstance(event, Device) and event.name == held.place.device
+            if event is None or event.ifindex == held.place.index or has_its_name:
                 self._check_device(held)
+                self._check_subnet(held)
         self._jobs.wake()
 
     def _check_device(self, held: Held) -> None:
@@ -548,6 +556,17 @@ class AddressReconciler:
             self._put_again(held)  # records the new name, so that leftovers can be recognized
         if held.is_entered and not self._devices.has(device.ifindex, held.place.address):
             self._restore(held, "it is gone from its device")
+
+    def _check_subnet(self, held: Held) -> None:
+        """Check whether an address has to bring its subnet along, because the interface's own addresses may change."""
+        if held.vip.prefix_length is None:
+            return
+        place = held.place.with_subnet(held.vip.subnet, self._devices.machine())
+        if place is not held.place:
+            held.place = place
+            self._lifetimes.renew_now(held)  # the renewal changes the prefix
+        if place.subnet is not None:
+            self._is_check_due = True  # a link that went down has lost its routes
 
     def _restore(self, held: Held, why: str) -> None:
         """Add a missing address again at once. This node becomes less fit only if that fails."""

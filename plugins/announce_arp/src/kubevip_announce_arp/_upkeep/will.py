@@ -12,12 +12,11 @@ from __future__ import annotations
 import json
 import sys
 import time
-from ipaddress import ip_address
 
 from kubevip_announce_arp._fence.orders import Orders
 from kubevip_announce_arp._fence.tables import CLOSED, DELETE_KEY, FAMILIES, OPEN, TAKES_ORDERS, FenceTables, order
 from kubevip_announce_arp._netlink.route import ABSENT, delete_address
-from kubevip_netfilter.devices import NETLINK_ROUTE
+from kubevip_netfilter.devices import NETLINK_ROUTE, read_devices
 from kubevip_netfilter.netlink_socket import NetlinkSocket
 from kubevip_netfilter.nftables import INET, keys_of
 from kubevip_netfilter.nftables_orders import secret_of
@@ -109,8 +108,15 @@ def _keys(netlink: NftablesSocket, table: str) -> set[bytes]:
 
 
 def _delete(addresses: dict[str, int]) -> None:
+    """Remove the addresses, with whatever prefix they have now. Secondary addresses go first, which is faster."""
+    _, listed = read_devices()
+    ours = [
+        entry
+        for entry in reversed(listed)
+        if addresses.get(str(entry.address)) == entry.ifindex and not entry.has_own_subnet
+    ]
     with NetlinkSocket(NETLINK_ROUTE) as netlink:
-        errors = netlink.apply([delete_address(ip_address(address), index) for address, index in addresses.items()])
-    for (address, index), error in zip(addresses.items(), errors, strict=True):
+        errors = netlink.apply([delete_address(it.address, it.ifindex, it.prefix_length) for it in ours])
+    for entry, error in zip(ours, errors, strict=True):
         if error and error not in ABSENT:
-            raise OSError(error, f"{address} cannot be removed from device number {index}")
+            raise OSError(error, f"{entry.address} cannot be removed from device number {entry.ifindex}")
