@@ -11,7 +11,7 @@ from anyio import create_task_group, current_time, sleep
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from kubevip import Health, Latest, Level
+from kubevip import Cause, Health, Latest, Level, Tenure
 from kubevip._runtime.leadership.delays import MAX_RISE_SECONDS, RISE_SECONDS, STEADY_SECONDS
 from kubevip._runtime.leadership.fitness import Fitness
 
@@ -273,6 +273,47 @@ async def test_address_that_was_up_for_a_while_is_forgiven(up_seconds: float, wa
         fitness.note_down("vip api")
         fitness.report("vip api", Health())
         assert round(await seconds_until_fit(fitness)) == waits
+
+
+@pytest.mark.parametrize("is_known_in_advance", [False, True])
+async def test_standby_is_forgiven_without_holding_the_address(is_known_in_advance) -> None:
+    async with of_two() as fitness:
+        for _ in range(4):
+            fitness.refuse("vip api", "in use", is_known_in_advance=False)
+            fitness.report("vip api", Health())
+            await seconds_until_fit(fitness)
+        await sleep(STEADY_SECONDS + 1)
+        fitness.refuse("vip api", "failed", is_known_in_advance=is_known_in_advance)
+        fitness.report("vip api", Health())
+        assert round(await seconds_until_fit(fitness)) == RISE_SECONDS
+
+
+@pytest.mark.parametrize(
+    ("kind", "waits"),
+    [
+        ("lost", [3, 3, 3]),
+        ("first", [3, 3, 3]),
+        ("returned", [3, 3, 3]),
+        ("stopped", [3, 12, 48]),  # the peer has given the address up, so a stranger answers
+        ("preferred", [3, 12, 48]),
+    ],
+)
+async def test_node_that_stands_back_for_a_peer_has_not_failed(kind, waits) -> None:
+    tenure, waited = Latest(None), []
+    fitness = Fitness(tenure)
+    fitness.expect("vip api")
+    async with create_task_group() as tg:
+        tg.start_soon(fitness.run)
+        for term in range(3):
+            tenure.set(Tenure("api", term, current_time() + 60, cause=Cause(why="", kind=kind)))
+            fitness.report("vip api", Health(level=Level.FAILED, reason="in use", is_in_use=True))
+            await sleep(1)
+            assert fitness.value.value < 50
+            tenure.set(None)
+            fitness.report("vip api", Health())
+            waited.append(round(await seconds_until_fit(fitness)))
+        tg.cancel_scope.cancel()
+    assert waited == waits
 
 
 REPORTS = st.lists(
