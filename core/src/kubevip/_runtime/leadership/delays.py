@@ -11,7 +11,8 @@ A fault that affects all nodes must not cause a failover, although the nodes not
     holder    after `Health.settle_seconds`   at once
 
 An address that failed during a tenure is presumed healthy again after a delay that grows with each failure. Only
-another attempt can show its real health, and each attempt moves the group.
+another attempt can show its real health, and each attempt moves the group. The failures are forgotten when the address
+has counted as healthy for `STEADY_SECONDS`, on the holder or on standby.
 """
 
 from __future__ import annotations
@@ -30,10 +31,10 @@ if TYPE_CHECKING:
 #: A part must be healthy again for this long before a standby node counts as fit.
 RISE_SECONDS = 3.0
 
-#: The factor by which the delay grows when an address fails again, and the maximum delay. The delay is reset when the
-#: address has been up for `STEADY_SECONDS`.
+#: The factor by which the delay grows when an address fails again, and the maximum delay.
 GROWTH = 4.0
 MAX_RISE_SECONDS = 600.0
+#: The delay is reset when the address has counted as healthy for this long.
 STEADY_SECONDS = 60.0
 
 #: A holder waits at least this long before it counts an address as down: all links of one switch fail together.
@@ -61,9 +62,9 @@ class DelayedCondition:
     _better: list[_Pending] = field(factory=list[_Pending])
     """Better conditions in rising order, each with the time since which the part has been at least that healthy."""
     is_up: bool = False
-    """Whether the part is an address that is up."""
+    """Whether the part is an address that is up. Its health is then known, and not only presumed."""
     _healthy_since: float | None = None
-    """Since when the address is up without a failure."""
+    """Since when the part counts as healthy, without a failure."""
     _retry_seconds: float | None = None
     """How long an address that has failed, and is not up, must be healthy before its recovery applies."""
 
@@ -71,8 +72,8 @@ class DelayedCondition:
         """Record the part's newest condition."""
         due = min(now + settle_seconds, math.inf if self._worse is None else self._worse.time)
         self._worse = None
-        if self.is_up and self._healthy_since is None and condition.level > Level.FAILED:
-            self._healthy_since = now
+        if condition.level <= Level.FAILED:
+            self._end_healthy_period(now)
         if condition.rank > self.counted.rank:
             since = now
             while self._better and self._better[-1].condition.rank >= condition.rank:
@@ -87,21 +88,19 @@ class DelayedCondition:
 
     def note_failed_try(self, now: float) -> None:
         """Lengthen the delay of an address that has failed in a tenure. Call it before the report of that failure."""
-        self._reset_retry_delay(now)
+        self._end_healthy_period(now)
         if self.counted.level > Level.FAILED and self._worse is None:  # else it is still the same failure
             before = self._retry_seconds
             self._retry_seconds = RISE_SECONDS if before is None else min(before * GROWTH, MAX_RISE_SECONDS)
 
-    def set_up(self, is_up: bool, now: float) -> None:
-        """Record whether the address is up. The health of an address that is up is known, and not only presumed."""
-        self.is_up = is_up
-        if is_up:
-            self._healthy_since = now
-        else:
-            self._reset_retry_delay(now)
-
     def advance(self, now: float, role: Role) -> float:
         """Apply the reports whose delay is over; return when the next report is due, which may be infinite."""
+        due = self._apply_due(now, role)
+        if self._healthy_since is None and self._worse is None and self.counted.level > Level.FAILED:
+            self._healthy_since = now
+        return due
+
+    def _apply_due(self, now: float, role: Role) -> float:
         if self._worse is not None:
             due, condition = self._worse
             if role.is_holder and now < due:
@@ -116,12 +115,12 @@ class DelayedCondition:
         return math.inf
 
     def _rise_seconds(self, role: Role) -> float:
-        if self._retry_seconds is not None and not self.is_up:
+        if self._retry_seconds is not None and not self.is_up and self.counted.level <= Level.FAILED:
             return self._retry_seconds
         return 0.0 if role.is_holder and not role.has_many_holders else RISE_SECONDS
 
-    def _reset_retry_delay(self, now: float) -> None:
-        """Reset the delay of an address that has been up for long."""
+    def _end_healthy_period(self, now: float) -> None:
+        """Note a failure, and forget the earlier ones if they were long ago."""
         if self._healthy_since is not None and now - self._healthy_since >= STEADY_SECONDS:
             self._retry_seconds = None
         self._healthy_since = None

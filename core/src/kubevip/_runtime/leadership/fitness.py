@@ -36,6 +36,9 @@ TOTAL_LOSS = 1e6
 DRAIN = "drain"
 _SOURCE = "source"
 
+#: The kinds of `Cause` by which a node takes a group without a word from its previous holder.
+_UNANNOUNCED_KINDS = ("first", "lost", "returned")
+
 
 class Fitness:
     """This node's fitness for one group: the number is in `value`, and `reason` names the worst part.
@@ -62,6 +65,7 @@ class Fitness:
         self._parts: dict[str, DelayedCondition] = {}
         self._timers: list[tuple[float, str]] = []  # a heap of the parts that wait; an entry may be obsolete
         self._not_up: set[str] = set()  # the addresses that are not assigned to this node
+        self._may_have_missed_holder = False  # whether this node holds the group only because it heard no holder
         # `tenure` is set while this node holds the group. A holder's reports have other delays.
         if tenure is not None:
             tenure.follow(self._note_tenure)
@@ -105,7 +109,11 @@ class Fitness:
         has_failed = health.level is Level.FAILED
         condition = Condition(int(health.level), 0.0 if has_failed else 1 - health.shortfall, health.reason)
         if has_failed and self._facts.is_address(part):
-            self._report_failed_try(part, condition, max(health.settle_seconds, LINK_SETTLE_SECONDS))
+            # If the election has only missed the holder, it is that holder who answers. Standing back is no failure.
+            is_standing_back = health.is_in_use and self._may_have_missed_holder
+            if not is_standing_back:
+                self._delayed(part).note_failed_try(current_time())
+            self._report(part, condition, max(health.settle_seconds, LINK_SETTLE_SECONDS))
         elif address and self.has_many_holders:
             self._report(part, condition, 0.0, address)
         else:
@@ -130,13 +138,13 @@ class Fitness:
     def note_up(self, address: str) -> None:
         """Note that an address is up."""
         self._not_up.discard(address)
-        self._delayed(address).set_up(True, current_time())
+        self._delayed(address).is_up = True
         self._advance(address)
 
     def note_down(self, address: str) -> None:
         """Note that an address is no longer up."""
         self._not_up.add(address)
-        self._delayed(address).set_up(False, current_time())
+        self._delayed(address).is_up = False
         self._advance(address)
 
     def set_choice(self, *, is_drained: bool = False, is_second: bool = False, is_last: bool = False) -> None:
@@ -202,9 +210,9 @@ class Fitness:
                 self._publish()
         return self._parts[part]
 
-    def _report_failed_try(self, address: str, condition: Condition, settle_seconds: float = 0.0) -> None:
+    def _report_failed_try(self, address: str, condition: Condition) -> None:
         self._delayed(address).note_failed_try(current_time())
-        self._report(address, condition, settle_seconds)
+        self._report(address, condition)
 
     def _report(self, part: str, condition: Condition, settle_seconds: float = 0.0, address: str = "") -> None:
         self._delayed(part, address).report(condition, current_time(), settle_seconds)
@@ -212,6 +220,8 @@ class Fitness:
 
     def _note_tenure(self, tenure: Tenure | None) -> None:
         self._facts.role = self._facts.role._replace(is_holder=tenure is not None)
+        cause = None if tenure is None else tenure.cause
+        self._may_have_missed_holder = cause is not None and cause.kind in _UNANNOUNCED_KINDS
         self._advance_timers(math.inf)  # a holder has other delays than a standby
         if self._facts.checks:  # else the role changes no number, and a thousand groups may move at once
             self._publish()
