@@ -31,6 +31,7 @@ class Link:
     def __init__(self, segment: Segment, node: str, site) -> None:
         self.segment, self.node, self.site = segment, node, site
         self.packets, self.arrived = [], Event()
+        self.has_bounced = False
         segment.links.append(self)
 
     def close(self) -> None:
@@ -38,6 +39,10 @@ class Link:
 
     def has_carrier(self) -> bool:
         return (self.node, self.site.device) not in self.segment.cut
+
+    def take_bounce(self) -> bool:
+        has_bounced, self.has_bounced = self.has_bounced, False
+        return has_bounced
 
     def send(self, packet) -> None:
         self.segment.sent.append((current_time(), self.node, decode(packet)))

@@ -360,3 +360,47 @@ async def test_node_only_listens_during_its_startup_delay(tmp_path, monkeypatch,
         await sleep(40)
         assert node.reports[-1].cause.stood_at - began == pytest.approx(held_after, abs=0.15)
         assert segment.sent[0][0] >= node.reports[-1].cause.stood_at
+
+
+@pytest.fixture
+def delayed_pair(monkeypatch):
+    """The configuration of a pair with a startupDelay, whose processes started long ago."""
+    monkeypatch.setattr("kubevip_election_vrrp._election.read_process_age", lambda: 3600.0)
+    return config_of(id=51, members=MEMBERS, startupDelay="30s")
+
+
+@pytest.mark.parametrize("is_short", [False, True], ids=["cut", "bounce between two steps"])
+async def test_node_whose_link_returns_waits_for_its_switch_port(tmp_path, delayed_pair, is_short) -> None:
+    async with open_segment(tmp_path) as segment:
+        first, second = await start_pair(segment, delayed_pair)
+        segment.dropped |= {("n1", "n2"), ("n2", "n1")}  # the port blocks
+        if is_short:
+            segment.links[0].has_bounced = True
+        else:
+            segment.cut.add(("n1", "e0"))
+        await sleep(1)
+        segment.cut.clear()
+        assert await segment.watch(28) == [["n2"]]
+        assert "startupDelay" in first.election.why_nobody_leads("web")
+        segment.dropped.clear()
+        assert await segment.watch(1) == [["n2"]]
+        second.scope.cancel()  # n1 has heard its peer, so it waits no longer
+        assert (await segment.watch(0.5))[-1] == ["n1"]
+
+
+async def test_lone_node_holds_again_after_its_link_has_returned(tmp_path, delayed_pair) -> None:
+    async with open_segment(tmp_path) as segment:
+        segment.start("n1", delayed_pair)
+        await sleep(1)
+        segment.cut.add(("n1", "e0"))
+        await sleep(1)
+        segment.cut.clear()
+        assert await segment.watch(30) == [[]]
+        assert await segment.watch(1) == [[], ["n1"]]
+
+
+async def test_holder_without_a_startup_delay_ignores_a_bounce(tmp_path) -> None:
+    async with open_segment(tmp_path) as segment:
+        await start_pair(segment)
+        segment.links[0].has_bounced = True
+        assert await segment.watch(2) == [["n1"]]
