@@ -113,6 +113,10 @@ class Candidate:
         """Whether a backup may take over before this node's addresses expire, which matters without nftables."""
         return self._candidacy.soonest_takeover() > 3 * self.config.interval_seconds
 
+    def is_listening(self, now: float) -> bool:
+        """Return whether the node waits for its `startupDelay`, after its start or after a link has returned."""
+        return now < self.listens_until or any(now < port.listens_until for port in self.ports)
+
     def wake(self) -> None:
         """Wake `run`, which calls `step`."""
         self._timer.cancel()
@@ -125,6 +129,7 @@ class Candidate:
         self._update_rank(now)
         router.set_link(all([port.is_up() for port in self.ports]), now)
         self._receive(now)
+        router.may_hold = self._candidacy.may_lead() and not self.is_listening(now)
         priority = router.tick(now)
         if router.state is not State.HOLDER:
             self._report_following()
@@ -195,7 +200,6 @@ class Candidate:
         others = (config.priority_of(it, prefer) for it in config.members if it is not own)
         best = tuple(weigh(it, weight=config.weight, added=self._max_added) for it in others)
         self.router.other_priorities = None if own is None else best
-        self.router.may_hold = candidacy.may_lead() and now >= self.listens_until
         self.effective_priority = weigh(
             config.priority_of(own, prefer), weight=config.weight, passes_checks=fitness > 0, added=added
         )

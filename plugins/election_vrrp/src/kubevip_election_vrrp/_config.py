@@ -166,8 +166,9 @@ class VrrpConfig:
     tested.
     """
     startup_delay: Duration = field(default=Duration(0.0))
-    """How long the node only listens after kubevip starts, from `0s` to `1h`. Use this key for bonds and switch ports
-    that lose packets for a while after a boot. An edit of the configuration or an upgrade does not repeat the delay.
+    """How long the node only listens after kubevip starts, and after its link has returned, from `0s` to `1h`. Use this
+    key for bonds and switch ports that lose packets for a while after the link comes up. After a link has returned, the
+    delay ends as soon as the node hears a peer. An edit of the configuration or an upgrade does not repeat the delay.
     """
     cluster: str = ""
     """This key has no effect, because VRRP advertisements carry no cluster name. Only `id` keeps clusters apart. The
@@ -219,6 +220,11 @@ class VrrpConfig:
         if self.interval is not None:
             return float(self.interval)
         return 1.0 if self.version == 2 else 0.1
+
+    @property
+    def listen_seconds(self) -> float:
+        """How long a node with a `startupDelay` listens: after the delay, a holder gets three intervals to be heard."""
+        return self.startup_delay + 3 * self.interval_seconds
 
     @property
     def all_routers(self) -> tuple[RouterConfig, ...]:

@@ -114,9 +114,8 @@ class Vrrp:
             candidacy, self._config, self._password, self._host, self._network
         )
         candidate.is_cut_off = bool(self._gateway_problem)
-        delay = self._config.startup_delay
-        if delay:  # after the delay, a holder gets the usual three intervals to be heard
-            candidate.listens_until = current_time() - read_process_age() + delay + 3 * self._config.interval_seconds
+        if self._config.startup_delay:
+            candidate.listens_until = current_time() - read_process_age() + self._config.listen_seconds
         try:
             await candidate.run(self._held_until.pop(group, -math.inf))
         finally:
@@ -214,7 +213,7 @@ class Vrrp:
         candidate = self._candidates.get(group)
         if candidate is None:
             return ""
-        waiting = "this node waits for its startupDelay" if current_time() < candidate.listens_until else ""
+        waiting = "this node waits for its startupDelay" if candidate.is_listening(current_time()) else ""
         return next((problem.message for port in candidate.ports for problem in port.problems()), waiting)
 
     def status(self) -> Mapping[str, object]:

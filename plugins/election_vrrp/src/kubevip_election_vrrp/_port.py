@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import errno
 import logging
+import math
 from collections import Counter
 from typing import TYPE_CHECKING
 
@@ -72,6 +73,8 @@ class Port:
         self.site: Site | None = None
         self.advertisement = make_advertisement(router, config, (), password)
         self.ignored = Counter[str]()
+        self.listens_until = -math.inf
+        """Until this time the switch port may still block, because the link has just returned."""
         self._router = router
         self._config = config
         self._network = network
@@ -142,7 +145,16 @@ class Port:
             )
 
     def is_up(self) -> bool:
-        """Return whether advertisements can be sent and heard now."""
+        """Return whether advertisements can be sent and heard now. If not, `startupDelay` begins again."""
+        is_up = self._has_link()
+        if self._config.startup_delay:
+            # A backup that hears nothing looks only every three intervals, and would miss a short loss of the link.
+            is_up &= self._link is not None and not self._link.take_bounce()
+            if not is_up:
+                self.listens_until = current_time() + self._config.listen_seconds
+        return is_up
+
+    def _has_link(self) -> bool:
         if self.site is None or self._link is None:
             return False
         try:
@@ -215,6 +227,7 @@ class Port:
                 if not mismatch.is_obeyed:
                     self.ignored[mismatch.key] += 1
                     continue
+            self.listens_until = -math.inf  # the switch port forwards
             yield packet.source, advertisement
 
     @property

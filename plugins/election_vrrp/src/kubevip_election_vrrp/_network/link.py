@@ -6,6 +6,7 @@ Packets are neither parsed nor validated here.
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import socket
 import struct
@@ -16,6 +17,8 @@ from anyio import wait_readable
 
 from kubevip_election_vrrp._network import raw
 from kubevip_election_vrrp._protocol.advertisement import MULTICAST, Packet
+from kubevip_netfilter.devices import NETLINK_ROUTE, Device, events
+from kubevip_netfilter.netlink_socket import NetlinkSocket
 
 if TYPE_CHECKING:
     from kubevip_election_vrrp._site import Site
@@ -28,6 +31,7 @@ _MAX_PACKET_BYTES = 60 + 8 + 255 * 16  # IP header with options, VRRP header, an
 _SIOCGIFFLAGS = 0x8913
 _SIOCGIFINDEX = 0x8933
 _IFF_RUNNING = 0x40
+_RTMGRP_LINK = 0x1  # rtnetlink(7)
 
 
 class Link:
@@ -52,13 +56,15 @@ class Link:
                 self._socket.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, request)
                 self._socket.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
                 self._socket.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVHOPLIMIT, 1)
+            self._link_events = NetlinkSocket(NETLINK_ROUTE, groups=_RTMGRP_LINK, timeout_seconds=0)
         except OSError:
-            self.close()
+            self._socket.close()
             raise
 
     def close(self) -> None:
         """Close the socket; no task may wait for it."""
         self._socket.close()
+        self._link_events.close()
 
     def has_carrier(self) -> bool:
         """Return whether the interface is up and has a link.
@@ -70,6 +76,20 @@ class Link:
             raise OSError(0, "the device was replaced")
         (flags,) = struct.unpack_from("=H", fcntl.ioctl(self._socket, _SIOCGIFFLAGS, self._request), 16)
         return bool(flags & _IFF_RUNNING)
+
+    def take_bounce(self) -> bool:
+        """Return whether the interface has lost its link since the last call, even if the link is back by now."""
+        has_bounced = False
+        for _ in range(_READ_AT_ONCE):
+            try:
+                received = events(self._link_events.recv(1 << 16))
+            except OSError as error:
+                if error.errno != errno.ENOBUFS:  # an overflow only drops the newest events
+                    break
+            else:
+                devices = (event for event in received if isinstance(event, Device))
+                has_bounced |= any(device.ifindex == self._index and device.trouble for device in devices)
+        return has_bounced
 
     def send(self, packet: Packet) -> None:
         """Send a packet.
