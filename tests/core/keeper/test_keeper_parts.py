@@ -28,6 +28,7 @@ from kubevip_keeper._output.log import Log
 from kubevip_keeper._output.notify import Notify
 from kubevip_keeper._processes import end_children
 from kubevip_keeper._protocol import PAYLOAD_LIMIT, read_will, will_message
+from kubevip_keeper._state import incarnation
 from kubevip_keeper._state.files import save_file
 from kubevip_keeper._state.incarnation import IncarnationError, next_incarnation
 from kubevip_keeper._state.lock import Lock
@@ -180,6 +181,29 @@ def test_incarnation_grows_also_after_a_crash_while_saving(tmp_path: Path) -> No
     assert [next_incarnation(str(tmp_path)) for _ in range(3)] == [1, 2, 3]
     (tmp_path / "incarnation.new").write_bytes(b"")  # the leftover of such a crash
     assert next_incarnation(str(tmp_path)) == 4
+    assert os.listdir(tmp_path) == ["incarnation"]
+
+
+def no_space(*_: object) -> None:
+    raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+
+def test_incarnation_is_overwritten_in_place_on_a_full_disk(tmp_path, monkeypatch) -> None:
+    (tmp_path / "incarnation").write_text("9\n")
+    monkeypatch.setattr(incarnation, "save_file", no_space)
+    assert [next_incarnation(str(tmp_path)) for _ in range(2)] == [10, 11]
+    assert (tmp_path / "incarnation").read_text() == "11\n"
+
+
+@pytest.mark.parametrize("starts_before", [0, 5], ids=["first start", "copy on write"])
+def test_incarnation_grows_on_a_disk_that_takes_no_byte(tmp_path, monkeypatch, starts_before) -> None:
+    numbers = [next_incarnation(str(tmp_path)) for _ in range(starts_before)]
+    with monkeypatch.context() as full:
+        full.setattr(incarnation, "save_file", no_space)
+        full.setattr(os, "pwrite", no_space)
+        numbers += [next_incarnation(str(tmp_path)) for _ in range(3)]
+    numbers.append(next_incarnation(str(tmp_path)))
+    assert numbers == list(range(1, starts_before + 5))
     assert os.listdir(tmp_path) == ["incarnation"]
 
 

@@ -91,6 +91,17 @@ async def test_opening_removes_only_leftovers_of_this_instance(wire: Wire, shell
     assert {"10.9.0.1", "10.9.0.101", "10.9.0.102"} <= left  # the machine's, another instance's, a permanent one
 
 
+async def test_leftover_without_a_record_is_found_by_the_fence(wire: Wire, shell: Shell, tmp_path: Path) -> None:
+    """A full disk takes no record. Another instance's address has the same mark, but is not in this fence."""
+    async with leading(Recorded(tmp_path / "unwritable"), VIP4, VIP6):
+        (tmp_path / "fence").write_text(shell("nft list ruleset"))
+    shell(f"nft -f {tmp_path / 'fence'}")
+    for address in ("10.9.0.100", "10.9.0.101", "2001:db8:9::100"):
+        shell(f"ip address add {address} dev e0 metric 27510 valid_lft 100 preferred_lft 0")
+    async with ADDRESS.open(QUIET, Recorded(tmp_path / "unwritable").host):
+        assert set(await addresses(shell)) & {"10.9.0.100", "10.9.0.101", "2001:db8:9::100"} == {"10.9.0.101"}
+
+
 async def test_two_instances_on_one_machine_do_not_touch_each_other(wire: Wire, shell: Shell, tmp_path: Path) -> None:
     (tmp_path / "a").mkdir()
     (tmp_path / "b").mkdir()

@@ -11,7 +11,6 @@ import pytest
 from anyio import Event, create_task_group, fail_after
 
 from kubevip import VirtualIP
-from kubevip.errors import AnnounceError
 from kubevip.testing import make_host
 from kubevip_announce_arp._address.announcer import AddressAnnouncer
 from kubevip_announce_arp._address.local_conflicts import OtherInstances
@@ -109,15 +108,14 @@ async def test_addresses_prepared_at_once_are_recorded_in_few_writes(
     assert read_owned(tmp_path) == {Ownership(str(vip(number).address), "e0") for number in range(COUNT)}
 
 
-async def test_address_is_recorded_later_when_the_disk_refused_it(tmp_path: Path) -> None:
+async def test_address_is_prepared_although_the_disk_refuses_it(tmp_path: Path, caplog) -> None:
     directory = tmp_path / "state"
 
     async with announcer(directory) as address:
-        with pytest.raises(AnnounceError, match=r"v1: .*No such file"):
-            async with address.prepare(vip(1)):
-                pass
-        directory.mkdir()
         async with address.prepare(vip(1)):
+            assert "cannot be written: No such file" in caplog.text
+        directory.mkdir()
+        async with address.prepare(vip(2)):
             pass
 
-    assert read_owned(directory) == {Ownership(str(vip(1).address), "e0")}
+    assert read_owned(directory) == {Ownership(str(vip(number).address), "e0") for number in (1, 2)}
