@@ -33,7 +33,7 @@ RETRY_SECONDS = 30.0
 
 
 async def watch_state_dir(directory: Path, reconciler: Reconciler) -> None:
-    """Make this node the last choice of elections while it cannot write `directory`, because it could not restart."""
+    """Make this node the last choice of elections while it cannot write `directory`, for example on a full disk."""
     thread = CapacityLimiter(1)
     known = ""
     while True:

@@ -2,13 +2,20 @@
 
 The daemon's parent process takes the next number before each start. The number never repeats, even after a crash, so
 other nodes can tell a restarted daemon from the one that ran before it.
+
+A full disk must not stop the daemon, because most elections need no disk. The number is then saved without a new block:
+in place, or else as the name of an empty file, such as `incarnation.7`.
 """
 
 from __future__ import annotations
 
+import errno
 import os
 
 from kubevip_keeper._state.files import save_file
+
+_NAME = "incarnation"
+_NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
 
 
 class IncarnationError(Exception):
@@ -21,10 +28,50 @@ def next_incarnation(state_dir: str) -> int:
     :raises IncarnationError: when the file holds something else than a number.
     :raises OSError: when it cannot be read or written.
     """
-    path = os.path.join(state_dir, "incarnation")
-    incarnation = _read(path) + 1
-    save_file(path, b"%d\n" % incarnation)
+    path = os.path.join(state_dir, _NAME)
+    in_names = _read_names(state_dir)
+    incarnation = max([_read(path), *in_names]) + 1
+    content = b"%d\n" % incarnation
+    try:
+        save_file(path, content)
+    except OSError as error:
+        if error.errno not in _NO_SPACE:
+            raise
+        if not _overwrite(path, content):
+            _create_empty(f"{path}.{incarnation}")
+    for number in in_names:
+        os.unlink(f"{path}.{number}")
     return incarnation
+
+
+def _overwrite(path: str, content: bytes) -> bool:
+    """Write into the block that the file has. Return False if there is no file, or the file system copies on write."""
+    try:
+        fd = os.open(path, os.O_WRONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
+        try:
+            os.pwrite(fd, content, 0)  # never shorter than the old content, and within one sector
+            os.fsync(fd)
+        finally:
+            os.close(fd)
+    except OSError:
+        return False
+    return True
+
+
+def _create_empty(path: str) -> None:
+    """Create an empty file, and wait until its name is on the disk."""
+    os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
+    directory = os.open(os.path.dirname(path), os.O_RDONLY)
+    try:
+        os.fsync(directory)
+    finally:
+        os.close(directory)
+
+
+def _read_names(state_dir: str) -> list[int]:
+    """Return the numbers that are saved as the names of empty files."""
+    names = (name.partition(".") for name in os.listdir(state_dir))
+    return [int(number) for stem, _, number in names if stem == _NAME and number.isdecimal()]
 
 
 def _read(path: str) -> int:

@@ -208,16 +208,13 @@ class AddressAnnouncer:
         An address that another program on this machine already has is refused. If another program gets the address
         later, the body is cancelled. The yielded health says whether the interface could carry the address now.
 
-        :raises AnnounceError: when the address has no interface or another owner, or the record cannot be written.
+        :raises AnnounceError: when the address has no interface, or has another owner.
         """
         device = await self._devices.find(vip)
         vip = placed(vip, device)
         place = self._place(vip, vip.group, device)
         async with self._local_conflicts.cancel_on_conflict(vip):
-            try:
-                await self._owned_addresses.record(place)
-            except OSError as error:
-                raise AnnounceError(f"virtual IP {vip.name}: {error.filename}: {error.strerror}") from error
+            await self._owned_addresses.record(place)
             following = (
                 self._conflict_probe.following(vip, device) if self._conflict_probe is not None else nullcontext()
             )

@@ -10,11 +10,10 @@ from __future__ import annotations
 
 import errno
 import logging
-import os
 import socket
 from contextlib import asynccontextmanager, closing, suppress
 from functools import partial
-from ipaddress import ip_address, ip_network
+from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
 
 from anyio import CancelScope, create_task_group, to_thread, wait_readable
@@ -22,25 +21,24 @@ from anyio import CancelScope, create_task_group, to_thread, wait_readable
 from kubevip.errors import AnnounceError
 from kubevip_announce_arp._address.announcer import ADOPTION_SECONDS, AddressAnnouncer
 from kubevip_announce_arp._address.conflict_probe import ConflictProbe
+from kubevip_announce_arp._address.leftovers import fenced_before, remove_leftovers
 from kubevip_announce_arp._address.local_conflicts import other_instances
 from kubevip_announce_arp._address.lost import LostAddresses
 from kubevip_announce_arp._address.parked import is_parked
 from kubevip_announce_arp._capabilities import CAP_NET_RAW, find_missing
 from kubevip_announce_arp._config import UNFENCED_LIFETIME_SECONDS, UNFENCED_RENEW_SECONDS, FencePolicy
-from kubevip_announce_arp._fence.fence import Fence, FenceError, fenced_addresses
+from kubevip_announce_arp._fence.fence import Fence, FenceError
 from kubevip_announce_arp._fence.kernels import ARP_OPTION, InetWriter, find_missing_option
 from kubevip_announce_arp._fence.layouts import PLACES_KEYS
 from kubevip_announce_arp._fence.orders import Orders
 from kubevip_announce_arp._fence.tables import FAMILIES, key_of, table_name
 from kubevip_announce_arp._netlink.devices import Devices
-from kubevip_announce_arp._netlink.route import PROTOCOL
 from kubevip_announce_arp._upkeep import records, will
 from kubevip_announce_arp._upkeep.addresses import AddressSocket, Placement
 from kubevip_announce_arp._upkeep.kernel import UNLABELLED_KEY, Kernel
 from kubevip_announce_arp._upkeep.owned import OwnedAddresses
 from kubevip_announce_arp._upkeep.reconciler import AddressReconciler
 from kubevip_announce_arp._watch.network_watch import NetworkWatch
-from kubevip_netfilter.devices import read_devices
 from kubevip_netfilter.lock import NameTaken, lock_name
 from kubevip_netfilter.nftables import INET
 from kubevip_netfilter.nftables_socket import NftablesSocket
@@ -73,12 +71,12 @@ async def open_instance(config: AddressConfig, host: Host) -> AsyncGenerator[Add
         adopted = [Placement.described(it) for key in PLACES_KEYS.values() for it in before.get(key, ())]
         kept = frozenset(records.Ownership(str(place.address), place.device) for place in adopted)
         left = await to_thread.run_sync(records.read_owned, host.state_dir)
-        await to_thread.run_sync(remove_leftovers, host.state_dir, addresses, kept)
+        fenced = await to_thread.run_sync(fenced_before, host.instance)
+        await to_thread.run_sync(remove_leftovers, host.state_dir, addresses, fenced, kept)
         if not before.get(UNLABELLED_KEY):
             await to_thread.run_sync(addresses.remove_labels, adopted, 2 * ADOPTION_SECONDS)
 
         await devices.open()
-        fenced = await to_thread.run_sync(fenced_before, host.instance)
         parked = [it for it in fenced if any(is_parked(devices, entry) for entry in devices.where(it))]
         fence, reason = await to_thread.run_sync(open_fence, host.instance, config.fence, parked, before.get("fence"))
         kept_open = [host.keep_open(descriptor) for descriptor in (fence.descriptors() if fence is not None else ())]
@@ -86,7 +84,7 @@ async def open_instance(config: AddressConfig, host: Host) -> AsyncGenerator[Add
             if adopted and (fence is None or fence.installs):  # new tables know nothing of these addresses
                 adopted = list[Placement]()
                 kept = frozenset[records.Ownership]()
-                await to_thread.run_sync(remove_leftovers, host.state_dir, addresses)
+                await to_thread.run_sync(remove_leftovers, host.state_dir, addresses, fenced)
             if reason:
                 lifetime = UNFENCED_LIFETIME_SECONDS
                 renew = UNFENCED_RENEW_SECONDS
@@ -157,15 +155,6 @@ async def _clear(kernel: Kernel, host: Host) -> None:
         _logger.error("not removed: %s", problem)
     if not problems:
         host.will(will.ORDER, will.FUNCTION, None)
-
-
-def fenced_before(instance: str) -> list[IPAddress]:
-    """Return the addresses in the fence that an earlier process of this instance left behind, if it left one."""
-    try:
-        with NftablesSocket() as netlink:
-            return [ip_address(packed) for packed in fenced_addresses(netlink, table_name(instance))]
-    except OSError:
-        return []
 
 
 def open_fence(
@@ -257,57 +246,6 @@ def _explain(error: OSError) -> str:
     return f"{'the fence' if error.errno == errno.ETIME else 'nf_tables'}: {error.strerror}"
 
 
-def remove_leftovers(
-    state_dir: Path, addresses: AddressSocket, kept: frozenset[records.Ownership] = frozenset()
-) -> list[str]:
-    """Remove the addresses that a process of this instance left behind; return a line for each.
-
-    An address is removed only if the record lists it, it has a lifetime, and its IFA_PROTO is not another program's.
-    IFA_PROTO alone is not enough, because all instances on a machine use the same value.
-
-    :param kept: the addresses that must stay.
-
-    :raises AnnounceError: when one cannot be removed.
-    """
-    owned = records.read_owned(state_dir) - kept
-    removed: list[str] = []
-    if owned:
-        try:
-            places = _present(owned)
-            errors = addresses.delete(places)
-        except OSError as error:
-            raise AnnounceError(f"leftover addresses cannot be removed: {error.strerror}") from error
-        for place, error_number in zip(places, errors, strict=True):
-            what = f"address {place.address} on {place.device}"
-            if error_number:
-                raise AnnounceError(f"leftover {what} cannot be removed: {os.strerror(error_number)}")
-            removed.append(what)
-            _logger.info("removed leftover address=%s device=%s", place.address, place.device)
-        records.write_owned(state_dir, kept)
-    return removed
-
-
-def _present(owned: frozenset[records.Ownership]) -> list[Placement]:
-    """Return the recorded addresses that are still assigned, and that look as if kubevip added them."""
-    devices, entries = read_devices()
-    names = {device.ifindex: device.name for device in devices}
-    return [
-        Placement(
-            address=entry.address,
-            group="",
-            index=entry.ifindex,
-            device=names[entry.ifindex],
-            subnet=ip_network((entry.address.packed, entry.prefix_length), strict=False),
-            has_prefix=True,
-        )
-        for entry in reversed(entries)  # secondary addresses first, which is faster
-        if not entry.is_permanent
-        and not entry.has_own_subnet
-        and entry.protocol in (0, PROTOCOL)  # 0: a kernel before 5.18
-        and records.Ownership(str(entry.address), names.get(entry.ifindex, "")) in owned
-    ]
-
-
 def cleanup(instance: str, state_dir: Path) -> Sequence[str]:
     """Remove the leftovers of a dead process of `instance`: addresses, then the fence.
 
@@ -315,7 +253,7 @@ def cleanup(instance: str, state_dir: Path) -> Sequence[str]:
     :raises AnnounceError: when something cannot be removed, or the instance runs in this network namespace.
     """
     with lock_instance(instance), AddressSocket() as addresses:
-        removed = remove_leftovers(state_dir, addresses)
+        removed = remove_leftovers(state_dir, addresses, fenced_before(instance))
         return removed + _remove_tables(table_name(instance))
 
 

@@ -150,7 +150,6 @@ class Kernel:
 
     def carry_out(self, work: Work) -> Outcome:
         """Run one job. Errors from the kernel are returned in the outcome, and never raised."""
-        failed: dict[IPAddress, Failure] = {}
         fence_errors: list[str] = []
         fence = self._fence
         installs = 0
@@ -173,19 +172,16 @@ class Kernel:
             except OSError as error:
                 fence_errors.append(f"the fence cannot take an address in: {error.strerror}")
 
-        # Record the addresses on disk and open the fence first. Add the addresses only if both have worked.
+        # Record the addresses on disk, and open the fence, before any address is added.
         if work.owned is not None:
-            try:
-                records.write_owned(self._state_dir, work.owned)
-            except OSError as error:
-                failed = {place.address: Failure(f"{error.filename}: {error.strerror}") for place in work.put}
+            records.write_owned(self._state_dir, work.owned)
         if fence is not None:
             try:
                 opened, lapsed = self._open(fence, work, installs)
             except OSError as error:
                 opened = frozenset[str]()
                 fence_errors.append(f"the fence cannot be renewed: {error.strerror}")
-        failed |= self._put([] if failed else list(work.put), work.until, opened)
+        failed = self._put(list(work.put), work.until, opened)
         failed |= self._refresh(work)
         if work.check_subnets or _has_subnet(work.put) or _has_subnet(work.refresh):
             self._subnets.restore(self._known.values(), self._lifetime)

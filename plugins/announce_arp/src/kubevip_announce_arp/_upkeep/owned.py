@@ -2,8 +2,8 @@
 
 There are two lists:
 
-- The record on disk is written before an address is added, and keeps the address afterwards. At startup, only an
-  address in the record is treated as a leftover.
+- The record on disk is written before an address is added, and keeps the address afterwards. At startup, it
+  identifies the leftovers.
 - The cleanup action (`will.py`) is what kubevip's parent process, the keeper, runs if this process dies. It lists only
   the addresses that may be assigned now, because another program may take an address once kubevip has removed it.
 """
@@ -63,27 +63,17 @@ class OwnedAddresses:
         """Record that this daemon is to own an address.
 
         Each write replaces the whole record, so concurrent calls share one write.
-
-        :raises OSError: when it cannot be written.
         """
         address_text, _ = place.key
         new = Ownership(address_text, place.device)
-        if new in self._recorded:
-            return
-        error = await self._recording.submit(new)
-        if error is not None:
-            raise OSError(error.errno, error.strerror, error.filename)
+        if new not in self._recorded:
+            await self._recording.submit(new)
 
-    async def _write_record(self, new: Collection[Ownership]) -> OSError | None:
+    async def _write_record(self, new: Collection[Ownership]) -> None:
         self._owned.update(new)
         owned = frozenset(self._owned)
-        try:
-            await to_thread.run_sync(write_owned, self._host.state_dir, owned, limiter=self._limiter)
-        except OSError as error:
-            self._owned -= set(new) - self._recorded
-            return error
+        await to_thread.run_sync(write_owned, self._host.state_dir, owned, limiter=self._limiter)
         self._recorded = owned
-        return None
 
     def add(self, places: Iterable[Placement]) -> frozenset[Ownership] | None:
         """Add addresses to the cleanup action. Return the ownerships to record first, or None if all are recorded."""

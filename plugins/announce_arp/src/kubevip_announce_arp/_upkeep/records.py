@@ -43,10 +43,14 @@ def write_owned(directory: Path, owned: Iterable[Ownership]) -> None:
     """Replace the record of owned addresses, before one is put on an interface.
 
     Addresses do not survive a reboot, so the record names the boot that it belongs to. It is not synced to disk,
-    because a failover waits for this write.
+    because a failover waits for this write. A failure is only logged, so that a full disk keeps no address down: the
+    fence lists the addresses too (`_address/leftovers.py`).
     """
     content = {"boot": boot_id(), "addresses": [it._asdict() for it in sorted(owned)]}
-    _replace(directory / OWNED, content, sync=False)
+    try:
+        _replace(directory / OWNED, content, sync=False)
+    except OSError as error:
+        _logger.warning("record=%s cannot be written: %s", directory / OWNED, error.strerror)
 
 
 def read_owned(directory: Path) -> frozenset[Ownership]:
