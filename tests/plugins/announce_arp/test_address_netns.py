@@ -204,6 +204,20 @@ async def test_address_without_a_subnet_follows_the_default_route(wire: Wire, sh
         assert "172.31.0.9" in await addresses(shell)
 
 
+async def test_auto_leaves_for_an_interface_with_a_better_route(wire: Wire, shell: Shell, tmp_path: Path) -> None:
+    shell("ip route del 10.9.0.0/24 dev e0; ip route add 10.9.0.0/24 dev e0 metric 600")
+    shell("ip link add d0 type veth peer name d1; ip link set d1 up; ip link set d0 up")
+    async with ADDRESS.open(QUIET, Recorded(tmp_path).host) as announcer:
+
+        async def plug_in() -> None:
+            async with announcer.prepare(VIP4):
+                shell("ip address add 10.9.0.5/24 dev d0 metric 100")
+                await sleep(10)
+
+        with pytest.raises(AnnounceError, match="it leaves e0"):
+            await plug_in()
+
+
 async def test_announcer_restores_an_address_deleted_by_hand(wire: Wire, shell: Shell, tmp_path: Path) -> None:
     recorded = Recorded(tmp_path)
     async with leading(recorded, VIP4):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import closing
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, ip_address
 from typing import Any
 
 import pytest
@@ -100,6 +100,47 @@ def test_default_device_has_the_best_route_of_the_main_table(wire: Wire, shell: 
     assert read_default_devices() == ("e0", "e0")
     shell("ip route replace default metric 5 nexthop dev d0 nexthop via 10.9.0.2 dev e0")
     assert read_default_devices() == ("d0", "e0")
+
+
+CABLE = "ip link add d0 type veth peer name d1; ip link set d1 up; ip link set d0 up"
+WIFI = "ip route del 10.9.0.0/24 dev e0; ip route add 10.9.0.0/24 dev e0 metric 600"
+#: The commands that set a machine up, a virtual IP, and the interface that `auto` has to choose.
+ROUTED = {
+    "lower metric": (f"{WIFI}; ip address add 10.9.0.5/24 dev d0 metric 100", "10.9.0.100", "d0"),
+    "higher metric": (f"{WIFI}; ip address add 10.9.0.5/24 dev d0 metric 700", "10.9.0.100", "e0"),
+    "earlier route": (
+        f"ip address add 10.9.0.5/24 dev d0 metric 600; {WIFI.replace('add', 'append')}",
+        "10.9.0.100",
+        "d0",
+    ),
+    "longer route": ("ip address add 10.9.0.5/24 dev d0; ip route add 10.9.0.96/28 dev d0", "10.9.0.100", "d0"),
+    "ipv6": ("ip address add 2001:db8:9::5/64 dev d0 metric 100 nodad", "2001:db8:9::100", "d0"),
+    "route alone": ("ip route add default via 10.9.0.2; ip route add 10.8.0.0/24 dev d0", "10.8.0.100", "d0"),
+    "route beside the subnet": ("ip route add 10.9.0.96/28 dev d0", "10.9.0.100", "e0"),
+    "host route": ("ip route add default via 10.9.0.2; ip route add 10.8.0.100 dev d0", "10.8.0.100", "e0"),
+    "tunnel": (
+        "ip route add default via 10.9.0.2; ip link set d0 arp off; ip route add 0.0.0.0/1 dev d0",
+        "10.8.0.100",
+        "e0",
+    ),
+    "route of a virtual IP": (
+        "ip route add default via 10.9.0.2; ip route add 10.8.0.0/24 dev d0 proto 107",
+        "10.8.0.100",
+        "e0",
+    ),
+}
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("case", ROUTED)
+async def test_auto_follows_the_routes_of_the_machine(wire: Wire, shell: Shell, case: str) -> None:
+    commands, address, expected = ROUTED[case]
+    shell(f"set -e; {CABLE}; {commands}")
+    vip = VirtualIP(name="api", address=ip_address(address), group="api")
+    with closing(Devices()) as devices:
+        await devices.open()
+        assert (await devices.find(vip)).name == expected
+    assert read_machine().device_for(vip.address) == expected
 
 
 def test_inventory_reads_lists_of_several_answers(wire: Wire) -> None:
