@@ -12,7 +12,7 @@ from pyroute2 import IPRoute
 from kubevip import VirtualIP
 from kubevip._plugins.machine import read_machine
 from kubevip_announce_arp._netlink.devices import Devices
-from kubevip_netfilter.devices import read_default_devices, read_devices
+from kubevip_netfilter.devices import read_devices, read_routes
 
 pytestmark = pytest.mark.netns
 
@@ -89,7 +89,7 @@ async def test_device_is_found_by_its_other_names(wire: Wire, shell: Shell) -> N
 
 
 def test_default_device_has_the_best_route_of_the_main_table(wire: Wire, shell: Shell) -> None:
-    assert read_default_devices() == ("", "")
+    assert read_routes()[:2] == ("", "")
     shell("ip link add d0 type bridge")
     shell("ip link set d0 up")
     shell("ip route add default dev d0 metric 50")
@@ -97,9 +97,9 @@ def test_default_device_has_the_best_route_of_the_main_table(wire: Wire, shell: 
     shell("ip route add default dev d0 table 1000")
     shell("ip -6 route add default via 2001:db8:9::2 dev e0 metric 10")
     shell("ip -6 route add default dev d0 metric 50")
-    assert read_default_devices() == ("e0", "e0")
+    assert read_routes()[:2] == ("e0", "e0")
     shell("ip route replace default metric 5 nexthop dev d0 nexthop via 10.9.0.2 dev e0")
-    assert read_default_devices() == ("d0", "e0")
+    assert read_routes()[:2] == ("d0", "e0")
 
 
 CABLE = "ip link add d0 type veth peer name d1; ip link set d1 up; ip link set d0 up"

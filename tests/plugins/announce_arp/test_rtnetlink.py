@@ -9,7 +9,7 @@ from pyroute2.netlink.rtnl.ifaddrmsg import ifaddrmsg
 
 from kubevip_announce_arp._netlink import route as rt
 from kubevip_netfilter import netlink
-from kubevip_netfilter.devices import AddressEvent, DefaultRoute, Device, default_routes, events
+from kubevip_netfilter.devices import AddressEvent, DefaultRoute, Device, default_routes, direct_routes, events
 from kubevip_netfilter.netlink import messages, numbered
 
 
@@ -126,6 +126,7 @@ def test_reader_never_raises_for_noise(data: bytes) -> None:
     list(events(data))
     list(default_routes(messages(data)))
     list(default_routes(messages(route()[:16] + data)))
+    list(direct_routes(messages(route((1, data[:4]), (4, number(7)), prefix_length=len(data)))))
     [answer.error for answer in messages(data)]
 
 

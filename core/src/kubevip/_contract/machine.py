@@ -7,7 +7,7 @@ the interface for a virtual IP, and to refuse addresses that cannot work. "Devic
 from __future__ import annotations
 
 from functools import cached_property
-from ipaddress import IPv4Interface, IPv6Interface
+from ipaddress import IPv4Interface, IPv4Network, IPv6Interface, IPv6Network
 from typing import TYPE_CHECKING
 
 from attrs import evolve, frozen
@@ -42,6 +42,8 @@ class Machine:
     interfaces: tuple[Interface, ...] = ()
     default_device4: str = ""
     default_device6: str = ""
+    direct_routes: tuple[tuple[IPv4Network | IPv6Network, str], ...] = ()
+    """The subnets that the machine reaches without a gateway, each with its interface. The best route comes first."""
 
     @cached_property
     def _with_subnets(self) -> tuple[tuple[str, IPv4Interface | IPv6Interface], ...]:
@@ -80,20 +82,23 @@ class Machine:
     def device_for(self, address: IPAddress, interface: str = "auto") -> str:
         """Return the name of the interface that the virtual IP `address` belongs on; "" if there is none.
 
-        If `interface` is "auto", the result is the interface whose subnet contains the address. The longest prefix
-        wins, and a subnet of a single address (/32 or /128) does not count. If no subnet contains the address, the
-        result is the interface of the default route for the address's IP version.
+        If `interface` is "auto", the result is the interface whose subnet contains the address. A subnet of a single
+        address (/32 or /128) does not count. If several interfaces have such a subnet, or none has, `direct_routes`
+        decides. Without such a route, the longest prefix wins. The last resort is the interface of the default route
+        for the address's IP version.
         """
         if interface != "auto":
             named = self.interface(interface)
             return named.name if named is not None else ""
-        best = ""
-        length = -1
-        for name, own in self._with_subnets:
-            if address in own.network and own.network.prefixlen > length:
-                best = name
-                length = own.network.prefixlen
-        return best or (self.default_device4 if address.version == 4 else self.default_device6)
+        subnets = [(name, own.network.prefixlen) for name, own in self._with_subnets if address in own.network]
+        candidates = {name for name, _ in subnets}
+        for network, name in self.direct_routes:
+            if address in network and (name in candidates or not candidates):
+                return name
+        if subnets:
+            name, _ = max(subnets, key=lambda subnet: subnet[1])
+            return name
+        return self.default_device4 if address.version == 4 else self.default_device6
 
     def has_subnet_for(self, address: IPAddress, interface: str) -> bool:
         """Return whether `address` is in a subnet of `interface`, so that neighbours expect it on that link."""

@@ -1,4 +1,4 @@
-"""Reads interfaces, addresses and default routes through rtnetlink, and decodes its events. Standard library only.
+"""Reads interfaces, addresses and routes through rtnetlink, and decodes its events. Standard library only.
 
 This module does not use pyroute2, for speed: every renewal of every address comes back as an event. The kernel's dumps
 consist of the same messages as its events. See RFC 3549. The numbers are from include/uapi/linux/rtnetlink.h, if_addr.h
@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import socket
 import struct
-from ipaddress import IPv4Address, IPv6Address
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_network
 from typing import TYPE_CHECKING, NamedTuple
 
 from kubevip_netfilter.netlink import (
@@ -43,6 +43,8 @@ GETROUTE = 26
 #: adds no route for these addresses. A label would hide the address from programs that look for its interface by name,
 #: and IFA_PROTO needs Linux 5.18.
 VIRTUAL_IP_METRIC = 0x6B76
+#: The protocol number of kubevip's addresses, and of the routes to their subnets.
+PROTOCOL = 107
 
 _IFA_ADDRESS = 1
 _IFA_LOCAL = 2
@@ -71,6 +73,7 @@ _RTA_VIA = 18
 _RT_TABLE_MAIN = 254
 _RTN_UNICAST = 1
 _RTN_LOCAL = 2
+_RTNH_F_DEAD = 0x1
 _IFF_UP = 0x1
 _IFF_LOOPBACK = 0x8
 _IFF_POINTOPOINT = 0x10
@@ -163,6 +166,22 @@ class DefaultRoute(NamedTuple):
     ifindex: int
 
 
+class DirectRoute(NamedTuple):
+    """A route of the main table that leads to a subnet without a gateway. `priority` is its metric."""
+
+    network: IPv4Network | IPv6Network
+    priority: int
+    ifindex: int
+
+
+class Routes(NamedTuple):
+    """The interfaces of the two default routes ("" for none), and the direct routes, of which the best comes first."""
+
+    default_device4: str = ""
+    default_device6: str = ""
+    direct: tuple[DirectRoute, ...] = ()
+
+
 def read_devices() -> tuple[tuple[Device, ...], tuple[AddressEvent, ...]]:
     """Read all interfaces and addresses; blocks for some milliseconds.
 
@@ -179,22 +198,26 @@ def read_devices() -> tuple[tuple[Device, ...], tuple[AddressEvent, ...]]:
     )
 
 
-def read_default_devices() -> tuple[str, str]:
-    """Return the interfaces of the default routes of IPv4 and IPv6; "" for none.
+def read_routes() -> Routes:
+    """Read the routes that decide the interface of a virtual IP. That is slow if the routing table is large.
 
     :raises OSError: where netlink does not work.
     """
     names: list[str] = []
+    direct: list[DirectRoute] = []
     with NetlinkSocket(NETLINK_ROUTE) as opened:
         for family in (socket.AF_INET, socket.AF_INET6):
-            listed = _dump(opened, GETROUTE, bytes((family,)) + bytes(11))
+            dumped = _dump(opened, GETROUTE, bytes((family,)) + bytes(11))
             # A kernel without IPv6 lists the routes of all its families instead.
-            best = min(default_routes(it for it in listed if it.body[0] == family), default=None)
+            listed = [route for route in dumped if route.body[0] == family]
+            direct += direct_routes(listed)
+            best = min(default_routes(listed), default=None)
             try:
                 names.append(socket.if_indextoname(best.ifindex) if best is not None else "")
             except OSError:  # gone meanwhile
                 names.append("")
-    return names[0], names[1]
+    direct.sort(key=lambda route: (-route.network.prefixlen, route.priority))  # the kernel's order breaks a tie
+    return Routes(names[0], names[1], tuple(direct))
 
 
 class Route(NamedTuple):
@@ -284,6 +307,23 @@ def default_routes(listed: Iterable[Message]) -> Iterator[DefaultRoute]:
             (device,) = struct.unpack_from("=i", paths, 4)  # struct rtnexthop: the first of several
         if device:
             yield DefaultRoute(_number(found.get(_RTA_PRIORITY)) or 0, device)
+
+
+def direct_routes(listed: Iterable[Message]) -> Iterator[DirectRoute]:
+    """Decode a list of routes: the direct ones, without host routes and without the routes of virtual IPs."""
+    for answer in listed:
+        if answer.kind != NEWROUTE or len(answer.body) < 12:
+            continue
+        _, prefix_length, _, _, table, protocol, _, kind, flags = struct.unpack_from("=BBBBBBBBI", answer.body)
+        if table != _RT_TABLE_MAIN or kind != _RTN_UNICAST or protocol == PROTOCOL or flags & _RTNH_F_DEAD:
+            continue
+        found = attributes_of(answer.body, 12)
+        destination = found.get(_RTA_DST, b"")
+        device = _number(found.get(_RTA_OIF))
+        is_subnet = len(destination) in (4, 16) and 0 < prefix_length < 8 * len(destination)
+        if is_subnet and device and _RTA_GATEWAY not in found and _RTA_VIA not in found:
+            network = ip_network((destination, prefix_length), strict=False)
+            yield DirectRoute(network, _number(found.get(_RTA_PRIORITY)) or 0, device)
 
 
 def _number(data: bytes | None) -> int | None:

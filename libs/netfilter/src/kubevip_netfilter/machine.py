@@ -1,4 +1,4 @@
-"""Gives the core this machine's interfaces, addresses and default routes. No other module here imports kubevip."""
+"""Gives the core this machine's interfaces, addresses and routes. No other module here imports kubevip."""
 
 from __future__ import annotations
 
@@ -8,23 +8,23 @@ from ipaddress import ip_interface
 from typing import TYPE_CHECKING
 
 from kubevip import Interface, Machine, hookimpl
-from kubevip_netfilter.devices import read_default_devices, read_devices
+from kubevip_netfilter.devices import read_devices, read_routes
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Collection, Iterable
     from ipaddress import IPv4Interface, IPv6Interface
 
-    from kubevip_netfilter.devices import AddressEvent, Device
+    from kubevip_netfilter.devices import AddressEvent, Device, Routes
 
 
 @hookimpl
 def kubevip_machine() -> Machine | None:
     """Read the machine through rtnetlink, which needs no capability; None on other systems than Linux."""
-    return make_machine(*read_devices(), read_default_devices()) if sys.platform == "linux" else None
+    return make_machine(*read_devices(), read_routes()) if sys.platform == "linux" else None
 
 
-def make_machine(devices: Iterable[Device], addresses: Iterable[AddressEvent], defaults: tuple[str, str]) -> Machine:
-    """Build a `Machine` from interfaces, their addresses, and the default interfaces for IPv4 and IPv6.
+def make_machine(devices: Collection[Device], addresses: Iterable[AddressEvent], routes: Routes) -> Machine:
+    """Build a `Machine` from interfaces, their addresses, and routes.
 
     A virtual IP is listed as a host address, even if it is assigned with a prefix.
     """
@@ -44,9 +44,17 @@ def make_machine(devices: Iterable[Device], addresses: Iterable[AddressEvent], d
                 other_names=device.other_names,
             )
         )
-    default4, default6 = defaults
+    # A route into a tunnel often covers whole ranges, and says nothing about where an address's clients are.
+    with_neighbours = {device.ifindex: device.name for device in devices if not device.unfit_for_arp}
+    direct = (
+        (route.network, with_neighbours[route.ifindex]) for route in routes.direct if route.ifindex in with_neighbours
+    )
     return Machine(
-        host_name=socket.gethostname(), interfaces=tuple(interfaces), default_device4=default4, default_device6=default6
+        host_name=socket.gethostname(),
+        interfaces=tuple(interfaces),
+        default_device4=routes.default_device4,
+        default_device6=routes.default_device6,
+        direct_routes=tuple(direct),
     )
 
 

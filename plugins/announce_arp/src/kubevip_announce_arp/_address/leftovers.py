@@ -15,10 +15,9 @@ from typing import TYPE_CHECKING
 from kubevip.errors import AnnounceError
 from kubevip_announce_arp._fence.fence import fenced_addresses
 from kubevip_announce_arp._fence.tables import table_name
-from kubevip_announce_arp._netlink.route import PROTOCOL
 from kubevip_announce_arp._upkeep.addresses import Placement
 from kubevip_announce_arp._upkeep.records import Ownership, read_owned, write_owned
-from kubevip_netfilter.devices import read_devices
+from kubevip_netfilter.devices import PROTOCOL, read_devices
 from kubevip_netfilter.nftables_socket import NftablesSocket
 
 if TYPE_CHECKING:

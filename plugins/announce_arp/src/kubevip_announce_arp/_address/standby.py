@@ -84,7 +84,8 @@ class StandbyWatch:
         """Schedule a check if an event may matter. Most do not: a Kubernetes node adds and removes many interfaces."""
         if isinstance(event, AddressEvent) and not event.has_own_subnet:
             return
-        if event is None or self._has_problem or event.ifindex in self._indexes:
+        may_be_better = isinstance(event, AddressEvent) and not event.address.is_link_local  # for `interface: auto`
+        if event is None or self._has_problem or may_be_better or event.ifindex in self._indexes:
             self._changed.set()
 
     async def run(self) -> None:

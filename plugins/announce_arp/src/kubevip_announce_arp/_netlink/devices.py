@@ -10,7 +10,7 @@ import errno
 import socket
 from typing import TYPE_CHECKING
 
-from anyio import CapacityLimiter, move_on_after, sleep, to_thread, wait_readable
+from anyio import CapacityLimiter, Lock, move_on_after, sleep, to_thread, wait_readable
 from attrs import evolve
 
 from kubevip import Machine, in_turns
@@ -19,10 +19,11 @@ from kubevip_netfilter.devices import (
     NETLINK_ROUTE,
     AddressEvent,
     Device,
+    Routes,
     events,
     on_link,
-    read_default_devices,
     read_devices,
+    read_routes,
 )
 from kubevip_netfilter.machine import make_machine
 from kubevip_netfilter.netlink_socket import NetlinkSocket
@@ -64,7 +65,8 @@ class Devices:
     def __init__(self) -> None:
         self._links: dict[int, Device] = {}
         self._addresses: dict[IPAddress, dict[tuple[int, int], AddressEvent]] = {}  # by interface and prefix length
-        self._defaults = ("", "")  # the interfaces of the IPv4 and IPv6 default routes; "" until they are read
+        self._routes: Routes | None = None  # read when asked for, forgotten like `_machine`
+        self._reading_routes = Lock(fast_acquire=True)
         self._machine: Machine | None = None  # made when asked for, forgotten when an interface or subnet changes
         self._listeners: set[Callable[[AddressEvent | Device | None], None]] = set()
         self._limiter = CapacityLimiter(1)
@@ -144,7 +146,7 @@ class Devices:
         """Apply one event. Return False if it changes nothing, as when an address was only renewed."""
         if not isinstance(event, AddressEvent) or event.has_own_subnet:
             self._machine = None
-            self._defaults = ("", "")
+            self._routes = None
         if isinstance(event, AddressEvent):
             return self._apply_address(event)
         if event.is_gone:
@@ -185,17 +187,18 @@ class Devices:
         """Return the interfaces with their own subnets as a value; virtual IPs, which may be many, are left out."""
         if self._machine is None:
             with_subnets = (entry for entry in self._all_addresses() if entry.has_own_subnet)
-            self._machine = make_machine(self._links.values(), with_subnets, self._defaults)
+            self._machine = make_machine(self._links.values(), with_subnets, self._routes or Routes())
         return self._machine
 
     async def machine_with_routes(self) -> Machine:
-        """Return the machine with the interfaces of its default routes.
+        """Return the machine with its routes.
 
-        Reading a large routing table is slow, so call this only where the default routes matter.
+        Reading a large routing table is slow, so call this only where the routes matter.
         """
-        if self._defaults == ("", ""):
-            self._defaults = await to_thread.run_sync(read_default_devices, limiter=self._limiter)
-            self._machine = None
+        async with self._reading_routes:
+            if self._routes is None:
+                self._routes = await to_thread.run_sync(read_routes, limiter=self._limiter)
+                self._machine = None
         return self.machine()
 
     async def find(self, vip: VirtualIP) -> Device:
@@ -211,11 +214,12 @@ class Devices:
                 "another one"
             )
         name = self.machine().device_for(vip.address, vip.interface)
-        if not name and vip.interface == "auto":
+        if vip.interface == "auto" and self._needs_routes(vip.address):
             name = (await self.machine_with_routes()).device_for(vip.address)
         device = self.device_named(name) if name else None
         if device is None:
             if vip.interface == "auto":
+                self._routes = None  # no event tells of a new route, so the next attempt reads them again
                 raise AnnounceError(
                     f"virtual IP {vip.name}: no device has a subnet that holds {vip.address}, and there is no default "
                     f"route; set its `interface`"
@@ -228,6 +232,11 @@ class Devices:
                 f"`interface` to {master.name}"
             )
         return device
+
+    def _needs_routes(self, address: IPAddress) -> bool:
+        """Return whether the routes decide the interface of an address, because no single interface has its subnet."""
+        interfaces = self.machine().interfaces
+        return sum(any(address in own.network for own in nic.addresses) for nic in interfaces) != 1
 
     @staticmethod
     def _receive(opened: NetlinkSocket) -> list[AddressEvent | Device] | None:
@@ -255,7 +264,7 @@ class Devices:
         for entry in addresses:
             self._apply_address(entry)
         self._machine = None
-        self._defaults = ("", "")
+        self._routes = None
 
     def _apply_address(self, event: AddressEvent) -> bool:
         entries = self._addresses.setdefault(event.address, {})

@@ -12,7 +12,7 @@ import struct
 from functools import lru_cache
 from typing import TYPE_CHECKING
 
-from kubevip_netfilter.devices import DELADDR, DELROUTE, NEWADDR, NEWROUTE, VIRTUAL_IP_METRIC, address_family
+from kubevip_netfilter.devices import DELADDR, DELROUTE, NEWADDR, NEWROUTE, PROTOCOL, VIRTUAL_IP_METRIC, address_family
 from kubevip_netfilter.netlink import REQUEST, attribute, message
 
 if TYPE_CHECKING:
@@ -32,7 +32,6 @@ _IFA_RT_PRIORITY = 9
 _IFA_PROTO = 11
 _IFA_F_NODAD = 0x02
 _IFA_F_NOPREFIXROUTE = 0x200
-PROTOCOL = 107  # the IFA_PROTO of an address that kubevip put there (Linux 5.18)
 
 #: The size of the message caches: three messages for each of 4,000 addresses. They are encoded before a failover.
 CACHED_MESSAGES = 12_000
