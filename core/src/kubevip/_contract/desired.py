@@ -167,8 +167,8 @@ class VirtualIP:
     interface: str = "auto"
     """The name of the interface for the address, or "auto".
 
-    "auto" selects the interface whose subnet contains the address. If no subnet contains the address, "auto" selects
-    the interface of the default route.
+    "auto" selects the interface through which the machine reaches the address's subnet, or else the interface of the
+    default route; see `Machine.device_for`.
     """
     announcers: tuple[str, ...] = DEFAULT_ANNOUNCERS
     """The names of the configured announcers that make the address reachable, in the order in which they start."""

@@ -165,12 +165,12 @@ class NativeVirtualIP:
     address: IPAddress = field(validator=virtual_address)
     """The IPv4 or IPv6 address. The address must not be the own address of a node in the election's `members`, or a
     loopback, multicast, reserved or broadcast address. If the interface has no other address in the same subnet, add
-    the prefix length, as in `192.168.0.75/24`. The holder then also gets a route to that subnet.
+    the prefix length, as in `192.168.0.75/24`. The holder then assigns that prefix, with a route to the subnet.
     """
     interface: str = field(default="auto", validator=interface_name)
-    """The network interface that gets the address. `auto` chooses the interface whose subnet contains the address, or
-    else the interface of the default route. For a link-local IPv6 address, you have to name the interface. Two virtual
-    IPs may have the same link-local address on different interfaces.
+    """The network interface that gets the address. `auto` chooses the interface through which the machine reaches the
+    address's subnet, or else the interface of the default route. For a link-local IPv6 address, you have to name the
+    interface. Two virtual IPs may have the same link-local address on different interfaces.
     """
     group: str | None = field(default=None, validator=optional(object_name))
     """The name of the group that this virtual IP belongs to. All virtual IPs of a group fail over together. By default
