@@ -31,7 +31,7 @@ TIMINGS = ("default", "fast", "relaxed")
 ACTION_NAMES = (
     *("faults", "failover", "move", "drain", "restart", "reboot", "edit", "reload", "flush", "delete-interface"),
     *("new-address", "add", "remove", "reinstall", "replace", "reinstall-quorum", "recover", "upgrade", "rollback"),
-    *("rolling-edit", "snapshot", "clone", "dead-vlan", "stranger"),
+    *("rolling-edit", "snapshot", "clone", "dead-vlan", "link-bounce", "delete-route", "stranger"),
 )
 
 INTRODUCTIONS = {

@@ -14,7 +14,7 @@ from attrs import evolve
 
 from kubevip_lab._chaos.checks import plan_edit
 from kubevip_lab._chaos.copies import restore_snapshot, run_clone
-from kubevip_lab._chaos.network_faults import add_stranger, kill_vlan
+from kubevip_lab._chaos.network_faults import add_stranger, bounce_link, delete_route, kill_vlan
 from kubevip_lab._chaos.rolling_edits import roll_edits
 from kubevip_lab._network.host import DEVICE, SECOND_DEVICE
 from kubevip_lab._network.lab import other_address
@@ -249,6 +249,8 @@ ACTIONS: Mapping[str, Callable[[Cluster, Round], None]] = {
     "flush": _flush,
     "delete-interface": _delete_interface,
     "dead-vlan": kill_vlan,
+    "link-bounce": bounce_link,
+    "delete-route": delete_route,
     "stranger": add_stranger,
     "new-address": _change_addresses,
     "add": _add,

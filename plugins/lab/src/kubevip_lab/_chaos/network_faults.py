@@ -6,6 +6,9 @@ has to provide the subnet of the group's second address.
 
 from __future__ import annotations
 
+import socket
+from functools import partial
+from ipaddress import IPv4Network
 from time import monotonic
 from typing import TYPE_CHECKING
 
@@ -17,6 +20,10 @@ if TYPE_CHECKING:
     from kubevip_lab._chaos.cluster import Cluster
     from kubevip_lab._chaos.rounds import Round
 
+_BOUNCE_SECONDS = 0.05  # too short to move a group
+_MAIN_TABLE = 254
+_ANY_SCOPE = 255  # RT_SCOPE_NOWHERE
+_ANY_PROTOCOL = 0
 _STRANGER_SECONDS = 12.0  # longer than raft waits between two moves of a group to a fitter node
 
 
@@ -36,6 +43,50 @@ def kill_vlan(cluster: Cluster, planned: Round) -> None:
             cluster.watch(2 * NOTICE_SECONDS)
     finally:
         network.heal()
+
+
+def bounce_link(cluster: Cluster, planned: Round) -> None:
+    """Set a holder's second interface down for a moment, which makes the kernel delete its routes."""
+    node = planned.nodes[0]
+    if node in cluster.list_audited():  # another version may not restore them
+        cluster.report_line(f"setting the interface {SECOND_DEVICE} of {node} down and up")
+        with cluster.lab.network.hosts[node].netlink() as inside:
+            index = inside.link_lookup(ifname=SECOND_DEVICE)[0]
+            inside.link("set", index=index, state="down")
+            cluster.watch(_BOUNCE_SECONDS)
+            inside.link("set", index=index, state="up")
+        cluster.wait_for(partial(_find_missing_route, cluster))
+
+
+def delete_route(cluster: Cluster, planned: Round) -> None:
+    """Delete the routes of a holder's second interface."""
+    node = planned.nodes[0]
+    if node in cluster.list_audited():
+        cluster.report_line(f"deleting the routes of the interface {SECOND_DEVICE} of {node}")
+        with cluster.lab.network.hosts[node].netlink() as inside:
+            index = inside.link_lookup(ifname=SECOND_DEVICE)[0]
+            for subnet in _list_routes(cluster, node):
+                inside.route("del", dst=str(subnet), oif=index, scope=_ANY_SCOPE, proto=_ANY_PROTOCOL)
+        cluster.wait_for(partial(_find_missing_route, cluster))
+
+
+def _find_missing_route(cluster: Cluster) -> str:
+    """Return a second address whose holder has no route to its clients. That holder would still answer ARP."""
+    for vip in cluster.monitor.second_vips:
+        holders = cluster.monitor.find_holders(vip)
+        if not holders:
+            return f"no node answers for {vip}"
+        if not any(vip in subnet for subnet in _list_routes(cluster, holders[0])):
+            return f"{holders[0]} has no route to the subnet of {vip}"
+    return ""
+
+
+def _list_routes(cluster: Cluster, node: str) -> list[IPv4Network]:
+    """Return the subnets that a node reaches through its second interface."""
+    with cluster.lab.network.hosts[node].netlink() as inside:
+        index = inside.link_lookup(ifname=SECOND_DEVICE)[0]
+        routes = inside.get_routes(family=socket.AF_INET, table=_MAIN_TABLE, oif=index)
+        return [IPv4Network((route.get_attr("RTA_DST"), route["dst_len"])) for route in routes]
 
 
 def add_stranger(cluster: Cluster, planned: Round) -> None:
