@@ -36,7 +36,7 @@ logger = logging.getLogger("kubevip.vip")
 
 #: A group counts as unheld before a failover only if that has lasted this long. Any election names no holder for a
 #: moment, and may notice the loss of the holder much later than the clients.
-_MIN_UNHELD_SECONDS = 1.0
+_MIN_UNHELD_SECONDS = 0.5
 
 
 class AddressReports:
