@@ -135,7 +135,8 @@ EVERYTHING = (
         "{virtual-routes: {routes: [{to: 198.51.100.0/24, via: 10.77.0.1}, {to: 'fd00:9::/64', interface: e0}]}}]}",
     )
     + f"""announcers: {{route: {{}}, virtual-routes: {{}}}}
-loadBalancers: [{{name: web, bindTo: [plain], type: tcp, port: 80, proxy: nft, backends: ['10.77.0.1:80']}}]
+loadBalancers:
+- {{name: web, bindTo: [plain], type: tcp, port: 80, proxy: nft, backends: [{{address: 10.77.0.1, port: 80}}]}}
 agents:
   port-filter: {{open: {{{FOUR}: [tcp/443]}}}}
   egress: {{group: web, rules: [{{address: {PLAIN}, sources: [10.244.0.9]}}]}}
@@ -201,7 +202,7 @@ def test_upgrade_from_3bed9b88_and_back_loses_no_ping(tmp_path: Path) -> None:
     subprocess.run(["tar", "-xC", tmp_path], input=archive.stdout, check=True)
     for source in (tmp_path / "core" / "src", *tmp_path.glob("*/*/src")):
         shutil.copytree(source, tmp_path / "old", dirs_exist_ok=True)
-    install(tmp_path / "new", "1.1.0")
+    install(tmp_path / "next", "1.1.0")
     ping = find_program("ping")
     released = {PLAIN: (32, "e0:kv"), FOUR: (32, "e0:kv"), SIX: (128, "")}
     current = {PLAIN: (32, "e0"), FOUR: (24, "e0"), SIX: (64, "")}
@@ -218,7 +219,7 @@ def test_upgrade_from_3bed9b88_and_back_loses_no_ping(tmp_path: Path) -> None:
                 wait_until(lambda it=address: pair.run("client", ping, "-c1", "-W1", it)[0] == 0)
                 pings[address] = Daemon(pair.network.hosts["client"], [ping, "-ni0.002", address], tmp_path / address)
                 pings[address].start()
-            for version, expected in (("new", current), ("old", rolled_back), ("new", current)):
+            for version, expected in (("next", current), ("old", rolled_back), ("next", current)):
                 use(tmp_path / "current", tmp_path / version)
                 upgrade = ("-P", "-m", "kubevip", "reload", "--upgrade", "--state-dir", str(tmp_path / "lb1-kubevip"))
                 status, output = pair.run("lb1", sys.executable, *upgrade)

@@ -402,7 +402,7 @@ async def test_source_lowers_the_fitness_without_a_problem() -> None:
 
 
 async def test_holder_counts_a_fall_late_and_a_rise_at_once() -> None:
-    tenure: Any = Latest(object())
+    tenure: Any = Latest(Tenure("api", 1, current_time() + 60))
     fitness = with_ports(1, 2, tenure)
     seen = []
     async with create_task_group() as tg:
@@ -421,7 +421,7 @@ async def test_standby_offers_nothing_after_one_bad_answer() -> None:
     fitness = Fitness(tenure)
     fitness.report_check("health check", None, last_probe_failed=True)
     assert (fitness.value.value, fitness.offered.value) == (100, 0)
-    tenure.set(object())
+    tenure.set(Tenure("api", 1, current_time() + 60))
     assert fitness.offered.value == 100
     fitness.report_check("health check", "refused", last_probe_failed=True)
     assert (fitness.offered.value, fitness.without_checks.value, fitness.passes_checks.value) == (0, 100, False)
