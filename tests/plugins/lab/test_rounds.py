@@ -36,11 +36,12 @@ def test_every_action_of_the_option_is_implemented():
 
 @pytest.mark.parametrize("seed", range(5))
 def test_rounds_begin_with_faults_and_bring_every_action(seed):
-    planned = rounds(seed, count=len(ACTION_NAMES) + 4)
+    count = 2 * len(ACTION_NAMES)  # an action that is impossible at its turn waits for the next pass
+    planned = rounds(seed, count=count)
 
     assert planned[0].action == "faults"
     assert {it.action for it in planned} == set(ACTION_NAMES)
-    assert [it.number for it in planned] == list(range(1, len(ACTION_NAMES) + 5))
+    assert [it.number for it in planned] == list(range(1, count + 1))
 
 
 @given(SEEDS, st.integers(3, 9))

@@ -56,10 +56,12 @@ def find_untruth(
     outages: Collection[Outage],
     held: Collection[tuple[str, str]],
     since: float,
+    thawed_at: Iterable[float] = (),
 ) -> str:
     """Return how a node's records after `since` differ from the client's observations; "" if they agree.
 
     :param held: each (node, group) of which the node has answered for an address at some time.
+    :param thawed_at: when each freeze of the node ended. The node records only long ones.
     """
     moves = [record for record in records if record.kind in ("failover", "move") and record.time >= since]
     for record in moves:
@@ -68,6 +70,7 @@ def find_untruth(
 
     # A node cannot know the length of an outage that began before its start, or while it was frozen.
     absences = [record.time for record in records if record.kind == "daemon"]
+    absences += thawed_at
     own = [outage for outage in outages if outage.holder == node and outage.end >= since]
     for outage in own:
         is_witness = not any(outage.start - NOTICE_SECONDS <= at <= outage.end + _WRITE_SECONDS for at in absences)

@@ -62,12 +62,15 @@ class Auditor:
                     return f"{node} names {vip.holder or 'no'} holder of {vip.address}, but {seen} answers"
         return ""
 
-    def find_untrue_history(self, since: float) -> str:
+    def find_untrue_history(self, since: float, thawed_at: Mapping[str, Sequence[float]]) -> str:
         """Return a record after `since` that the client's observations contradict, or an outage without a record."""
         wire = [stretch for stretch in self.monitor.wire.stretches() if stretch.host in self.monitor.lab.nodes]
         outages = [*find_outages(wire, self.groups)]
         held = {(stretch.host, self.groups[stretch.address]) for stretch in (*wire, *self.monitor.stretches())}
-        found = (find_untruth(node, self._read_history(node), outages, held, since) for node in self.nodes)
+        found = (
+            find_untruth(node, self._read_history(node), outages, held, since, thawed_at.get(node, ()))
+            for node in self.nodes
+        )
         return next(filter(None, found), "")
 
     def _read_history(self, node: str) -> list[HistoryRow]:

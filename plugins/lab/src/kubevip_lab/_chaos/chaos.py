@@ -83,7 +83,6 @@ class Chaos:
     first_members: tuple[str, ...]
     report_line: Callable[[str], None]
     _start: float = field(factory=monotonic)
-    _audited_since: float = field(factory=monotonic)
     _outcomes: list[Outcome] = field(factory=list[Outcome])
     _steps: list[Step] = field(factory=list["Step"])
     _ended: list[str] = field(factory=list[str])  # messages about daemons that exited unexpectedly
@@ -174,8 +173,8 @@ class Chaos:
             cluster.wait_until_true()
             # The earlier records are those of another version, or about other groups.
             if planned.action in ("upgrade", "rollback", "rolling-edit"):
-                self._audited_since = monotonic()
-            cluster.check_histories(self._audited_since)
+                cluster.audited_since = monotonic()
+            cluster.check_histories()
         except KubevipError as error:
             return str(error)
         return ""
@@ -186,6 +185,8 @@ class Chaos:
         for step in planned.steps:
             until = None if step.until is None else step.until + offset
             self._steps.append(evolve(step, at=step.at + offset, until=until))
+            if step.fault == "freeze" and until is not None:
+                self.cluster.thawed_at.setdefault(step.node, []).append(self._start + until)
         with open_timetable(self.cluster.lab, self.cluster.monitor, self.cluster.report_line) as timetable:
             timetable.carry_out(planned.steps)
         self._ended += timetable.ended

@@ -53,7 +53,8 @@ class Cluster:
     timeout: float
     report_line: Callable[[str], None]  # prints a line of progress
     upgraded: set[str] = field(factory=set[str])
-    audited_since: float = 0.0  # earlier records of the histories are not compared with the client's observations
+    audited_since: float = field(factory=monotonic)  # earlier records are not compared with the client's observations
+    thawed_at: dict[str, list[float]] = field(factory=dict[str, list[float]])  # by node, when each freeze ended
     _promised_until: float = 0.0
 
     @property
@@ -115,11 +116,11 @@ class Cluster:
         if self.list_audited():
             self.wait_for(self._make_auditor().find_wrong_holder)
 
-    def check_histories(self, since: float) -> None:
-        """Fail if a node's history differs from what the client has seen since that time."""
+    def check_histories(self) -> None:
+        """Fail if a node's history differs from what the client has seen."""
         if self.list_audited():
             self.monitor.watch_holders(_HISTORY_SECONDS)
-            if untruth := self._make_auditor().find_untrue_history(max(since, self.audited_since)):
+            if untruth := self._make_auditor().find_untrue_history(self.audited_since, self.thawed_at):
                 raise KubevipError(untruth)
 
     def _make_auditor(self) -> Auditor:
