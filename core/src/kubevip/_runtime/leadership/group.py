@@ -311,7 +311,7 @@ class GroupTask:
     def _report_fitness(self, fitness: int) -> None:
         if self.is_stopping:
             return
-        reason = self._own_fault
+        reason = self._state.fitness.reason
         is_drained = self._state.fitness.is_drained.value
         self._observers.notify(
             "fitness",
