@@ -31,6 +31,13 @@ shared:
   clientAffinity: true
   proxyProtocolFrom: [198.51.100.0/24]
   sourceRanges: [10.9.0.0/24]
+- &switching
+  sourceAddress: 10.0.1.2
+  closeBackupConnections: true
+  singleBackend & closeBackupConnections: [true, null]
+- &checked
+  /loadBalancers.0.healthCheck: {type: tcp}
+  /loadBalancers.0.backends.1: {address: 10.0.1.4, port: 8080, backup: true}
 - &tls
   tls.certificates.0.certFile: $other
   tls.certificates.0.keyFile: $other2
@@ -119,6 +126,10 @@ core:
     backends.0.members & backends.0.address & drain: [raft, null, 1h]
 - of: loadBalancers
   at: loadBalancers.0
+  start: {backends.0.check: false, healthCheck: {type: dns}}
+  edits: {healthCheck.query: example.org, healthCheck.queryType: AAAA}
+- of: loadBalancers
+  at: loadBalancers.0
   start: {/sources.more: {type: file, path: $more}}
   edits: {backends.1.source: more}
 - of: virtualIPs
@@ -169,6 +180,7 @@ proxies:
     tls.minVersion: "1.3"
     tls.ciphers: ECDHE+AESGCM
     tls.certificateDirectory: $folder
+- {of: proxy tcp options, at: loadBalancers.0.tcp, start: *checked, edits: *switching}
 - {of: proxy tcp, at: proxies.tcp, edits: {workers: 2}}
 - of: proxy http options
   at: loadBalancers.0.http
@@ -178,6 +190,8 @@ proxies:
     headerTimeout: 20s
     requestTimeout: 2m
     responseTimeout: 2m
+    halfClosedTimeout: 20s
+    keepAbsoluteUrls: true
     maxHeaderBytes: 65536
     keepAliveTimeout: 3m
     reuseConnections: false
@@ -250,6 +264,7 @@ proxies:
     tls.certificates: [{certFile: $shop}]
     backendTls: {caFile: $ca, serverName: backend.example}
   edits: {<<: *tls, backendTls.serverName: alias.example, tls.ciphers: ECDHE+AESGCM, tls.certificateDirectory: $folder}
+- {of: proxy http options, at: loadBalancers.0.http, start: {<<: *checked, /loadBalancers.0.type: http}, edits: *switching}
 - {of: proxy http, at: proxies.http, start: {/loadBalancers.0.type: http}, edits: {workers: 2}}
 - of: proxy nft options
   at: loadBalancers.0.nft
@@ -260,6 +275,7 @@ proxies:
     masquerade: false
     sourceRanges: [10.9.0.0/24]
     direct & balance & /loadBalancers.0.backends.0.port: [true, null, 80]
+- {of: proxy nft options, at: loadBalancers.0.nft, start: {<<: *checked, /loadBalancers.0.proxy: nft}, edits: *switching}
 - {of: proxy nft, at: proxies.nft, start: {/loadBalancers.0.proxy: nft}, edits: {flowtable: true}}
 
 envoy:
