@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from itertools import permutations
 from typing import Any
 
@@ -10,7 +11,7 @@ from anyio import create_task_group, sleep
 from attrs import evolve
 from tests.core.runtime.node_rig import API, WEB, Rig, fitness_of
 
-from kubevip import Health, Kind, Latest, Level
+from kubevip import Health, Kind, Latest, Level, Tenure
 from kubevip._runtime.leadership.fitness import Fitness
 from kubevip.testing import FakeAnnouncer
 
@@ -37,7 +38,7 @@ FACTS = {
     "check 3 is pending": lambda it, tenure: it.expect_check("check 3"),
     "second choice": lambda it, tenure: it.set_choice(is_second=True),
     "many holders": lambda it, tenure: setattr(it, "has_many_holders", True),
-    "holder": lambda it, tenure: tenure.set(object()),
+    "holder": lambda it, tenure: tenure.set(Tenure("api", 1, math.inf)),
 }
 
 

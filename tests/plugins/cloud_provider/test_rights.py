@@ -14,6 +14,7 @@ from tests.plugins.control_plane.test_rights import KINDS, without_one
 from tests.plugins.source_k8s.following import following
 from tests.waiting import until_thread_is_done
 
+from kubevip import Latest
 from kubevip_k8s import CONFIG_MAPS, LEASES, NODES, SECRETS, SERVICES, ApiError, Forbidden
 from kubevip_k8s.options import PoolPlaces
 from kubevip_k8s.testing import Fail
@@ -69,7 +70,8 @@ async def run_pod(objects, folder, *, entries, selects=True, **pools):
     """Found the group, take the Lease over, give and serve two addresses, and let one go; return the requests."""
     cluster, api = install(objects)
     api, reports = Recording(api), []
-    group = GroupAgent(api, K8sGroupConfig(file=folder / "group.json"), node="n1", rng=Random(1))
+    config = K8sGroupConfig(file=folder / "group.json")
+    group = GroupAgent(api, config, node="n1", rng=Random(1), shared=lambda _: Latest({}))
     a, b = "shop/a", "shop/b"
     put_service(cluster, a)
     if selects:
