@@ -38,7 +38,7 @@ def list_held(rig):
 async def test_node_assigns_only_the_permitted_addresses(rig):
     async with rig.running(rig.resolved(API, SECOND)):
         candidacy = rig.election.candidacies["api"]
-        assert list(candidacy.addresses.value) == ["192.0.2.1", "192.0.2.2"]
+        assert sorted(candidacy.addresses.value) == ["192.0.2.1", "192.0.2.2"]
         candidacy.permit_addresses({"192.0.2.1"})
         rig.election.lead("api", 100)
         await sleep(3 * STALL_SECONDS)
