@@ -4,6 +4,7 @@
 # a key or an index; a path that begins with "/" begins at the top; null removes a key. In `a & b: [1, 2]` the edit is
 # of a, which needs b. Edits that interrupt come last in their section. `$name` is a file that the test makes.
 # With `stored`, the result depends on the node's stored state, so it is not compared with that of a new node.
+# With `latent`, the edits have an effect only after a backend has failed, so no effect is expected.
 
 base:
   apiVersion: kubevip/v1
@@ -180,7 +181,7 @@ proxies:
     tls.minVersion: "1.3"
     tls.ciphers: ECDHE+AESGCM
     tls.certificateDirectory: $folder
-- {of: proxy tcp options, at: loadBalancers.0.tcp, start: *checked, edits: *switching}
+- {of: proxy tcp options, at: loadBalancers.0.tcp, latent: true, start: *checked, edits: *switching}
 - {of: proxy tcp, at: proxies.tcp, edits: {workers: 2}}
 - of: proxy http options
   at: loadBalancers.0.http
@@ -264,8 +265,17 @@ proxies:
     tls.certificates: [{certFile: $shop}]
     backendTls: {caFile: $ca, serverName: backend.example}
   edits: {<<: *tls, backendTls.serverName: alias.example, tls.ciphers: ECDHE+AESGCM, tls.certificateDirectory: $folder}
-- {of: proxy http options, at: loadBalancers.0.http, start: {<<: *checked, /loadBalancers.0.type: http}, edits: *switching}
+- of: proxy http options
+  at: loadBalancers.0.http
+  latent: true
+  start: {<<: *checked, /loadBalancers.0.type: http}
+  edits: *switching
 - {of: proxy http, at: proxies.http, start: {/loadBalancers.0.type: http}, edits: {workers: 2}}
+- of: proxy nft options
+  at: loadBalancers.0.nft
+  latent: true
+  start: {<<: *checked, /loadBalancers.0.proxy: nft}
+  edits: *switching
 - of: proxy nft options
   at: loadBalancers.0.nft
   start: {/loadBalancers.0.proxy: nft}
@@ -275,7 +285,6 @@ proxies:
     masquerade: false
     sourceRanges: [10.9.0.0/24]
     direct & balance & /loadBalancers.0.backends.0.port: [true, null, 80]
-- {of: proxy nft options, at: loadBalancers.0.nft, start: {<<: *checked, /loadBalancers.0.proxy: nft}, edits: *switching}
 - {of: proxy nft, at: proxies.nft, start: {/loadBalancers.0.proxy: nft}, edits: {flowtable: true}}
 
 envoy:

@@ -296,7 +296,7 @@ def walk(lab, other_lab, config, section):
     edits = [*section["edits"].items()]
     harmless = next((index for index, (edit, _) in enumerate(edits) if is_listed(of, edited_key(edit))), len(edits))
 
-    is_of_proxy = of.startswith("proxy ")
+    is_of_proxy = of.startswith("proxy ") and not section.get("latent")
 
     def make(edit, value):
         before = copy.deepcopy(config)
