@@ -388,8 +388,7 @@ def test_service_keeps_its_address_when_its_holder_stops(tmp_path: Path) -> None
             eventually(lambda: kubectl.ingress("web"), "a status")
             kubectl.delete(SERVICES, "shop", "web")
             eventually(are_clean, "nothing left of a Service that is deleted")
-            held = kubectl.told("AddressHeld")
-            seen["told"] = all(f"{VIP} is held by node {node}" in held for node in lab.nodes)
+            seen["told"] = all(kubectl.told("AddressHeld", f"{VIP} is held by node {node}") for node in lab.nodes)
             seen["trouble"] = [line for it in subject.daemons.values() for line in it.last_lines(1000) if bad(line)]
         return seen
 

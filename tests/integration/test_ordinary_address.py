@@ -194,6 +194,7 @@ def test_all_that_kubevip_puts_into_the_kernel_comes_back(tmp_path: Path) -> Non
 
 
 @pytest.mark.timed
+@pytest.mark.long
 def test_upgrade_from_3bed9b88_and_back_loses_no_ping(tmp_path: Path) -> None:
     """That release assigns host addresses with a label, and refuses a virtual IP that has a prefix."""
     archive = subprocess.run(["git", "-C", ROOT, "archive", "3bed9b88", "core", "libs", "plugins"], capture_output=True)

@@ -140,6 +140,7 @@ def test_services_outlive_an_update_and_the_api(tmp_path: Path) -> None:
     }
 
 
+@pytest.mark.long
 def test_spreading_is_switched_without_two_holders(tmp_path: Path) -> None:
     """It is switched on and off again. Afterwards Events tell of an endpoint without kubevip, and of a lost quorum."""
     plain, spread = (manifests("daemonset", "--services", "--timing", "relaxed", *it) for it in ((), ("--spread",)))

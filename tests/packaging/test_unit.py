@@ -114,7 +114,8 @@ def test_daemon_serves_with_the_capabilities_of_the_unit(tmp_path: Path) -> None
     """Scenario 154."""
     with daemon(tmp_path, CAPABILITIES) as status:
         now = wait(status, lambda now: any(vip["is_held"] for vip in now["vips"]), tmp_path / "log")
-        assert [vip["health"] for vip in now["vips"]] == [{"level": "good", "reason": "", "is_in_use": False}]
+        healthy = {"level": "good", "reason": "", "is_in_use": False, "down_reason": ""}
+        assert [vip["health"] for vip in now["vips"]] == [healthy]
         assert [listener["is_listening"] for listener in now["listeners"]] == [True]
 
 
