@@ -30,7 +30,7 @@ class Address(Protocol):
 
 @define(eq=False)
 class GroupRecord:
-    """What this node knows about the holder of one group."""
+    """Tracks the elected node and the real holder of one group, as this node sees them."""
 
     elected: HolderChanged | None = None
     """The election's last event."""

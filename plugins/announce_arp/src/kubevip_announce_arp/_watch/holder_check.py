@@ -28,7 +28,7 @@ _PROBED_SECONDS = 3.0  # longer than any pause between the probes of a node that
 
 @define(eq=False)
 class Observed:
-    """What this node has seen of one address. Times are those of the requests."""
+    """Records the replies for one address. Times are those of the requests."""
 
     replier: bytes = b""
     """The MAC address of the machine that replied last, or announced the address."""

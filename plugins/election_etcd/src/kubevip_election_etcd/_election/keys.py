@@ -43,7 +43,7 @@ class Subject:
 
 @frozen(kw_only=True)
 class AddressSubject:
-    """What the key of an address represents: the node that owns `lease` has `address` in `group`."""
+    """The parts of an address key, which states that the node that owns `lease` has `address` in `group`."""
 
     address: str
     group: str

@@ -79,7 +79,7 @@ class Reset:
 
 @frozen(kw_only=True)
 class OwnState:
-    """What a member knows about itself.
+    """The facts that a member has about itself.
 
     `voters_index` is the log entry that set the `voters`. A position is a term and the last index of the log.
     """

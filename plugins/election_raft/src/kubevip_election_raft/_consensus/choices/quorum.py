@@ -81,7 +81,7 @@ def next_change(members: Sequence[Member], max_voters: int, delays: Delays = DEL
     lost = {voter.name for voter in voters if voter.away_seconds >= delays.lost_seconds} | (deleted & silent)
     passing = list_passing(voters)
 
-    # Who may come, and who should go.
+    # Find the non-voters that can be promoted, and the voters that should be demoted.
     ready = _list_ready(members, 0.0 if passing else delays.ready_seconds)  # a stopping voter cannot wait
     going = lost | deleted
     if len(ready) + len(voters) - len(going) < FEW:  # otherwise three voters can do without the stopping one
@@ -90,7 +90,7 @@ def next_change(members: Sequence[Member], max_voters: int, delays: Delays = DEL
         ready = [non_voter for non_voter in ready if non_voter.is_control_plane]
         going |= {voter.name for voter in voters if not voter.is_control_plane}
 
-    # How many vote.
+    # Choose the number of voters.
     size = _size(len(ready) + len(voters) - len(going), len(voters) - len(deleted), max_voters)
     has_too_many = len(voters) > size
     if has_too_many:
@@ -99,7 +99,7 @@ def next_change(members: Sequence[Member], max_voters: int, delays: Delays = DEL
         # No change is needed, so only a member that is likely to stay may replace a voter.
         ready = [non_voter for non_voter in ready if non_voter.here_seconds >= delays.settled_seconds]
 
-    # Which change comes first. Fewer voters tolerate fewer failures, so the silent voters must be demoted first.
+    # Choose the next change. Fewer voters tolerate fewer failures, so the silent voters must be demoted first.
     positions = {member.name: position for position, member in enumerate(members)}
     penalties = {name: (has_too_many and name in silent, name in lost, name in going) for name in positions}
     chosen = _choose([*voters, *ready], penalties, size, positions)

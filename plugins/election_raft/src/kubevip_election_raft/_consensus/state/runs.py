@@ -100,7 +100,7 @@ class Runs:
         if peer is not None and peer.newest.process == sender:
             peer.newest.is_connected = False
 
-    # What to tell the peers
+    # Information for the peers
 
     def introduce_to(self, name: str, now: float) -> wire.Introduction:
         """Return the introduction for the peer `name`, with what this member knows of that peer's disk."""
