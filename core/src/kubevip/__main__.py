@@ -1,8 +1,8 @@
 """The entry point of `python -m kubevip`, which does the same as the command `kubevip`.
 
-For `run`, this process replaces itself with the keeper, the small parent process that restarts the daemon after a
-crash. The keeper then starts this module again as its child, with `KEEPER_VARIABLE` set, and that child is the daemon
-itself. `--rehearse` is the trial start before an upgrade, which needs no keeper.
+For `run`, this process replaces itself with the keeper. The keeper then starts this module again as its child, with
+`KEEPER_VARIABLE` set, and that child is the daemon itself. `--rehearse` is the trial start before an upgrade, which
+needs no keeper.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """The entry point of the command `kubevip`.
 
-For `kubevip run`, this process becomes the keeper: the small parent process that starts the daemon (the "control
-process"), and cleans up and restarts it after a crash. Every other command goes to the ordinary command line.
+For `kubevip run`, this process becomes the keeper. Every other command goes to the ordinary command line.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""The keeper's handle on one run of the control process (the daemon): its pipes, its messages and its exit.
+"""The keeper's handle on one run of the control process: its pipes, its messages and its exit.
 
-The keeper is the daemon's parent process, and makes a new `Child` for each start. The child sends heartbeats and
-"wills", which are cleanup actions for the keeper to run if the child dies. `_protocol.py` describes the pipes and the
-messages. The incarnation is a number that grows with each start.
+The keeper makes a new `Child` for each start. The child sends heartbeats and "wills", which are cleanup actions for the
+keeper to run if the child dies. `_protocol.py` describes the pipes and the messages.
 """
 
 from __future__ import annotations

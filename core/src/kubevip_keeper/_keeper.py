@@ -1,4 +1,4 @@
-"""The main loop of the keeper, the parent process that keeps the control process (the daemon) running.
+"""The main loop of the keeper, which keeps the control process running.
 
 The keeper starts the control process, forwards signals to it, and watches it. When the control process dies, the keeper
 runs its "wills" (the cleanup actions that it has registered, such as removing the virtual IPs), and starts it again.
@@ -6,7 +6,7 @@ The keeper guarantees:
 1. A new control process starts only after the last one was reaped, its remaining processes were killed and reaped, and
    its wills were carried out.
 2. A will is carried out only for a control process that this keeper reaped, and not for one that stopped as asked.
-3. Each new control process gets a higher number (its incarnation), which is on the disk before the process exists.
+3. Each new control process gets a higher incarnation, which is on the disk before the process exists.
 4. After a request to stop, the keeper exits within `stop_seconds` plus the time for the wills. A second signal kills
    the control process at once.
 5. A control process that hangs is killed, and replaced like one that died.

@@ -1,4 +1,4 @@
-"""Process handling for the keeper, the parent process that restarts the daemon after a crash.
+"""Process handling for the keeper.
 
 The keeper starts the daemon with `spawn`. As a subreaper (prctl(2)) it adopts the processes that a dead daemon leaves,
 such as proxy workers, and `end_children` kills them before the next daemon starts.

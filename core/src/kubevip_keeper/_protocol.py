@@ -1,4 +1,4 @@
-"""The messages between the control process (the daemon) and the keeper (its parent, which cleans up after a crash).
+"""The messages between the control process and the keeper.
 
 Each message is one line of JSON, with one pipe for each direction. A "will" is a cleanup action that the keeper runs if
 the control process dies (`_wills.py`).

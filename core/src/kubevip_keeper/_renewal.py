@@ -1,4 +1,4 @@
-"""Upgrades the keeper (the daemon's parent process) to the installed version, without stopping the daemon.
+"""Upgrades the keeper to the installed version, without stopping the daemon.
 
 The daemon asks for this when its own upgrade is complete. The keeper calls execve(2), so it keeps its PID, its child
 and the lock of the state directory. It passes its state as one JSON object in a file in memory, and its descriptors

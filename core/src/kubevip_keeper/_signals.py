@@ -1,4 +1,4 @@
-"""Signal handling for the keeper, the parent process that forwards signals to the daemon and restarts it.
+"""Signal handling for the keeper.
 
 Each signal is written to a pipe (`signal.set_wakeup_fd`), and the keeper polls that pipe together with its other
 descriptors. No signal is therefore lost between a check and the next wait.

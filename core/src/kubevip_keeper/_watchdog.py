@@ -1,4 +1,4 @@
-"""Detects that the daemon hangs, from its missing heartbeats. The keeper (its parent process) then kills it.
+"""Detects that the daemon hangs, from its missing heartbeats. The keeper then kills it.
 
 The watchdog counts its own ticks instead of the elapsed time. If the whole machine or container is paused, the keeper
 is paused too, so the pause counts as one tick and the daemon is not killed when it resumes.

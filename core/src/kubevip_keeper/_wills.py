@@ -1,4 +1,4 @@
-"""Stores the daemon's cleanup actions ("wills") in its parent process, the keeper, and runs them if the daemon dies.
+"""Stores the daemon's cleanup actions ("wills") in the keeper, and runs them if the daemon dies.
 
 A will is a function that uses only the standard library, named as "package.module:function", and its argument as bytes.
 Each will runs in a forked process with a timeout, so that it cannot harm the keeper. Its module is imported when the

@@ -171,7 +171,7 @@ class _Parser:
 
     def add(self, name: str, summary: str, carry_out: CarryOut) -> argparse.ArgumentParser:
         """Add a subcommand; return its parser."""
-        # Abbreviations are off, because the daemon's parent process reads the same options by their full names.
+        # Abbreviations are off, because the keeper reads the same options by their full names.
         subparser = self._commands.add_parser(
             name, help=summary, description=f"{summary[:1].upper()}{summary[1:]}.", allow_abbrev=False
         )

@@ -1,8 +1,8 @@
 """Prints `kubevip status`: asks the running daemon for its status, and renders the answer as tables.
 
-The tables show the elections with their members, the BGP peers, the virtual IPs with their holders (the nodes that
-answer for them), the listeners of load balancers, and the agents (background tasks of plugins). Problems are listed
-above and below the tables. Keys that are missing, as from a daemon of another version, are shown as unknown.
+The tables show the elections with their members, the BGP peers, the virtual IPs with their holders, the listeners of
+load balancers, and the agents. Problems are listed above and below the tables. Keys that are missing, as from a daemon
+of another version, are shown as unknown.
 """
 
 from __future__ import annotations
@@ -108,7 +108,7 @@ def unready(status: _StatusOrJson) -> list[str]:
 
 
 def _heading(status: Status) -> str:
-    """Return the first line: node, version, uptime, configuration, and the fence (rules against split brain)."""
+    """Return the first line: node, version, uptime, configuration, and the fence."""
     config = status.config
     digest = (config.text_digest or config.digest)[:DIGEST_LENGTH] or "-"
     parts = [status.node or "?", f"kubevip {status.version or '?'}", f"up {span(status.up_seconds)}"]

@@ -3,8 +3,8 @@
 The command asks the daemon to replace itself with the installed version. The daemon does that by execve(2), which
 closes the connection, so the command then polls until the new version holds the addresses.
 
-The daemon's incarnation is a number that grows each time a new daemon process is started. An upgrade keeps the process,
-and so the number. A changed number therefore tells this command that the new version crashed and was restarted.
+An upgrade keeps the process, and so the daemon's incarnation. A changed incarnation therefore tells this command that
+the new version crashed and was restarted.
 """
 
 from __future__ import annotations

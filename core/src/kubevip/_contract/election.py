@@ -1,9 +1,7 @@
 """The values that the core and an election plugin exchange about one group of virtual IPs.
 
-The core passes a `Candidacy` to `Election.campaign`, and the election reports `Leading` or `Following`. The node that
-leads a group is its holder, and one unbroken period of holding is a tenure. Announcers (the plugins that make an
-address reachable) act on these reports. Fitness is a number that says how much of the group this node could serve. The
-fence is the set of firewall rules that silences an address when its lease expires.
+The core passes a `Candidacy` to `Election.campaign`, and the election reports `Leading` or `Following`. Announcers act
+on these reports.
 """
 
 from __future__ import annotations

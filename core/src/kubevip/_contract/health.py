@@ -1,8 +1,7 @@
 """The values by which plugins report their health to the core.
 
-An announcer (which makes a virtual IP reachable) or an agent (a background task) reports a `Health`. A proxy reports a
-`ListenerHealth` for each listening socket. The core shows both in the status. It also derives this node's fitness from
-them: the number from 0 to 100 by which elections choose the node that holds an address.
+An announcer or an agent reports a `Health`. A proxy reports a `ListenerHealth` for each listening socket. The core
+shows both in the status. It also derives this node's fitness from them.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ FILE_SOURCE = "file"
 #: The plugin that `--plugins` never leaves out, so that `kubevip history` works on every node.
 BASE_PLUGIN = "commands"
 
-#: The announcers (plugins that make an address reachable) of a virtual IP whose configuration lists none.
+#: The announcers of a virtual IP whose configuration lists none.
 DEFAULT_ANNOUNCERS = ("address", "arp")
 
 #: The request that asks an announcer whether another node answers for the addresses of a group; see `SupportsRequests`.

@@ -1,7 +1,7 @@
 """An immutable snapshot of a node's state: its virtual IPs, groups, listeners and plugin services.
 
 The runtime's `StatusStore` makes the snapshots. `kubevip status` shows them, and configuration sources may write them
-back, for example to a Kubernetes Service. The holder of an address is the node that answers for it.
+back, for example to a Kubernetes Service.
 """
 
 from __future__ import annotations

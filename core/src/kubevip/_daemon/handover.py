@@ -1,7 +1,6 @@
 """Upgrades this process to the installed version without downtime: nothing is withdrawn, closed or released.
 
-This is the old version's side of `kubevip reload --upgrade`. A service is one configured plugin, such as an election,
-and its handover is the state that it passes to the new version. The keeper is the daemon's parent process.
+This is the old version's side of `kubevip reload --upgrade`.
 
 1. The new version is tried in a process of its own. If it does not start, or refuses the file, nothing changes.
 2. Each service extends its leases, addresses or sockets for some seconds, in the kernel and in other processes.

@@ -72,7 +72,7 @@ class Identification:
         self._missing = missing
 
     def obey(self, command: Command) -> None:
-        """Carry out a command of the keeper, the parent process that forwards signals."""
+        """Carry out a command of the keeper."""
         self._is_stopped = self._is_stopped or command is Command.STOP
         if command is Command.RELOAD:
             self._seen = None

@@ -1,8 +1,8 @@
-"""The control process's end of the pipes to the keeper, the parent process that cleans up after a crash.
+"""The control process's end of the pipes to the keeper.
 
-The control process is the daemon itself. It sends the keeper heartbeats and cleanup actions ("wills"), such as removing
-the virtual IPs, which the keeper runs if this process dies. The keeper's messages, and its death, are passed on as a
-`Command`. `kubevip_keeper._protocol` defines the messages.
+It sends the keeper heartbeats and cleanup actions ("wills"), such as removing the virtual IPs, which the keeper runs if
+this process dies. The keeper's messages, and its death, are passed on as a `Command`. `kubevip_keeper._protocol`
+defines the messages.
 
 A cleanup action is in the pipe when `will` returns, so it survives a crash of this process. If the keeper is stuck and
 the pipe is full, messages are queued here, and a second pipe (`owed_fds`) shows the keeper that messages are pending.

@@ -1,4 +1,4 @@
-"""Lets the keeper (the parent process) hold copies of some descriptors, so that a crash is reported sooner.
+"""Lets the keeper hold copies of some descriptors, so that a crash is reported sooner.
 
 A process is reaped only after the kernel has released all files that no other process has open, and only then may the
 keeper report its death. Releasing a raw socket or an nf_tables socket takes tens of milliseconds. This process

@@ -1,8 +1,7 @@
 """Answers the requests that commands such as `kubevip move` and `kubevip reload` send to a running daemon.
 
-The control socket passes each request to `Requests.answer`. A request that names a service (one configured plugin, such
-as the election "raft") is forwarded to that service. A group's holder is the node that answers for its virtual IPs, and
-announcers are the plugins that make those addresses reachable.
+The control socket passes each request to `Requests.answer`. A request that names a service, such as the election
+"raft", is forwarded to that service.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """Builds the JSON status of a node, which the control socket returns and `kubevip status --json` prints.
 
-It combines the runtime's `Snapshot` with the status that each service (one configured plugin) reports about itself.
-Elections add their members. Announcers, the plugins that make addresses reachable, add their BGP peers and the state of
-the fence (the firewall rules that silence an address whose lease has expired).
+It combines the runtime's `Snapshot` with the status that each service reports about itself. Elections add their
+members. Announcers add their BGP peers and the state of the fence.
 
 `kubevip.status` has the types of the rows. Every key is always there, and null where nothing is known.
 """

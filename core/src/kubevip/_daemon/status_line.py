@@ -1,6 +1,6 @@
 """The one line that `systemctl status` shows: what this node holds, and what is wrong.
 
-The daemon updates the line in the background, and its parent process passes the line to systemd.
+The daemon updates the line in the background, and the keeper passes the line to systemd.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
 """Coordinates `kubevip reload --upgrade`, which replaces the daemon with the installed version without downtime.
 
-In the old version, `upgrade` collects a handover (the state to pass on) from each service (one configured plugin), and
-executes the new version in the same process (`handover.py`). In the new version, `finish_upgrade` waits until each
-service has opened with its handover, and the addresses are served again.
+In the old version, `upgrade` collects a handover from each service, and executes the new version in the same process
+(`handover.py`). In the new version, `finish_upgrade` waits until each service has opened with its handover, and the
+addresses are served again.
 
-If the new version cannot take over, it exits at once without cleanup. The keeper (the parent process) still runs the
-previous version: it silences the addresses, notifies the peers, and starts that version again.
+If the new version cannot take over, it exits at once without cleanup. The keeper still runs the previous version: it
+silences the addresses, notifies the peers, and starts that version again.
 """
 
 from __future__ import annotations

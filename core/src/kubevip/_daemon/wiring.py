@@ -1,8 +1,7 @@
 """Assembles the core of a node, for the daemon and for `kubevip.testing.running_app`.
 
-Data flows in one direction. Sources (plugins that read configuration) publish snapshots, and `Sources` merges them. The
-`Reconciler` starts and stops tasks to match the result. Those tasks write their state to the `StatusStore`, and send
-events to the observers (plugins that receive events).
+Data flows in one direction. Sources publish snapshots, and `Sources` merges them. The `Reconciler` starts and stops
+tasks to match the result. Those tasks write their state to the `StatusStore`, and send events to the observers.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """Assigns virtual IPs to this node and silences them, in batches of all addresses that move at the same moment.
 
-A group's `Campaign` calls `begin` and `end` for each tenure (one unbroken period in which this node holds the group).
-Announcers do the work: they are the plugins that make the network send a virtual IP's traffic to this node. To silence
-an address is to stop it from answering, for example with a firewall rule, even if it is still on its interface.
+A group's `Campaign` calls `begin` and `end` for each tenure. Announcers do the work. To silence an address is to stop
+it from answering, for example with a firewall rule, even if it is still on its interface.
 
 When a tenure begins, the address's listeners start listening, each announcer assigns the batch
 (`kubevip.abc.SupportsBatches`), and the listeners start relaying. Then the work queue wakes each address's own task

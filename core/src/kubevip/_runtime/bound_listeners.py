@@ -1,8 +1,8 @@
 """Runs the listeners (listening sockets of load balancers) that are bound to one virtual IP.
 
-They exist while the address is configured, and listen only during a tenure (a period in which this node holds the
-address). `AddressMover` opens them during a failover; afterwards the address's own task (`virtual_ip.py`) is
-responsible for them. The order of calls is `listen`, `relay`, `close`.
+They exist while the address is configured, and listen only during a tenure. `AddressMover` opens them during a
+failover; afterwards the address's own task (`virtual_ip.py`) is responsible for them. The order of calls is `listen`,
+`relay`, `close`.
 
 A proxy (the plugin that relays a listener's traffic) may support standby, which means that it prepares its sockets in
 advance. A failover then opens no socket and wakes no other process before the address is announced. The prepared

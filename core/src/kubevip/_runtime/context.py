@@ -1,7 +1,6 @@
 """The objects that all tasks of the runtime share, and the delivery of events to observers.
 
-An observer is a plugin that receives the node's events, for example to count them or to call a webhook. An exception in
-one observer affects no other observer.
+An exception in one observer affects no other observer.
 """
 
 from __future__ import annotations
@@ -85,7 +84,7 @@ class Context:
     handed_over: dict[tuple[str, str], Handover] = field(factory=dict[tuple[str, str], "Handover"])
     """After an upgrade: the state that the previous version left for each service, until that service is open."""
     adopting: list[SupportsBatches] = field(factory=list["SupportsBatches"])
-    """The open announcers (plugins that make addresses reachable) that took over addresses in an upgrade."""
+    """The open announcers that took over addresses in an upgrade."""
     interruptions: Interruptions = field(factory=Interruptions)  # the restarts that the last edit has caused
     stalls: StallWatch = field(factory=StallWatch)  # detects addresses that hang while they start
     holders: Holders = Factory(lambda self: Holders(self.store.node, self.observers.report_move), takes_self=True)

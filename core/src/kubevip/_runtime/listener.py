@@ -1,9 +1,8 @@
 """Runs one listener: the listening socket of a load balancer, served by a proxy (the plugin that relays the traffic).
 
 An unbound listener listens all the time, on every node. A bound listener belongs to a virtual IP, and listens only
-during a tenure (a period in which this node holds that address); see `bound_listeners.py`. A proxy that supports
-standby prepares a bound listener in advance, so that a failover only has to call `listen`. The proxy is in a `Slot`,
-which cancels this task's work when the proxy closes.
+during a tenure; see `bound_listeners.py`. A proxy that supports standby prepares a bound listener in advance, so that a
+failover only has to call `listen`. The proxy is in a `Slot`, which cancels this task's work when the proxy closes.
 
 `ListenerTask` is in one of these states. Its owner is the reconciler, or the `BoundListeners` of its address.
 

@@ -1,9 +1,8 @@
 """Starts, stops and updates tasks so that the running units match the configuration.
 
-A unit is anything that runs in its own task: a service (one configured plugin), the candidacy for a group, a health
-check, a virtual IP, a listener, or an agent (a plugin's background task). For each new configuration, `plan.py`
-computes the differences, and the reconciler applies them in order. It sees each unit only as a `UnitTask`, and knows
-nothing of its work.
+A unit is anything that runs in its own task: a service, the candidacy for a group, a health check, a virtual IP, a
+listener, or an agent. For each new configuration, `plan.py` computes the differences, and the reconciler applies them
+in order. It sees each unit only as a `UnitTask`, and knows nothing of its work.
 
 The daemon also uses the reconciler to reach the running services, to drain the node, and to stop in order.
 """

@@ -4,8 +4,7 @@ A plugin offers providers, such as the election "raft" or the announcer "arp" (w
 instance is a provider with one section of the configuration, and opening it yields a service. `ServiceTask` opens the
 instance, puts the service into a `Slot` where other tasks find it, and opens it again after a failure.
 
-An agent is a service that only runs in the background. `AgentTask` runs it on every node, or on the node that leads the
-agent's group.
+`AgentTask` runs an agent on every node, or on the node that leads the agent's group.
 """
 
 from __future__ import annotations

@@ -98,7 +98,7 @@ class StatusStore:
         return self._snapshot_with(tuple([status() async for status in readers]))
 
     def _snapshot_with(self, groups: tuple[GroupStatus, ...]) -> Snapshot:
-        # Agents (the background tasks of plugins) have a table of their own in the status.
+        # Agents have a table of their own in the status.
         agents = tuple(status for (kind, _), status in self.services.items() if kind == "agent")
         return Snapshot(
             node=self.node,

@@ -1,8 +1,8 @@
 """Gives the six kinds of unit one interface, `UnitTask`, so that the reconciler treats them all alike.
 
 A unit is anything that runs in its own task (`plan.py`): a service, the candidacy for a group, a health check, a
-virtual IP, a listener without a virtual IP, or an agent (a plugin's background task). A service is one configured
-plugin, such as an announcer, which makes addresses reachable, or a proxy, which relays a listener's traffic.
+virtual IP, a listener without a virtual IP, or an agent. A service is one configured plugin, such as an announcer or a
+proxy.
 
 Each subclass connects a unit to the code that does its work, and to the state that it shares with other units.
 """
@@ -53,9 +53,9 @@ UnitT = TypeVar("UnitT", bound="Unit")
 class SharedState:
     """The state through which units find each other.
 
-    A slot holds a service while it is open. A group's state has its campaign, and this node's fitness (how much of the
-    group the node could serve). Slots, group states and the lists of bound listeners are stored by name, and outlive
-    the tasks that use them. Restarting one unit therefore restarts no other unit.
+    A slot holds a service while it is open. A group's state has its campaign, and this node's fitness. Slots, group
+    states and the lists of bound listeners are stored by name, and outlive the tasks that use them. Restarting one unit
+    therefore restarts no other unit.
     """
 
     def __init__(self, host: Host, context: Context, while_open: WhileOpen) -> None:
@@ -326,7 +326,7 @@ class _Listener(UnitTask[LoadBalancer]):
 
 
 class _Agent(UnitTask[AgentItem]):
-    """Runs a plugin's background task."""
+    """Runs an agent."""
 
     def __init__(self, unit: AgentItem, shared: SharedState) -> None:
         super().__init__(unit, shared)

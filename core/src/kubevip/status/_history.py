@@ -1,7 +1,4 @@
-"""One record of `kubevip history`, such as a failover or an operator's command. Each field is a key of `--json`.
-
-The holder of a group is the node that answers for the group's virtual IPs.
-"""
+"""One record of `kubevip history`, such as a failover or an operator's command. Each field is a key of `--json`."""
 
 from typing import NamedTuple
 

@@ -1,8 +1,7 @@
 """Derives the problems of a node from its status, each with its kind, objects, consequence and remedy.
 
 `kubevip status`, `kubevip doctor`, the status page and the probes all call `problems_of`, so they agree on what is
-wrong. Each `_of_...` function examines one table of the status. A service is one configured plugin, and an agent is a
-plugin's background task. The holder of a virtual IP is the node that answers for it.
+wrong. Each `_of_...` function examines one table of the status. A service is one configured plugin.
 """
 
 from __future__ import annotations

@@ -1,8 +1,6 @@
 """The status as values. Each field is a key of `kubevip status --json`; a trailing "_" is no part of the key.
 
-The holder of an address is the node that answers for it. A service is one configured plugin, and its provider is the
-plugin's name for it. An announcer is a service that makes addresses reachable, and an agent is a background task. The
-fence is the set of firewall rules that silences an address whose lease has expired.
+A service is one configured plugin, and its provider is the plugin's name for it.
 
 Times are wall-clock seconds since 1970, and for people only. The manual's page on the JSON is made from this file.
 These are not attrs classes, because that import would double the time of `kubevip status`.

@@ -1,7 +1,7 @@
 """Fakes for the tests of plugins and of the core. The test controls them, and they record their calls.
 
-There is a fake for the `Host` (the process as a plugin sees it), for an election, for an announcer (which makes a
-virtual IP reachable), for a proxy, and for a tenure (the period in which this node holds a group).
+There is a fake for the `Host` (the process as a plugin sees it), for an election, for an announcer, for a proxy, and
+for a tenure.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""The output of the keeper (the daemon's parent process): its log, and its reports to systemd."""
+"""The output of the keeper: its log, and its reports to systemd."""

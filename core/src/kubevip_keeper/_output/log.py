@@ -1,4 +1,4 @@
-"""The log of the keeper, the small parent process that restarts the daemon after a crash.
+"""The log of the keeper.
 
 The lines have the same format as the daemon's own. The keeper does not use the module `logging`, which would cost
 megabytes of memory. Writing never blocks, because the keeper must clean up after a crash even if nobody reads its log.

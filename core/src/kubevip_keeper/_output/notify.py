@@ -1,6 +1,6 @@
 """Reports the daemon's state to the service manager: sd_notify(3), without its library.
 
-The keeper (the daemon's parent process) sends these reports, because systemd knows it as the main process.
+The keeper sends these reports, because systemd knows it as the main process.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Counts the starts of the daemon in a file of the state directory. The number of a start is its "incarnation".
 
-The daemon's parent process takes the next number before each start. The number never repeats, even after a crash, so
-other nodes can tell a restarted daemon from the one that ran before it.
+The keeper takes the next number before each start. The number never repeats, even after a crash, so other nodes can
+tell a restarted daemon from the one that ran before it.
 
 A full disk must not stop the daemon, because most elections need no disk. The number is then saved without a new block:
 in place, or else as the name of an empty file, such as `incarnation.7`.

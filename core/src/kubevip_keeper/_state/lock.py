@@ -1,7 +1,7 @@
 """The lock file that lets only one daemon use a state directory at a time.
 
-The keeper (the daemon's parent process) takes the lock with flock(2), and the daemon inherits the descriptor. The lock
-is therefore held until both have ended, even if the keeper is killed.
+The keeper takes the lock with flock(2), and the daemon inherits the descriptor. The lock is therefore held until both
+have ended, even if the keeper is killed.
 """
 
 from __future__ import annotations

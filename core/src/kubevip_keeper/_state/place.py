@@ -1,7 +1,7 @@
 """Finds the name and the state directory of a daemon, from `--instance`, `--state-dir` and the environment.
 
-Several daemons can run on one machine, and each is an "instance" with its own name and directory. The daemon, its
-parent process and commands such as `kubevip status` all use these rules, before any configuration is read.
+Several daemons can run on one machine, and each is an "instance" with its own name and directory. The daemon, the
+keeper and commands such as `kubevip status` all use these rules, before any configuration is read.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The messages between the control process (kubevip's main process) and a worker (a child that relays traffic).
+"""The messages between the control process and a worker (a child that relays traffic).
 
 Each message is a JSON object, preceded by its length as four bytes in network order. The key `do` has the type of the
 message, and `id` names the listener or health check that the message is about.

@@ -1,4 +1,4 @@
-"""The API for the part of a proxy plugin that runs in the control process, which is kubevip's main process.
+"""The API for the part of a proxy plugin that runs in the control process.
 
 A plugin starts its worker processes with `open_pool`, and gives the core a `WorkerProxy`, which opens listeners in
 those workers. Proxies that relay elsewhere, such as in the kernel, use single parts: `BackendWatch` for DNS and health

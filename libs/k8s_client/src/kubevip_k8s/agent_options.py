@@ -1,8 +1,7 @@
 """Takes a Kubernetes agent's settings from the environment, and starts the agent, if there is no configuration file.
 
-An agent is a plugin's background task, such as the one that gives Services their addresses. The daemon runs only the
-agents that a configuration source asks for. So a plugin whose agent should run with nothing but KUBECONFIG also
-provides a source, which has the agent's name and settings.
+The daemon runs only the agents that a configuration source asks for. So a plugin whose agent should run with nothing
+but KUBECONFIG also provides a source, which has the agent's name and settings.
 """
 
 from __future__ import annotations

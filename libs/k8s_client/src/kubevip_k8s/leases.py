@@ -1,7 +1,7 @@
 """The names of Kubernetes Leases, on which the Lease election and the Kubernetes source have to agree.
 
-The node that holds a Lease holds a group: a set of virtual IPs that fail over together. A Lease is named in the
-configuration, or after a group, or after a Service. The source can also list Leases in the name of a group.
+The node that holds a Lease holds a group. A Lease is named in the configuration, or after a group, or after a Service.
+The source can also list Leases in the name of a group.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """Turns a node's status into an ordered series of changes: it gained or lost a group, or became unfit or fit for it.
 
-A group is a set of virtual IPs that fail over together. A node is unfit for a group if it could serve none of it, for
-example because a health check fails. The plugins `exec` and `webhook` use `GroupChanges` as their observer (the object
-that kubevip's core notifies of events), and only supply the function that delivers one change.
+The plugins `exec` and `webhook` use `GroupChanges` as their observer, and only supply the function that delivers one
+change.
 
 An event only triggers a read of the node's status. The changes are computed by comparing that status with the previous
 one. An observer that starts late therefore still sees the current state, and each change carries the full state of its
@@ -45,8 +44,8 @@ FIRST_POLL_SECONDS = 1.0
 PAUSE_FACTOR = 5.0
 MAX_PAUSE_SECONDS = 10.0
 
-#: How long the observer may take to deliver the remaining changes when it closes. The keeper (the supervising parent
-#: process) allows 10 s for the whole shutdown.
+#: How long the observer may take to deliver the remaining changes when it closes. The keeper allows 10 s for the whole
+#: shutdown.
 CLOSE_SECONDS = 5.0
 
 #: After an upgrade, how long a group may be without a holder before it is reported as lost.

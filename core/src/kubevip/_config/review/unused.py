@@ -1,8 +1,8 @@
 """Warns of settings that have no effect: a section that nothing uses, and a reference that matches nothing.
 
 `kubevip check` and a reload print these warnings. A section configures an instance of a plugin, such as an election, an
-announcer (which makes addresses reachable) or a proxy. If the file names another source of configuration, such as
-Kubernetes, that source may add addresses and groups at any time, so the file gets fewer warnings.
+announcer or a proxy. If the file names another source of configuration, such as Kubernetes, that source may add
+addresses and groups at any time, so the file gets fewer warnings.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The events that the core sends to observers, which are plugins such as the metrics and the history."""
+"""The events that the core sends to observers, such as the metrics and the history."""
 
 from __future__ import annotations
 

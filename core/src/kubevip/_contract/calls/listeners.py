@@ -1,7 +1,6 @@
 """The objects by which the core controls a proxy, which is a plugin that relays the traffic of load balancers.
 
-The core passes a `Listener` to the proxy, and gets a `Serving` or a `Standby` back; see `kubevip.abc.Proxy`. A tenure
-is one unbroken period in which this node holds a group of virtual IPs.
+The core passes a `Listener` to the proxy, and gets a `Serving` or a `Standby` back; see `kubevip.abc.Proxy`.
 """
 
 from __future__ import annotations

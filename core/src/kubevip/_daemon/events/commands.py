@@ -1,7 +1,6 @@
 """The audit log: logs each command that changes something, such as `kubevip move`, with the user who gave it.
 
-Each such command is also sent as an event to the observers (the plugins that receive events), one of which keeps the
-records of `kubevip history`.
+Each such command is also sent as an event to the observers, one of which keeps the records of `kubevip history`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """Logs each failover with its cause and its outage: "group web moved from n1 to n3, because n1 is silent".
 
-A failover is a change of a group's holder, the node that answers for the group's virtual IPs. The runtime reports the
-single steps to `FailoverLog.notify`. Each log line is also sent to the observers (plugins that receive events).
+The runtime reports the single steps to `FailoverLog.notify`. Each log line is also sent to the observers.
 
 Groups that move together share one line. The new holder writes the line when its addresses are up, and adds the length
 of the outage. The other nodes write it when they have seen an address answer, if they can see that. The new holder logs

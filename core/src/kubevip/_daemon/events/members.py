@@ -1,7 +1,7 @@
 """Records changes of the cluster's members: a member is added or removed, stops responding, or responds again.
 
-Elections send no such events, so this module polls their status. It sends each change to the observers (the plugins
-that receive events), one of which keeps the records of `kubevip history`.
+Elections send no such events, so this module polls their status. It sends each change to the observers, one of which
+keeps the records of `kubevip history`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Detects and logs that this process was paused, for example by SIGSTOP, a suspended machine or an overloaded CPU.
 
 The other nodes only saw that this node stopped responding, so this log line explains the failover. The message also
-goes to the observers (the plugins that receive events).
+goes to the observers.
 """
 
 from __future__ import annotations

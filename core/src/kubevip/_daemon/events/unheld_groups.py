@@ -1,4 +1,4 @@
-"""Logs when a group of virtual IPs has no holder (no node answers for it), why, and when it has a holder again.
+"""Logs when a group of virtual IPs has no holder, why, and when it has a holder again.
 
 Clients notice a missing holder, so the line is a warning. A node that lost a group logs the loss a moment later, when
 it knows which peers still respond. An unknown holder is logged only after some seconds, because most failovers finish

@@ -1,8 +1,7 @@
 """Computes the health of one virtual IP on this node, as a pure function of the current facts.
 
 The address's task (`virtual_ip.py`) keeps the facts, and passes the result to the group's fitness. Most facts come from
-announcers, the plugins that make the network send the address's traffic to this node. An announcer reports while the
-address is only prepared (standby), and during a tenure (a period in which this node holds the address).
+announcers. An announcer reports while the address is only prepared (standby), and during a tenure.
 
 The reports of each announcer are kept separately. When an interface disappears, one announcer may report a failure and
 another only a minor problem. The failure then applies, whichever report came last.

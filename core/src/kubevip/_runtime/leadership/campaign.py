@@ -2,17 +2,17 @@
 
 The group's task (`group.py`) calls `Campaign.run`. The election plugin then reports `Leading` or `Following`, and the
 campaign tells the `AddressMover` to assign or silence the group's addresses. "Guarded work" is any other work that may
-run only while this node leads, such as a plugin's background task.
+run only while this node leads, such as an agent.
 
-The *lease* is the election's permission for this node to hold the group until a certain time. It has three forms here:
+The lease has three forms here:
 
 - The election *releases the lease* when it tells the other nodes that they may take the group over.
 - A `Lease` object has the expiry time. Many groups may share one object, which the election then renews directly.
 - A plugin may copy the expiry time into the kernel, which then silences the addresses even if this process hangs.
 
-A tenure is one uninterrupted period of leadership. All work that depends on a tenure finishes before the election
-releases the lease, whether the tenure ends by cancellation, by expiry, by a lost election or by an error of that work.
-There is one exception: an election that fails raises without releasing, and the core stops the work afterwards.
+All work that depends on a tenure finishes before the election releases the lease, whether the tenure ends by
+cancellation, by expiry, by a lost election or by an error of that work. There is one exception: an election that fails
+raises without releasing, and the core stops the work afterwards.
 
 One decision of an election may move a thousand groups. A report therefore wakes no task of the campaign until all
 addresses have been announced.

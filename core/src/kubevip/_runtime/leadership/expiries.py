@@ -1,4 +1,4 @@
-"""Timers that end a tenure (a period in which this node holds a group) when its lease expires.
+"""Timers that end a tenure when its lease expires.
 
 Each group's `Campaign` registers its tenure here. Thousands of groups may share one lease, so tenures that end at the
 same time share one timer, and no group needs a task of its own.

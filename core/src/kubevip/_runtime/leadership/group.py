@@ -1,15 +1,14 @@
-"""The task of one group (virtual IPs that fail over together): it makes this node a candidate in the election.
+"""The task of one group: it makes this node a candidate in the election.
 
-The reconciler runs one `GroupTask` for each group. The task waits until the group's announcers (the plugins that make
-its addresses reachable) and its election are open, and then runs the `Campaign`. It logs each change of leadership.
+The reconciler runs one `GroupTask` for each group. The task waits until the group's announcers and its election are
+open, and then runs the `Campaign`. It logs each change of leadership.
 
-The task also steps down while this node is unfit, which means that its fitness (0 to 100: how much of the group it can
-serve) is 0. Suppose that a health check fails on the holder. The holder leaves the election for two seconds, so that
-another node can take over. If the check fails on all nodes, one of them still holds the group. With
-`whenUnfit: withdraw` no node does, because a node whose check fails must not hold the group at all.
+The task also steps down while this node is unfit, which means that its fitness is 0. Suppose that a health check fails
+on the holder. The holder leaves the election for two seconds, so that another node can take over. If the check fails on
+all nodes, one of them still holds the group. With `whenUnfit: withdraw` no node does, because a node whose check fails
+must not hold the group at all.
 
-A tenure is one unbroken period in which this node leads the group. Observers are the plugins that receive events. A
-`Slot` holds a plugin's service while it is open, and cancels the work that uses the service when it closes.
+A `Slot` holds a plugin's service while it is open, and cancels the work that uses the service when it closes.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """Runs each health check of a group in its own task, so that a slow probe never delays a lease renewal.
 
 A health check probes this node through a check plugin (`tcp`, `http`, `exec`, ...). The result goes into the node's
-fitness, the number by which the election chooses the group's holder. A failed check makes the node unfit for the group.
-A check with a weight only changes the node's priority.
+fitness. A failed check makes the node unfit for the group. A check with a weight only changes the node's priority.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 A plugin that fails to assign an address or to open a listener reports an error. A plugin that hangs reports nothing,
 and its node would keep the group for ever. `StallWatch` therefore asks the task of each address once a second what it
 is waiting for. That detects a hang whatever its cause is. A stalled address makes the node unfit, so the group moves to
-another node. Waits are counted for each tenure (one unbroken period in which this node holds the group).
+another node. Waits are counted for each tenure.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """Reports the state of one virtual IP, so that the address's task (`virtual_ip.py`) has only the control flow.
 
-Each change goes to the node's status, to the log, to the observers (plugins that receive events), and to the group's
-fitness (the number by which the election chooses the holder). A tenure is one unbroken period in which this node holds
-the group. When the address comes up in a new tenure, this module also measures the outage.
+Each change goes to the node's status, to the log, to the observers, and to the group's fitness. When the address comes
+up in a new tenure, this module also measures the outage.
 """
 
 from __future__ import annotations

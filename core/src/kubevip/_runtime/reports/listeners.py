@@ -1,7 +1,7 @@
 """Reports the state of one listener (the listening socket of a load balancer) for its task, `listener.py`.
 
-The listener has a row in the node's status. Its problems also lower this node's fitness (the number by which elections
-choose a holder), so that the groups that it serves can move to a node whose listener works.
+The listener has a row in the node's status. Its problems also lower this node's fitness, so that the groups that it
+serves can move to a node whose listener works.
 """
 
 from __future__ import annotations

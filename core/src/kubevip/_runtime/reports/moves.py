@@ -1,8 +1,8 @@
 """The events that the runtime reports while groups of virtual IPs move between nodes.
 
 The tasks of groups and addresses send these events to the core's own loggers (`_daemon/events`), which turn them into
-log lines and into the events that plugins see. The holder of a group is the node that answers for its addresses. The
-events are tuples, because a large failover reports thousands of them.
+log lines and into the events that plugins see. The events are tuples, because a large failover reports thousands of
+them.
 """
 
 from __future__ import annotations

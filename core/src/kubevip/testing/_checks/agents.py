@@ -1,7 +1,6 @@
 """Conformance checks for the two simplest kinds of plugin service. Authors of plugins call them in their tests.
 
-An agent is a background task that runs until it is cancelled. An observer receives the node's events. The constants
-below name the duties of `kubevip.abc`, and a failed check quotes the duty that was broken.
+The constants below name the duties of `kubevip.abc`, and a failed check quotes the duty that was broken.
 """
 
 from __future__ import annotations

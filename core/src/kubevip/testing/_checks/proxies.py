@@ -2,8 +2,8 @@
 
 The author of a plugin calls `check_proxy` in a test. Each function below it checks one scenario, and the constants name
 the duties of `kubevip.abc.Proxy`. To "enter" and "leave" a listener is to enter and exit the context manager that
-`Proxy.serve` returns. A bound listener belongs to a virtual IP, and may listen only during a tenure (the period in
-which this node holds that address). An unbound listener listens all the time.
+`Proxy.serve` returns. A bound listener belongs to a virtual IP, and may listen only during a tenure. An unbound
+listener listens all the time.
 """
 
 from __future__ import annotations

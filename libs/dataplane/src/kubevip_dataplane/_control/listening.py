@@ -1,8 +1,7 @@
 """Opens the listening sockets of load balancers in the control process, which passes them to its worker processes.
 
 A *listener* is a load balancer on one address and port. It is *bound* if that address is a virtual IP. A bound listener
-may listen only during its *tenure*, the period in which this node holds the virtual IP. Binding and listening are
-separate steps, so that a standby node can bind in advance.
+may listen only during its tenure. Binding and listening are separate steps, so that a standby node can bind in advance.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Prepares a listener on a node that does not hold its virtual IP, so that a failover only has to call listen().
 
-A *listener* is a load balancer on one address and port; it is *bound* if that address is a virtual IP. A *tenure* is
-one period in which this node holds the virtual IP. For each tenure the core calls `listen`, then `relay`, and finally
-`close`. The sockets stay open from one tenure to the next. *Workers* are the child processes that relay the traffic.
+A *listener* is a load balancer on one address and port; it is *bound* if that address is a virtual IP. For each tenure
+the core calls `listen`, then `relay`, and finally `close`. The sockets stay open from one tenure to the next. *Workers*
+are the child processes that relay the traffic.
 """
 
 from __future__ import annotations
