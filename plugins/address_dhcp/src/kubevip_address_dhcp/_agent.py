@@ -1,9 +1,8 @@
 """Gets a DHCP lease for each Kubernetes Service that asks for the address 0.0.0.0, and writes it into the Service.
 
-This is the agent "dhcp". An agent is a background task that kubevip runs on one elected node. It watches the Services,
-runs a DHCP client for each, and stores each lease in a condition of the Service's status. The plugin `k8s` reads the
-address from there, and serves it as a virtual IP. After a failover, the next node that runs the agent continues the
-same lease.
+This is the agent "dhcp". It runs on one elected node. It watches the Services, runs a DHCP client for each, and stores
+each lease in a condition of the Service's status. The plugin `k8s` reads the address from there, and serves it as a
+virtual IP. After a failover, the next node that runs the agent continues the same lease.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The configuration keys of the agent "dhcp", the background task that gets DHCP leases for Kubernetes Services.
+"""The configuration keys of the agent "dhcp", which gets DHCP leases for Kubernetes Services.
 
 They are separate from `_config.py`, because only the agent needs the Kubernetes client, which may not be installed.
 """

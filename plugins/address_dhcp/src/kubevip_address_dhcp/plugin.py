@@ -1,7 +1,7 @@
 """Registers the two ways in which kubevip gets addresses from a DHCP server. Both are called "dhcp".
 
 - The source (a plugin that tells kubevip which virtual IPs exist) serves the virtual IPs of the configuration file.
-- The agent (a background task on one elected node) serves Kubernetes Services that ask for the address 0.0.0.0.
+- The agent, on one elected node, serves Kubernetes Services that ask for the address 0.0.0.0.
 
 Each `Provider` gives kubevip's core a configuration class, and functions for the daemon (`open`) and for `kubevip
 check` (`describe`; `foresee` lists the virtual IPs without asking a server).

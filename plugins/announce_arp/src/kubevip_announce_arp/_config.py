@@ -1,7 +1,6 @@
 """The configuration keys of the announcers "address", "arp" and "virtual-routes".
 
-An announcer is a plugin that makes the network send a virtual IP's traffic to its holder, the node that has won the
-election. The docstrings below are the text of the configuration reference.
+The docstrings below are the text of the configuration reference.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """The checks of `kubevip doctor` for assigning and announcing virtual IPs: capabilities, links, sysctls, duplicates.
 
 Each check returns `Finding`s; a finding with a consequence is a problem. The `Outlook` argument has the facts to work
-from: the configured virtual IPs, this machine's interfaces, and the status of the daemon if one runs. The fence is the
-set of nftables rules that block a virtual IP when this node's lease expires.
+from: the configured virtual IPs, this machine's interfaces, and the status of the daemon if one runs.
 """
 
 from __future__ import annotations

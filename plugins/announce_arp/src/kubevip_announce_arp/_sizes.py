@@ -1,7 +1,6 @@
 """Batch sizes for assigning and announcing thousands of virtual IPs.
 
-Work is split into batches so that it never delays the election, or the renewal of the fence (the nftables rules that
-block a virtual IP when its lease expires).
+Work is split into batches so that it never delays the election, or the renewal of the fence.
 """
 
 #: Up to this many addresses, each address gets its own log lines.

@@ -1,6 +1,6 @@
 """Registers three announcers: plugins that make the network send a virtual IP's traffic to the node that holds it.
 
-- "address" assigns the address to an interface. Its fence (nftables rules) blocks the address when the lease expires.
+- "address" assigns the address to an interface. Its fence blocks the address when the lease expires.
 - "arp" tells the neighbours by gratuitous ARP or neighbour advertisements.
 - "virtual-routes" adds routes while the node holds the address.
 

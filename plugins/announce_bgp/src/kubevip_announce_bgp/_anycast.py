@@ -1,9 +1,8 @@
 """The election "anycast": every healthy node announces the same virtual IPs, and the routers spread the clients.
 
-This node "leads" (holds) each group of virtual IPs for which it is fit, without asking other nodes. *Fitness* is a
-number from 0 to 100 that says how much of a group the node can serve. A node that serves only some clients reports its
-fitness as a *rank*, which makes routers prefer healthier nodes. The lease needs no vote, and only makes the routes
-expire if this process hangs.
+This node "leads" (holds) each group of virtual IPs for which it is fit, without asking other nodes. A node that serves
+only some clients reports its fitness as a *rank*, which makes routers prefer healthier nodes. The lease needs no vote,
+and only makes the routes expire if this process hangs.
 
 A node leaves a group in three steps, so that no client is refused. With `linger: 4s`, its routes get the worst
 preference at once, they are withdrawn after 1 s, and the node stops answering after 4 s.

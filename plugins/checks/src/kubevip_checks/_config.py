@@ -1,7 +1,7 @@
 """The configuration keys of the health checks `tcp`, `http` and `process`.
 
-A check tests a service on this node. While it fails, the node is "unfit", and its virtual IPs move to another node. The
-node that has a virtual IP is its "holder". The docstrings are the text of the configuration reference.
+A check tests a service on this node. While it fails, the node is unfit, and its virtual IPs move to another node. The
+docstrings are the text of the configuration reference.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The entry module of the agent "cloud-provider", and of the commands `kubevip pools` and `kubevip uninstall`.
 
-An agent is a background task of the daemon. This agent gives Services their addresses, and runs on one elected node.
-A configuration source of the same name starts the agent when there is no configuration file.
+This agent gives Services their addresses, and runs on one elected node. A configuration source of the same name starts
+the agent when there is no configuration file.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """The configuration of the election `k8s`, in which the holder of a Kubernetes Lease answers for the virtual IPs.
 
-A group is a set of virtual IPs that fail over together. The docstrings of `LeaseConfig` and its fields appear in the
-reference manual.
+The docstrings of `LeaseConfig` and its fields appear in the reference manual.
 """
 
 from __future__ import annotations

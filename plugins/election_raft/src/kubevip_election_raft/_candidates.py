@@ -4,8 +4,7 @@ A *candidacy* is the core's request that this node try to hold one group. `RaftE
 raft node to `Candidates`, which sends every affected candidacy a report. `Leading` means that this node holds the
 group, and `Following` means that it does not. Neither says anything about who the raft leader is.
 
-A *tenure* is one uninterrupted period of holding a group. Most groups share one `Lease` object, so a renewal updates
-that object and needs no report for each group.
+Most groups share one `Lease` object, so a renewal updates that object and needs no report for each group.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ from kubevip_election_raft._consensus.values.sizes import REPORTS_PER_ITERATION
 from kubevip_netfilter.clock import Clock
 
 #: Without a raft leader, a member still reports the last known holders for the longer of these two times, because an
-#: election may take that long. The second time is in promise lengths; a promise is a voter's short lease to a holder.
+#: election may take that long. The second time is in promise lengths.
 LEADERLESS_SECONDS = 1.0
 LEADERLESS_PROMISES = 3.0
 

@@ -2,8 +2,7 @@
 
 The core calls `campaign` with a *candidacy* for each group that this node could hold. `RaftElection` sends the raft
 leader an *offer* for each candidacy, and the leader *places* (assigns) each group on one member. That member holds the
-group while a quorum of voters renews its *promises*, which are short leases. `RaftElection` reports each change of the
-holder to the candidacy.
+group while a quorum of voters renews its promises. `RaftElection` reports each change of the holder to the candidacy.
 
 `RaftElection` also serves the operator's requests: to move a group, to change the members, and to upgrade. When kubevip
 stops, `relieve` first moves this member's groups to other members.
@@ -100,7 +99,7 @@ class RaftElection:
         """Put the parts together; nothing happens before `run`.
 
         :param last_terms: by group, the last terms of this process; kept up to date.
-        :param secret: the secret with which the keeper, the parent process, reports that this process has died.
+        :param secret: the secret with which the keeper reports that this process has died.
         :param locate: asks at an address for a member, and returns its name; None if the configuration lists them.
         :param before: the handover from the previous version of kubevip.
         :param view: says in its field `is_stale` whether this node cannot follow the Kubernetes API server.

@@ -1,8 +1,8 @@
 """Lets a raft member keep its virtual IPs while its process switches to the next version of kubevip.
 
-A member holds a group of virtual IPs while the voters renew their *promises* (short leases) to it, and it cannot ask
-for renewals during the switch. So the old version calls `handing_over`, which transfers the leadership, gets promises
-that last several seconds, and describes the member's state.
+A member holds a group of virtual IPs while the voters renew their promises to it, and it cannot ask for renewals during
+the switch. So the old version calls `handing_over`, which transfers the leadership, gets promises that last several
+seconds, and describes the member's state.
 
 The new version reads that state as `PreviousMember`, and continues as the same member. Until its groups have started,
 `PreviousHoldings` repeats the old *offers*, which tell the leader how well this member can serve each group. The
@@ -41,7 +41,7 @@ POLL_SECONDS = 0.1
 
 @frozen(kw_only=True)
 class PreviousMember:
-    """The member as the previous version left it. With `secret`, the parent process can report the member's death."""
+    """The member as the previous version left it. With `secret`, the keeper can report the member's death."""
 
     member: Continuation
     secret: bytes

@@ -4,9 +4,8 @@ The plugin calls `open_instance` for each configured raft election. `_Member` co
 no I/O, to the disk and the network. The core then uses the resulting `RaftElection`.
 
 The members are either listed in the configuration, or they find each other; such a cluster is *self-organizing*. In
-Kubernetes, a background task of kubevip describes the cluster in a *group file*, which `GroupLink` follows.
-`GoodbyeAction` lets the parent process tell the peers if this process dies. An *introduction* is the list of members
-that a peer sends when it connects.
+Kubernetes, an agent describes the cluster in a *group file*, which `GroupLink` follows. `GoodbyeAction` lets the keeper
+tell the peers if this process dies. An *introduction* is the list of members that a peer sends when it connects.
 """
 
 from __future__ import annotations
@@ -60,8 +59,8 @@ logger = logging.getLogger("kubevip.raft")
 
 LISTEN_BACKLOG = 128
 
-#: After a start, a member does not vote until the leases (promises) that it gave earlier have expired. A wait longer
-#: than this is logged. The long promises of an upgrade can cause such a wait.
+#: After a start, a member does not vote until the promises that it gave earlier have expired. A wait longer than this
+#: is logged. The long promises of an upgrade can cause such a wait.
 LONG_SILENCE_SECONDS = 2.0
 
 #: By state directory and cluster, the last terms that this process reported: an election that is opened again must not

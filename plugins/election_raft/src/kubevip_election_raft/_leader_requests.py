@@ -2,7 +2,7 @@
 
 `RaftElection` calls this module on whichever member received the command, which may be the leader itself. Each request
 is repeated until it succeeds, is refused for good, or runs out of time. A move has succeeded when this member has given
-the new holder its *promise*, the short lease that a holder needs from a quorum of voters.
+the new holder its promise.
 """
 
 from __future__ import annotations

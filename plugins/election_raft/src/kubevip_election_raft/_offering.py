@@ -1,8 +1,7 @@
 """Tells the raft node which groups this member would hold, whenever its candidacies or their fitness change.
 
-An offer names one group of virtual IPs and this member's fitness, which is how well it could serve the group. The
-leader places groups by these offers. With the offers goes the minimum length of promises, which are the voters' leases
-on the groups that this member holds, and the addresses of each group. `RaftElection` owns one `Offering`.
+An offer names one group of virtual IPs and this member's fitness. The leader places groups by these offers. With the
+offers goes the minimum length of promises, and the addresses of each group. `RaftElection` owns one `Offering`.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Tells the voters that this member has given up groups of virtual IPs, so that the next holder need not wait.
 
 A group is released when the leader has moved it to another member, or when this node no longer wants it. The release
-ends the voters' promises (short leases) to this member, so it is sent only after the addresses are withdrawn. Groups
-that are withdrawn together are released in one message.
+ends the voters' promises to this member, so it is sent only after the addresses are withdrawn. Groups that are
+withdrawn together are released in one message.
 """
 
 from __future__ import annotations

@@ -4,8 +4,8 @@
 advertisements to the `Router` (the state machine), sends this node's advertisement on each `Port` (one router ID on one
 interface), and reports `Leading` or `Following` through the core's `Candidacy`.
 
-The holder is the node that has the addresses, VRRP's master. A goodbye is an advertisement with priority 0. If this
-process crashes, its parent process, the keeper, blocks the addresses and sends the goodbye that `_set_cleanup` stored.
+A goodbye is an advertisement with priority 0. If this process crashes, the keeper blocks the addresses and sends the
+goodbye that `_set_cleanup` stored.
 """
 
 from __future__ import annotations

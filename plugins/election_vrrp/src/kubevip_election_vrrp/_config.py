@@ -1,7 +1,6 @@
 """The configuration keys of the election "vrrp", which chooses the node that holds a group of virtual IPs by VRRP.
 
-The holder is the node that VRRP calls the master. The docstrings of the classes and their fields are the text of the
-configuration reference.
+The docstrings of the classes and their fields are the text of the configuration reference.
 """
 
 from __future__ import annotations

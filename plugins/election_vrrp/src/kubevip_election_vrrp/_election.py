@@ -1,8 +1,8 @@
 """The election "vrrp" while it runs: the plugin that decides by VRRP which node holds each group of virtual IPs.
 
 kubevip's core calls `Vrrp.campaign` for each group, which runs one `Candidate`. This module has what the groups share:
-the password, the check of the gateway, the status, and the pause during an upgrade without downtime. The holder is the
-node that VRRP calls the master. An unfit node advertises a low priority, so that any fit node takes over.
+the password, the check of the gateway, the status, and the pause during an upgrade without downtime. An unfit node
+advertises a low priority, so that any fit node takes over.
 """
 
 from __future__ import annotations

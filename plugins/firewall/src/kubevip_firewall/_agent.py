@@ -1,7 +1,6 @@
 """Keeps one nftables table in line with the configuration, for the agents "egress" and "port-filter".
 
-An agent is a background task of the daemon. It writes the whole table at the start and after each change of its
-configuration.
+The agent writes the whole table at the start and after each change of its configuration.
 
 The rules of the `inet` table work only while the set `alive` has its one element, which expires after
 `_rules.ALIVE_SECONDS`. So the table of a killed or hung daemon soon stops affecting traffic. Twice a second the agent

@@ -4,8 +4,8 @@
 - `port-filter` drops new connections to a virtual IP except at its open ports, for example all but tcp/443. It can also
   limit ARP answers to some interfaces, and reset connections that began on another node before a failover.
 
-kubevip runs each feature as an *agent*, a background task, which writes these changes to the kernel. A rule is a
-concatenation of encoded expressions. It reads from left to right, and ends at the first test that fails.
+kubevip runs each feature as an agent, which writes these changes to the kernel. A rule is a concatenation of encoded
+expressions. It reads from left to right, and ends at the first test that fails.
 
 Every `inet` table has the set `alive`, with one element that expires. The rules have no effect without that element. So
 the table of a killed or hung process does no harm for long, and neither does a saved copy. An order, which is a control

@@ -1,4 +1,4 @@
-"""Registers the agents (background tasks of the daemon) "egress" and "port-filter".
+"""Registers the agents "egress" and "port-filter".
 
 "egress" gives outgoing connections a virtual IP as their source address. "port-filter" closes the ports of a virtual IP
 that are not listed. An *instance* is one named kubevip daemon; each instance has its own tables.

@@ -1,8 +1,7 @@
 """Registers the command `kubevip lab`, and defines and validates the options of its subcommands.
 
-The lab runs a kubevip cluster in network namespaces on this machine, injects faults into the holder (the node that has
-the virtual IP), and measures the outages. The subcommands themselves are in `_commands`, which is imported only when
-one of them runs.
+The lab runs a kubevip cluster in network namespaces on this machine, injects faults into the holder, and measures the
+outages. The subcommands themselves are in `_commands`, which is imported only when one of them runs.
 """
 
 from __future__ import annotations

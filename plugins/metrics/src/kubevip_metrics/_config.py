@@ -1,6 +1,6 @@
 """The configuration of the Prometheus endpoint: the section `observers.metrics` of the configuration file.
 
-An observer is a plugin that reports what happens on a node. The docstrings below appear in the reference manual.
+The docstrings below appear in the reference manual.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """Exports metrics under the names that kube-vip 1.2 uses, so that its dashboards and alert rules keep working.
 
-The key `kubeVipNames` enables these metrics. Where kube-vip reports a Lease, kubevip reports a group, which is a set of
-virtual IPs that fail over together.
+The key `kubeVipNames` enables these metrics. Where kube-vip reports a Lease, kubevip reports a group.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Registers the Prometheus endpoint as the observer "metrics". An observer is a plugin that reports on a node.
+"""Registers the Prometheus endpoint as the observer "metrics".
 
 The `Provider` at the end gives kubevip the functions to call: `open` runs the server, `describe` serves `kubevip check`
 and `kubevip plan`, and `examine` serves `kubevip doctor`. Their `Outlook` argument has what these commands know about

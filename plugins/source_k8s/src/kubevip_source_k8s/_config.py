@@ -1,8 +1,7 @@
 """The configuration of the source `k8s` and of the agent `k8s-group`.
 
-The source turns Kubernetes Services into virtual IPs. The agent is a background task that tells the raft election which
-nodes the cluster has. A group is a set of virtual IPs that fail over together, and its holder is the node that answers
-for them. The docstrings of the configuration classes and their fields appear in the reference manual.
+The source turns Kubernetes Services into virtual IPs. The agent tells the raft election which nodes the cluster has.
+The docstrings of the configuration classes and their fields appear in the reference manual.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The entry point of the Kubernetes source `k8s` and of the agent `k8s-group`.
 
 A source tells kubevip's core which virtual IPs and load balancers to run; this one takes them from Services or from a
-ConfigMap. An agent is a background task; this one tells the raft election which nodes the cluster has.
+ConfigMap. The agent tells the raft election which nodes the cluster has.
 
 The core calls the two hooks at the end and gets a `Provider` for each: a name, a configuration class, and the functions
 that run it, describe it (`kubevip check`) and test it (`kubevip doctor`). An `Outlook` describes the node that is

@@ -1,9 +1,9 @@
 """Keeps the firewall rules that let virtual IPs bypass kube-proxy in sync with this machine's addresses.
 
 kube-proxy translates connections to a Service's address before kubevip's own load balancer can see them. The agent
-"starboard", a background task, prevents that for chosen address ranges. Its loop has two timers. One reads the
-machine's addresses, and computes which ranges should bypass kube-proxy. The other makes the `Backend` (nftables or
-iptables) check its rules, and repair them if another program has changed them.
+"starboard" prevents that for chosen address ranges. Its loop has two timers. One reads the machine's addresses, and
+computes which ranges should bypass kube-proxy. The other makes the `Backend` (nftables or iptables) check its rules,
+and repair them if another program has changed them.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The entry module of the agent "starboard", which makes load balancer traffic bypass kube-proxy.
 
-An agent is a background task of the daemon. This module also provides a configuration source of the same name, which
-starts the agent when there is no configuration file.
+This module also provides a configuration source of the same name, which starts the agent when there is no configuration
+file.
 """
 
 from __future__ import annotations

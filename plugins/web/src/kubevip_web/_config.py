@@ -1,6 +1,6 @@
 """The configuration of the status page: the section `observers.web` of the configuration file.
 
-An observer is a plugin that reports what happens on a node. The docstrings below appear in the reference manual.
+The docstrings below appear in the reference manual.
 """
 
 from __future__ import annotations

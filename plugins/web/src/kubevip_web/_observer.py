@@ -1,7 +1,6 @@
 """Runs the status page: starts the HTTP server, records events, and samples the number of open connections.
 
-The page is an observer, which is a plugin that kubevip notifies of every event on the node, such as a failover.
-`plugin.py` calls `open_observer` when the configuration has `observers.web`.
+The page is an observer. `plugin.py` calls `open_observer` when the configuration has `observers.web`.
 """
 
 from __future__ import annotations

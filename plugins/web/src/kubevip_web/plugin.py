@@ -1,4 +1,4 @@
-"""Registers the status page as the observer "web". An observer is a plugin that reports what happens on a node.
+"""Registers the status page as the observer "web".
 
 The `Provider` at the end gives kubevip the functions to call: `open` runs the page, `describe` serves `kubevip check`
 and `kubevip plan`, and `examine` serves `kubevip doctor`. Their `Outlook` argument has what these commands know about

@@ -1,6 +1,6 @@
-"""The configuration keys of the observer `webhook`. An observer is a plugin that reacts to a node's events.
+"""The configuration keys of the observer `webhook`.
 
-A group is a set of virtual IPs that fail over together. The docstrings are the text of the configuration reference.
+The docstrings are the text of the configuration reference.
 """
 
 from __future__ import annotations

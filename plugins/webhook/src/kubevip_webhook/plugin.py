@@ -1,7 +1,7 @@
 """Registers the observer "webhook", which posts JSON when this node gains or loses a group of virtual IPs.
 
-An observer is a plugin that reacts to a node's events. The `Provider` gives kubevip's core the configuration class, and
-the functions for the daemon (`open`) and for `kubevip check` (`describe`).
+The `Provider` gives kubevip's core the configuration class, and the functions for the daemon (`open`) and for `kubevip
+check` (`describe`).
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """The announcer "address": the plugin that assigns a virtual IP to a network interface while this node holds it.
 
-A tenure is one unbroken period in which this node holds a group of virtual IPs. The fence is a set of nftables rules
-that block a virtual IP outside of a tenure. The core of kubevip calls the announcer in this order:
+The core of kubevip calls the announcer in this order:
 
 1. `prepare`, on every node that could hold the address: puts the address into the closed fence.
 2. `raise_all`, when a tenure begins: assigns many addresses in one batch.

@@ -1,9 +1,9 @@
 """Tells TCP clients after a failover that their connections are gone, even if the previous holder died.
 
-The holder (the node that has a virtual IP) periodically lists the connections to its addresses. The election copies
-that list to the nodes that could take over (`kubevip.Notes`). The next holder sends each listed client a "tickle": a
-TCP segment that makes the client answer, so that the kernel resets the dead connection (`kubevip_netfilter.segments`).
-An outdated list is harmless, because a live connection ignores a tickle. So a failover never waits for the list.
+The holder periodically lists the connections to its addresses. The election copies that list to the nodes that could
+take over (`kubevip.Notes`). The next holder sends each listed client a "tickle": a TCP segment that makes the client
+answer, so that the kernel resets the dead connection (`kubevip_netfilter.segments`). An outdated list is harmless,
+because a live connection ignores a tickle. So a failover never waits for the list.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ class ClientList:
         self._has_ipvs = has_ipvs
         self._has_parked = has_parked
         self._added: list[tuple[IPAddress, Tenure]] = []  # the addresses whose first tickles are due
-        # The packed addresses that were already tickled in each tenure (one period as the holder).
+        # The packed addresses that were already tickled in each tenure.
         self._tickled: WeakKeyDictionary[Tenure, set[bytes]] = WeakKeyDictionary()
         self._has_added = Event()
         self._limiter = CapacityLimiter(1)

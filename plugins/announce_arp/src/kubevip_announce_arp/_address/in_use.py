@@ -3,8 +3,6 @@
 The announcer "address" (`announcer.py`) waits here when this node has won an address, but an ARP or NDP probe found the
 address in use. The other machine may stop at any time, and the address is unreachable from then on. So the probes never
 slow down, unlike those of RFC 5227 2.1.1. All waiting addresses share one round of probes.
-
-A tenure is one unbroken period in which the election lets this node hold the address.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """Starts and stops the announcer "address", the plugin that assigns virtual IPs to network interfaces.
 
-An instance is one kubevip daemon on a machine, named by `--instance`. Its fence is a set of nftables rules that block a
-virtual IP unless this node has a valid lease. `open_instance` locks the instance's name, removes the addresses that a
-crashed process left behind, installs the fence, and starts the tasks. After an upgrade without downtime, it adopts the
-addresses and the fence of the previous process instead. `cleanup` serves `kubevip cleanup`.
+An instance is one kubevip daemon on a machine, named by `--instance`. `open_instance` locks the instance's name,
+removes the addresses that a crashed process left behind, installs the fence, and starts the tasks. After an upgrade
+without downtime, it adopts the addresses and the fence of the previous process instead. `cleanup` serves `kubevip
+cleanup`.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
 """Detects local conflicts: a virtual IP that this machine, another program or another kubevip instance already has.
 
-The announcer "address" (`announcer.py`) must refuse such an address, because its fence (the nftables rules that block a
-virtual IP on every node but the holder) would cut off the other owner. The same applies if the machine gets the address
-later, while this node is on standby for it. kubevip never blocks an address that an administrator or another program
-gave this machine, even if another machine has it too.
+The announcer "address" (`announcer.py`) must refuse such an address, because its fence would cut off the other owner.
+The same applies if the machine gets the address later, while this node is on standby for it. kubevip never blocks an
+address that an administrator or another program gave this machine, even if another machine has it too.
 
 Another instance is a second kubevip daemon on this machine. It is recognized by its fence, which contains both its held
 and its standby addresses. A "parked" address, which kube-proxy keeps on every node, is no conflict (`parked.py`).

@@ -3,9 +3,9 @@
 kube-proxy in IPVS mode assigns each Service's address to `kube-ipvs0`, and direct server return assigns it to `lo`.
 Linux answers ARP for such an address on all interfaces, so every node would claim it.
 
-kubevip's fence (a set of nftables rules) normally blocks all traffic of a virtual IP on every node but its holder. For
-a parked address the fence blocks only the ARP and NDP answers, as `strictARP` does for a whole cluster, and lets IP
-packets pass. This continues as long as the address is parked, even if this node is no longer on standby for it.
+kubevip's fence normally blocks all traffic of a virtual IP on every node but its holder. For a parked address the fence
+blocks only the ARP and NDP answers, as `strictARP` does for a whole cluster, and lets IP packets pass. This continues
+as long as the address is parked, even if this node is no longer on standby for it.
 """
 
 from __future__ import annotations

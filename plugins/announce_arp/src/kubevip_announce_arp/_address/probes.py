@@ -1,8 +1,7 @@
 """Sends ARP and NDP probes that ask whether another machine uses an address (RFC 5227 2.1.1, RFC 4862 5.4).
 
 `conflict_probe.py` calls `ask` before this node assigns virtual IPs, and passes each reply to `Probe.answer`. All
-addresses share the waits, so probing for many takes as long as probing for one. Probing stops when the tenure (the
-period in which the election lets this node hold the address) is over.
+addresses share the waits, so probing for many takes as long as probing for one. Probing stops when the tenure is over.
 """
 
 from __future__ import annotations

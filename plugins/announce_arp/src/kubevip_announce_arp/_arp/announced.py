@@ -1,7 +1,7 @@
 """The state of one virtual IP that this node announces by ARP or NDP: its schedule, its conflicts and its health.
 
 `announcer.py` creates an `Announced` when this node becomes the holder of the address, and drops it when the tenure
-(that unbroken period as the holder) ends.
+ends.
 """
 
 from __future__ import annotations

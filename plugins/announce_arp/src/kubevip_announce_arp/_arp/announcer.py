@@ -1,7 +1,7 @@
 """The announcer "arp": the plugin that tells the neighbours on the network that a virtual IP has moved to this node.
 
-It sends gratuitous ARP or unsolicited neighbour advertisements, and detects other machines that claim the address. A
-tenure is one unbroken period in which this node holds a group of virtual IPs. The core of kubevip calls:
+It sends gratuitous ARP or unsolicited neighbour advertisements, and detects other machines that claim the address. The
+core of kubevip calls:
 
 1. `prepare`, on every node that could hold the address: opens the raw sockets and builds the Ethernet frames.
 2. `raise_all`, when a tenure begins: sends the first announcement of many addresses in one burst.

@@ -2,7 +2,7 @@
 
 The announcer "arp" (`announcer.py`) calls `Bursts.send` in a failover. An announcement has up to two Ethernet frames.
 The first frames leave at once, and the second frames of a large burst follow in the background. A frame is sent only
-while its tenure (the period in which the election lets this node hold the address) lasts.
+while its tenure lasts.
 """
 
 from __future__ import annotations

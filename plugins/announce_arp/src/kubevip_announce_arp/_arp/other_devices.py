@@ -1,8 +1,8 @@
 """Announces a virtual IP, and answers ARP and NDP for it, on interfaces that do not have it: the option `alsoOn`.
 
 The kernel answers NDP only on the interface that has the address, and also ARP if `arp_ignore=1`. On the other
-interfaces this process answers instead, through raw sockets, and only during the tenure (the period in which the
-election lets this node hold the address). No nftables rule has to enforce that, because a hung process does not answer.
+interfaces this process answers instead, through raw sockets, and only during the tenure. No nftables rule has to
+enforce that, because a hung process does not answer.
 """
 
 from __future__ import annotations

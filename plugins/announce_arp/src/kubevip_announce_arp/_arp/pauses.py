@@ -9,7 +9,7 @@ such a pause:
 
 Neither sign proves that the lease is over. So the node announces nothing until its election has renewed the lease.
 
-A tenure is one unbroken period in which this node holds a group of virtual IPs. Each renewal of the lease extends it.
+Each renewal of the lease extends the tenure.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
 """Detects which nf_tables feature a kernel lacks, and writes a reduced fence if it only lacks the family `arp`.
 
-The fence is the set of nftables rules that block a virtual IP unless this node has a valid lease. It normally has an
-`arp` table and an `inet` table. The reduced fence has only the `inet` table. It blocks neighbour discovery and all IP
-packets to an address, but not ARP. So the node also takes the precautions of a node without a fence, such as short
-address lifetimes.
+The fence normally has an `arp` table and an `inet` table. The reduced fence has only the `inet` table. It blocks
+neighbour discovery and all IP packets to an address, but not ARP. So the node also takes the precautions of a node
+without a fence, such as short address lifetimes.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Renews the keys of the fence, which is the set of nftables rules that block a virtual IP without a valid lease.
+"""Renews the keys of the fence.
 
 A key is an element of an nftables set that the kernel removes when its lifetime ends. The rules let the traffic of a
 group of virtual IPs pass (the group is "open") only while its keys exist. A gate has keys like a group, but opens all

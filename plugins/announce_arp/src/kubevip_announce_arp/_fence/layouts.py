@@ -1,9 +1,8 @@
 """Passes the fence to the next process in an upgrade without downtime, and converts the tables of earlier releases.
 
-The fence is the set of nftables rules that block a group of virtual IPs unless the group's keys exist. A key is a set
-element that expires with the lease (`keys.py`). A "layout" is a version of the structure of these tables.
-`Fence.describe` and `Fence.adopt` call this module. A release that does not know a layout installs new, closed tables,
-and adds its addresses again.
+The fence blocks a group of virtual IPs unless the group's keys exist. A key is a set element that expires with the
+lease (`keys.py`). A "layout" is a version of the structure of these tables. `Fence.describe` and `Fence.adopt` call
+this module. A release that does not know a layout installs new, closed tables, and adds its addresses again.
 """
 
 from __future__ import annotations

@@ -1,12 +1,12 @@
 """Changes nftables sets by sending control packets, and waits until the kernel has applied them.
 
-The fence (the nftables rules that block a virtual IP without a valid lease) is renewed many times a second. A normal
-nftables transaction would have to wait while another program loads its rules. So the fence is renewed by "orders":
-packets on `lo` that make a rule change a set (`kubevip_netfilter.nftables_orders`).
+The fence is renewed many times a second. A normal nftables transaction would have to wait while another program loads
+its rules. So the fence is renewed by "orders": packets on `lo` that make a rule change a set
+(`kubevip_netfilter.nftables_orders`).
 
 Each of the fence's two tables counts the orders that it has executed, and this module compares that counter with the
 number sent. Reading a counter is not a transaction, and does not wait for one. Only the standard library is used,
-because the keeper (the parent process that cleans up after a crash) imports this module too.
+because the keeper imports this module too.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """The announcer "virtual-routes": a plugin that adds the configured routes while this node holds a virtual IP.
 
-The core of kubevip enters `announce` for each virtual IP at the start of a tenure (one unbroken period as its holder),
-and leaves it at the end. `repair` puts missing routes back every second. If this process crashes, its parent process,
-the keeper, deletes the routes. `Host.will` registers that cleanup action.
+The core of kubevip enters `announce` for each virtual IP at the start of a tenure, and leaves it at the end. `repair`
+puts missing routes back every second. If this process crashes, the keeper deletes the routes. `Host.will` registers
+that cleanup action.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Adds and deletes, by rtnetlink, the routes that a node has while it holds a virtual IP.
 
-`announcer.py` calls these blocking functions in a thread. If kubevip crashes, its parent process, the keeper, calls
-`withdraw` as a cleanup action (a "will" in the API). So this module imports no third-party package.
+`announcer.py` calls these blocking functions in a thread. If kubevip crashes, the keeper calls `withdraw` as a cleanup
+action (a "will" in the API). So this module imports no third-party package.
 
 RFC 3549; numbers from include/uapi/linux/rtnetlink.h.
 """

@@ -1,8 +1,6 @@
 """Adds virtual IPs to network interfaces, renews their lifetimes and removes them, through a netlink socket.
 
-`kernel.py` calls the blocking `AddressSocket` in its thread. Each address is described by a `Placement`. A group is a
-set of virtual IPs that fail over together. The fence is the set of nftables rules that block a group's addresses unless
-this node has a valid lease.
+`kernel.py` calls the blocking `AddressSocket` in its thread. Each address is described by a `Placement`.
 """
 
 from __future__ import annotations

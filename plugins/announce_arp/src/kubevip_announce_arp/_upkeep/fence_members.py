@@ -1,9 +1,8 @@
 """Tracks which virtual IPs belong in the fence, and whether the fence works.
 
-The fence is the set of nftables rules that block a virtual IP unless this node has a valid lease. It lists every
-address that this node holds or could take over. `FenceMembers` queues the changes to that list, and `reconciler.py`
-passes them to the kernel in its next job (one batch of changes, applied in a thread). `FenceState` turns the outcome of
-each job into log lines and status.
+The fence lists every address that this node holds or could take over. `FenceMembers` queues the changes to that list,
+and `reconciler.py` passes them to the kernel in its next job (one batch of changes, applied in a thread). `FenceState`
+turns the outcome of each job into log lines and status.
 """
 
 from __future__ import annotations

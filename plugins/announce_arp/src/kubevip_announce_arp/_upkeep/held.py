@@ -1,8 +1,7 @@
 """The record of each virtual IP that this node holds (`Held`), and the schedule that renews their lifetimes.
 
-`reconciler.py` keeps one `Held` for each address in each tenure (one unbroken period as the holder). Addresses are
-assigned with a limited lifetime, so that the kernel removes them if kubevip dies. The fence is the set of nftables
-rules that block an address as soon as the lease expires, which is much sooner.
+`reconciler.py` keeps one `Held` for each address in each tenure. Addresses are assigned with a limited lifetime, so
+that the kernel removes them if kubevip dies. The fence blocks an address much sooner, as soon as the lease expires.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """Decides until when the fence is open for each group of virtual IPs that this node holds.
 
-The fence is the set of nftables rules that block a group's addresses unless it is open. A tenure is one unbroken period
-in which this node holds a group; it lasts while the election renews its lease. `reconciler.py` asks for a plan before
-each job (one batch of changes), and the "kernel thread" makes the blocking system calls of that job.
+`reconciler.py` asks for a plan before each job (one batch of changes), and the "kernel thread" makes the blocking
+system calls of that job.
 
 The fence is open for a group while a timed key exists in the kernel. A group normally has its own key. If an election
 renews one lease for many groups, they share a key, called a gate. A renewal then costs the same for any number of

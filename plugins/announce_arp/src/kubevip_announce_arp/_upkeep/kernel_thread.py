@@ -3,8 +3,7 @@
 The thread runs jobs: batches of changes to addresses and to the fence (`kernel.py`). It is permanent, because fetching
 a thread for each job would add several event loop iterations to a failover.
 
-The fence is the set of nftables rules that let a group of virtual IPs pass (the group is "open") only until its lease
-expires. It is renewed about twenty times a second, so renewals have a fast path. The thread receives the set of groups
+The fence is renewed about twenty times a second, so renewals have a fast path. The thread receives the set of groups
 once. After that, a renewal only wakes the thread, which reads each group's end time itself. The thread reports the
 outcome of a renewal only if it is unusual.
 """

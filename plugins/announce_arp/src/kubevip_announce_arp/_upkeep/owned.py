@@ -4,8 +4,8 @@ There are two lists:
 
 - The record on disk is written before an address is added, and keeps the address afterwards. At startup, it
   identifies the leftovers.
-- The cleanup action (`will.py`) is what kubevip's parent process, the keeper, runs if this process dies. It lists only
-  the addresses that may be assigned now, because another program may take an address once kubevip has removed it.
+- The cleanup action (`will.py`) is what the keeper runs if this process dies. It lists only the addresses that may be
+  assigned now, because another program may take an address once kubevip has removed it.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 class OwnedAddresses:
     """The addresses of this daemon. In the event-loop thread only.
 
-    :param table: the name of the fence, the nftables tables that the cleanup action closes; "" without a fence.
+    :param table: the name of the fence that the cleanup action closes; "" without a fence.
     """
 
     def __init__(self, host: Host, table: str) -> None:

@@ -1,10 +1,9 @@
 """Keeps the held addresses on their interfaces: adds, renews, restores and removes them.
 
 The announcer "address" (`_address/announcer.py`) calls this module for the virtual IPs that this node has won. Each
-address has a task that stays inside the announcer's `announce` for one tenure (one unbroken period as the holder).
-This module queues each change to the kernel, and a thread applies the queued changes together as a job (`jobs.py`).
-An address answers only while it is assigned *and* the fence is open for its group. The fence is the set of nftables
-rules that block an address when its lease expires (`held_groups.py`).
+address has a task that stays inside the announcer's `announce` for one tenure. This module queues each change to the
+kernel, and a thread applies the queued changes together as a job (`jobs.py`). An address answers only while it is
+assigned *and* the fence is open for its group (`held_groups.py`).
 
 A `Held` is one address in one tenure. It is in one of the states below, and only this module changes that state.
 

@@ -1,9 +1,8 @@
 """Reports the health of the virtual IPs that this node holds to kubevip's core, which may then move them away.
 
 `reconciler.py` calls this module after each batch of kernel changes. Two kinds of problem affect many addresses at
-once: a link that is down, and a fault of the fence (the nftables rules that block an address when its lease expires). A
-group is "shut" if the fence blocks it although this node holds it. Short link flaps are ignored, and thousands of
-addresses are reported in chunks so that other tasks can run.
+once: a link that is down, and a fault of the fence. A group is "shut" if the fence blocks it although this node holds
+it. Short link flaps are ignored, and thousands of addresses are reported in chunks so that other tasks can run.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """The cleanup action that withdraws the virtual IPs of a kubevip process that has crashed or hangs.
 
-The process registers `FUNCTION` and a payload from `make` through `Host.will`. Its parent process, the keeper, calls
-`withdraw` with that payload. `withdraw` first closes the fence: the nftables rules that pass an address's traffic only
-while its two keys (elements of a timed set) exist. It then removes the addresses.
+The process registers `FUNCTION` and a payload from `make` through `Host.will`. The keeper calls `withdraw` with that
+payload. `withdraw` first closes the fence, which passes an address's traffic only while its two keys (elements of a
+timed set) exist. It then removes the addresses.
 
 This module imports only the standard library and the encoders, because the calling process may have nothing else.
 """

@@ -1,15 +1,14 @@
 """The base class of the announcers "bgp" and "route", the plugins that attract a virtual IP's traffic with routes.
 
 A separate worker process announces the routes, and withdraws them by itself when their deadline passes. This class
-keeps the worker informed. A *tenure* is one unbroken period in which this node holds a group of virtual IPs. Its
-*lease* says until when the node may answer, and the election renews it. A typical sequence of messages is:
+keeps the worker informed. A typical sequence of messages is:
 
 1. The node wins a group: "hold" gives the worker the tenure and its deadline, and "put" gives it the routes.
 2. The election renews the lease: "renew" moves the deadline.
 3. The node loses the group: "end" withdraws the routes.
 
 `_protocol/table.py` lists the messages. A failover does not wait for the worker's reply, because routes only steer
-traffic. Split brain is prevented elsewhere, by firewall rules that drop a virtual IP's traffic when the lease expires.
+traffic. Split brain is prevented elsewhere, by the fence.
 """
 
 from __future__ import annotations

@@ -9,8 +9,7 @@ module manages the *peers*, which are the routers in the configuration:
 3. `find_health` turns these reports into the health of each virtual IP. For example, with one of two routers down the
    address is degraded, and with both down it has failed. kubevip then prefers a healthier node for the address.
 
-An *aggregate* is a route that covers more than one address, such as 192.0.2.0/24. A *group* is a set of virtual IPs
-that fail over together.
+An *aggregate* is a route that covers more than one address, such as 192.0.2.0/24.
 """
 
 from __future__ import annotations

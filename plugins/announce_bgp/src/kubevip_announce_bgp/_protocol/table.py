@@ -2,9 +2,8 @@
 
 The table lives in a worker process, so routes expire even if kubevip's control process hangs.
 
-An address belongs to a tenure (one unbroken period in which this node holds a group of virtual IPs). A tenure belongs
-to a lease (the time until which the election lets the node answer). So one message renews, demotes or ends any number
-of routes. The messages of the control process ("orders") are JSON objects that refer to tenures and leases by number.
+An address belongs to a tenure. A tenure belongs to a lease. So one message renews, demotes or ends any number of
+routes. The messages of the control process ("orders") are JSON objects that refer to tenures and leases by number.
 Times are seconds of CLOCK_MONOTONIC, which all processes share.
 
     {"do": "hold", "tenure": 1, "lease": 2, "until": 9.5, "rank": 7, "is_draining": false, "is_demoted": false}

@@ -1,6 +1,6 @@
 """Runs the cloud provider, the controller that gives Kubernetes Services of type LoadBalancer their addresses.
 
-It runs as an agent, a background task of the kubevip daemon. Each round has these steps:
+It runs as an agent. Each round has these steps:
 
 - `View` watches the cluster, and passes each change to the `Allocator`.
 - The `Allocator` decides on a batch of Services. Each decision is an `Outcome`.

@@ -1,7 +1,6 @@
-"""Records the daemon's events, such as failovers, for `kubevip history`. It is an observer: a plugin that gets events.
+"""Records the daemon's events, such as failovers, for `kubevip history`.
 
-A thread writes the file, so no failover waits for the disk. A group is a set of virtual IPs that fail over together,
-and a node's fitness (0 to 100) says how much of a group the node could serve.
+A thread writes the file, so no failover waits for the disk.
 """
 
 from __future__ import annotations

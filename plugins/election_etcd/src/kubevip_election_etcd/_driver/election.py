@@ -41,7 +41,7 @@ from kubevip_netfilter import clock
 logger = logging.getLogger("kubevip.etcd")
 
 #: How often the auth token is refreshed. An etcd token expires after five minutes by default, and the cleanup action
-#: (with which the parent process revokes the lease after a crash) needs a valid token.
+#: (with which the keeper revokes the lease after a crash) needs a valid token.
 TOKEN_SECONDS = 60.0
 
 #: The timeout for revoking the lease at shutdown, when no group depends on the lease any more.
@@ -104,7 +104,7 @@ class EtcdElection:
 
     @property
     def follows_fitness(self) -> bool:
-        """Always true: each node publishes its fitness (a health score), and the fittest is next in the queue."""
+        """Always true: each node publishes its fitness, and the fittest is next in the queue."""
         return True
 
     def marks(self, group: str) -> Sequence[str]:

@@ -1,7 +1,7 @@
 """The layout of the election's keys in etcd. It is compatible with `etcdctl elect PREFIX/GROUP`.
 
 PREFIX/GROUP/LEASE is a node's candidacy for a group of virtual IPs, where LEASE is the ID of the node's etcd lease. Its
-value is the node name, followed by a space and the node's fitness (a health score from 0 to 100) unless the fitness is
+value is the node name, followed by a space and the node's fitness unless the fitness is
 100. A drained node writes its fitness as 00. The candidate with the oldest key holds the group.
 
 PREFIX/GROUP:move names the target node of a requested move.

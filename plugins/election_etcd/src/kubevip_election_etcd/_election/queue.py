@@ -1,7 +1,7 @@
 """The queue of the nodes that are candidates for a group of virtual IPs. The first candidate holds the group.
 
 Each candidate has one key in etcd, and the queue is the local copy of those keys, oldest first. A key's value gives the
-node's name and its fitness: a score from 0 to 100 for how much of the group the node could serve.
+node's name and its fitness.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The intervals and timeouts of the etcd election, which all follow from the TTL of a node's etcd lease.
 
-The holder (the node that answers for a virtual IP) must stop answering before etcd lets its lease expire.
+The holder must stop answering before etcd lets its lease expire.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""The cleanup action ("will"): if the control process dies, its parent process revokes the etcd lease."""
+"""The cleanup action ("will"): if the control process dies, the keeper revokes the etcd lease."""

@@ -1,8 +1,8 @@
-"""Tells kubevip's parent process how to revoke this node's etcd lease if this process crashes.
+"""Tells the keeper how to revoke this node's etcd lease if this process crashes.
 
-Revoking the lease lets other nodes take over at once, instead of after the TTL. The parent process has no gRPC library,
-so this module encodes the request in advance, and registers it as a cleanup action: a function name and a payload. The
-module `goodbye` has the function that sends the request.
+Revoking the lease lets other nodes take over at once, instead of after the TTL. The keeper has no gRPC library, so this
+module encodes the request in advance, and registers it as a cleanup action: a function name and a payload. The module
+`goodbye` has the function that sends the request.
 """
 
 from __future__ import annotations
@@ -34,8 +34,8 @@ class CleanupAction:
     def __init__(self, set_action: Will, endpoints: Sequence[Endpoint], credentials: Credentials) -> None:
         """Start with no cleanup action registered.
 
-        :param set_action: registers an action with the parent process, at a position in the order of all actions. The
-            payload None removes the action.
+        :param set_action: registers an action with the keeper, at a position in the order of all actions. The payload
+            None removes the action.
         """
         self._set_action = set_action
         self._endpoints = endpoints

@@ -1,8 +1,7 @@
 """Revokes the lease of a crashed control process, with a request that was encoded in advance.
 
-The keeper (kubevip's supervising parent process) runs this module, so it imports only the standard library and the
-keeper. The keeper sends the request only after the addresses were removed, because revoking the lease lets another node
-take them.
+The keeper runs this module, so it imports only the standard library and the keeper. The keeper sends the request only
+after the addresses were removed, because revoking the lease lets another node take them.
 
 gRPC runs on HTTP/2 (RFC 9113). A single call needs little of that protocol: this module sends prepared bytes, and reads
 only the frame headers of the response.
@@ -24,8 +23,8 @@ if TYPE_CHECKING:
 #: The name under which the keeper imports and calls `say`.
 FUNCTION = "kubevip_election_etcd._will.goodbye:say"
 
-#: The timeout of the whole cleanup action, which is below the parent process's limit, and the timeout per endpoint. If
-#: the revocation fails, the lease expires after its TTL.
+#: The timeout of the whole cleanup action, which is below the keeper's limit, and the timeout per endpoint. If the
+#: revocation fails, the lease expires after its TTL.
 SECONDS = 2.5
 ENDPOINT_SECONDS = 0.8
 

@@ -81,5 +81,5 @@ def _explain_release(previous: str, request: MoveRequest, holder: str) -> Cause:
         return Cause(why=f"{previous} is unfit", kind="unfit")
     if request.to == holder:  # by `kubevip move`, or by `failBack`
         return Cause(why=f"{previous} handed it over on request", kind="moved")
-    # After a crash, the parent process releases the Lease in the same way.
+    # After a crash, the keeper releases the Lease in the same way.
     return Cause(why=f"{previous} let go", kind="stopped", may_be_fault=True)

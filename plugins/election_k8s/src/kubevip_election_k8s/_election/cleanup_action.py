@@ -1,4 +1,4 @@
-"""Tells the keeper (kubevip's parent process) how to release this node's Kubernetes Leases if this process dies.
+"""Tells the keeper how to release this node's Kubernetes Leases if this process dies.
 
 A released Lease lets another node take over at once, instead of after the Lease has expired. This module registers a
 cleanup action with the keeper: the name of a function in `goodbye`, and a payload with the credentials and one patch

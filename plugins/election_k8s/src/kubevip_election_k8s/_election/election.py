@@ -52,8 +52,8 @@ RECOVERY_SECONDS = 60.0
 #: The namespace of the Leases that kubelets use as heartbeats.
 NODE_LEASES = "kube-node-lease"
 
-#: Random bits that make a holder identity unique. The incarnation (a counter of kubevip's starts on this node) is not
-#: enough, because it begins at 1 again if the state directory is lost.
+#: Random bits that make a holder identity unique. The incarnation is not enough, because it begins at 1 again if the
+#: state directory is lost.
 UNIQUE_BITS = 40
 
 #: The last terms that this process reported, by state directory, node and Lease. An election that is opened again must

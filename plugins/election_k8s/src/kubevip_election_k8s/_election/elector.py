@@ -4,8 +4,8 @@ The loop in `Elector._campaign` repeats three steps. It reports the current hold
 (the election rules) and `Transfer` (the rules for moving a Lease to another node) what to do. Then it waits, or sends
 the request and passes the outcome back to `Candidate`.
 
-There is one elector for each Lease, however many groups use the Lease, so a thousand groups cost one renewal. Fitness
-is a node's health score from 0 to 100. A less fit node waits longer before it takes a free Lease.
+There is one elector for each Lease, however many groups use the Lease, so a thousand groups cost one renewal. A less
+fit node waits longer before it takes a free Lease.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Releases the Leases of a holder that has died. The keeper (the parent process) runs this as a cleanup action.
+"""Releases the Leases of a holder that has died. The keeper runs this as a cleanup action.
 
 The module imports only the standard library and the keeper. The keeper sends the requests only after it has removed the
 virtual IPs, because another node takes them as soon as the Lease is released. Each request is a JSON Patch (RFC 6902)

@@ -1,8 +1,8 @@
 """Connects one Kubernetes Lease to the groups of virtual IPs that share it.
 
 kubevip's core passes a `Candidacy` for each group. It has a callback for the election's result, the node's fitness for
-the group (a health score from 0 to 100), and the placement (the list of preferred nodes). This module reports the
-Lease's holder to each group, and combines the groups' fitness and placement, because a Lease has only one holder.
+the group, and the placement (the list of preferred nodes). This module reports the Lease's holder to each group, and
+combines the groups' fitness and placement, because a Lease has only one holder.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Starts and stops the election by Kubernetes Lease.
 
 The plugin's entry point calls `open_instance`, which connects to the API server and runs the election. Tests call
-`open_election` with an API and a clock of their own. Beside the election runs its cleanup action, which tells kubevip's
-parent process how to release the Leases after a crash.
+`open_election` with an API and a clock of their own. Beside the election runs its cleanup action, which tells the
+keeper how to release the Leases after a crash.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ Kubernetes has the field `preferredHolder` for this, but API servers drop it unl
 that compete for the Lease leave the annotations alone. Such a program may still win, because any candidate can take a
 released Lease.
 
-Fitness is a node's health score from 0 to 100. A move has four steps:
+A move has four steps:
 
 1. A node that was asked to move the Lease, or a preferred node that wants it back, writes the name of the next holder.
    An unfit holder instead writes the minimum fitness that the next holder needs.

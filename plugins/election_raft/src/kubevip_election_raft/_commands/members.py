@@ -1,8 +1,7 @@
 """The subcommands of `kubevip raft` that show or change the members of the raft cluster.
 
 `list`, `add`, `remove`, `replace` and `locate` send a request to the running daemon. `recover` rewrites the state file
-of a stopped member after the quorum was lost. It begins a new *epoch*, which is the life of a cluster between two such
-recoveries.
+of a stopped member after the quorum was lost. It begins a new epoch.
 """
 
 from __future__ import annotations

@@ -4,10 +4,10 @@ Voters change one at a time (Raft thesis 4.1). Non-voters can hold virtual IPs b
 change at any time. The log calls them `guests`. Before a member is removed, `Placing` moves its groups of virtual IPs
 to other members.
 
-The holder of a group relies on *promises*, which are short leases from the voters. After each change of the voters, the
-leader therefore waits until all promises of the previous voters have expired. A method that has to wait returns a
-refusal with `wait_seconds`, and the caller asks again. For example, the first request to remove n3 starts to move its
-groups and is refused. A later request removes n3.
+The holder of a group relies on promises from the voters. After each change of the voters, the leader therefore waits
+until all promises of the previous voters have expired. A method that has to wait returns a refusal with `wait_seconds`,
+and the caller asks again. For example, the first request to remove n3 starts to move its groups and is refused. A later
+request removes n3.
 
 A cluster is *self-organizing* if no configuration lists its members. There, a machine that asks to join and has proven
 its name becomes a non-voter, and `quorum` chooses the voters.

@@ -557,7 +557,7 @@ class Node:
             placing.place_soon(now)
 
     def _on_goodbye(self, sender: Process, now: float, *, is_newest: bool) -> None:
-        """Handle the report of a peer's parent process that the peer is dead and its addresses are down."""
+        """Handle the report of a peer's keeper that the peer is dead and its addresses are down."""
         self.leases.on_goodbye(sender, now)
         if self.placing is not None:
             self.placing.place_and_send(now)

@@ -1,11 +1,11 @@
 """Runs on the raft leader: finds out which members are alive, and writes the holder of each group into the log.
 
-A group is a set of virtual IPs that fail over together. To *place* a group is to assign it to a member. Each member
-sends *offers*, which list the groups that it could hold. `choices.placement` chooses among the offers, and this module
-supplies its input and records its output. `Node` creates one `Placing` each time it becomes the leader.
+To *place* a group is to assign it to a member. Each member sends *offers*, which list the groups that it could hold.
+`choices.placement` chooses among the offers, and this module supplies its input and records its output. `Node` creates
+one `Placing` each time it becomes the leader.
 
-A member may use a group's addresses only while it has a lease, which consists of short *promises* from a quorum of
-voters. The leader moves a group when its holder is dead, and also when the holder is alive but gets no lease.
+A member may use a group's addresses only while it has a lease. The leader moves a group when its holder is dead, and
+also when the holder is alive but gets no lease.
 
 For example, promises last 180 ms, and the holder n1 loses power. n1's lease would have ended after 150 ms. After 165 ms
 of silence, the leader assigns n1's groups to n2. n2's request is therefore already waiting at the voters when their
@@ -50,8 +50,7 @@ PREFER_HEARTBEATS = 10
 #: groups again.
 ABANDONED_SECONDS = 4.0
 
-#: The offers of a witness, a member that votes but holds no groups. This is always the same object, so that the placer
-#: examines it only once.
+#: The offers of a witness. This is always the same object, so that the placer examines it only once.
 _NOTHING: Mapping[str, Offer] = {}
 
 

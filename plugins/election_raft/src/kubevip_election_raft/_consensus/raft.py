@@ -10,7 +10,7 @@ This module does not decide who holds a virtual IP. It differs from textbook Raf
   n1 lists (n2, n3) and dies, n2 starts an election first, and n3 about 40 ms later. This avoids split votes.
 - The election timeout is `Timing.promise_seconds`, 180 ms by default.
 - Members that could hold virtual IPs run for leader first. A member's *offers* list the groups of addresses that it
-  could hold, and its *fitness* says how well. This module also carries the offers to the leader.
+  could hold. This module also carries the offers to the leader.
 - A member without saved state may have lost a vote with its disk. It votes only after the *introductions* of its peers,
   the lists of members that they send on connecting, have shown that voting is safe.
 """
@@ -281,7 +281,7 @@ class Raft:
             self.succeed_leader(message.successor, now)
 
     def succeed_leader(self, successor: str | None, now: float) -> None:
-        """Replace a leader that has resigned, or whose parent process has reported its death.
+        """Replace a leader that has resigned, or whose keeper has reported its death.
 
         The member `successor` starts an election at once, without a pre-vote. The other members wait for their turn.
         """

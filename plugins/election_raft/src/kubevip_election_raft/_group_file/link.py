@@ -1,4 +1,4 @@
-"""Connects a raft member to `k8s-group`, the agent (background task) that talks to the Kubernetes API server.
+"""Connects a raft member to `k8s-group`, the agent that talks to the Kubernetes API server.
 
 The agent publishes the content of the *group file*, which describes the Nodes and the current epoch, and the member
 publishes a report of its voters. Both use `Host.shared`. The file itself serves a start without the API server, and a

@@ -1,7 +1,7 @@
 """Runs the timer, the disk writes and the sending for a `Node`, the raft state machine, which does no I/O itself.
 
 For each event the node returns a `Ready`. The driver sends its `early` messages, saves its data, and then sends its
-other messages. A *promise* is a voter's short lease to the holder of a virtual IP, 180 ms by default.
+other messages.
 
 The driver makes no decisions. It passes each event to the node at once, in the task in which the event occurred, even
 while a save is running. The node itself holds back the messages that depend on the disk. So the response to a heartbeat

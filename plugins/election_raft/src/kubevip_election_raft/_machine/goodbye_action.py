@@ -1,7 +1,7 @@
 """Arranges that the raft peers learn at once if this process dies, so that they need not wait for its leases to expire.
 
-The *keeper* is kubevip's parent process. After a crash it takes the virtual IPs down, and runs the registered cleanup
-actions. The action of this module sends each peer a *goodbye*, a message with a secret that proves its origin.
+After a crash the keeper takes the virtual IPs down, and runs the registered cleanup actions. The action of this module
+sends each peer a goodbye, with a secret that proves its origin.
 """
 
 from __future__ import annotations

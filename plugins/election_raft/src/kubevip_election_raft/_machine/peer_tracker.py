@@ -1,7 +1,7 @@
 """Keeps a member's connections in step with the members that its raft log names.
 
 Three things need the addresses of other members: the transport, the notes (the lists of open connections that members
-exchange), and the goodbye (the message with which the parent process reports that this process has died).
+exchange), and the goodbye.
 """
 
 from __future__ import annotations

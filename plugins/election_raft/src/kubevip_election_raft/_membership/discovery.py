@@ -1,8 +1,7 @@
 """Determines where a machine looks for its raft cluster, if its configuration lists no members.
 
-The addresses come from the key `join`, or from the *group file*. In Kubernetes, the agent (background task) `k8s-group`
-writes that file from the API server's data. The file also names the *epoch*, which changes each time the cluster is
-recovered from a lost quorum.
+The addresses come from the key `join`, or from the *group file*. In Kubernetes, the agent `k8s-group` writes that file
+from the API server's data. The file also names the epoch.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """Facts that need no agreement, which raft members send each other in their pings (keep-alive messages).
 
-These are the groups of virtual IPs that a member is *unfit* for, so that it could not take them over, and the backends
-that an operator has drained. From the first, a holder learns which of its groups have no *spare*: another member that
-could take over right now. A member's *offers* have its fitness for each group, where 0 means unfit.
+These are the groups of virtual IPs that a member is unfit for, and the backends that an operator has drained. From the
+first, a holder learns which of its groups have no spare. A member's *offers* have its fitness for each group.
 
 A ping also lists the voters that its sender hears, which keeps a copy of a voter out (see `runs`).
 """

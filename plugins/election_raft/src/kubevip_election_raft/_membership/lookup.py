@@ -1,7 +1,7 @@
 """Asks at one address, usually the virtual IP, which raft cluster is there. For a machine that knows no member yet.
 
 The machine sends a `Hello` that names no receiver. A member answers with a `Welcome`, whose *introduction* lists the
-members. The *epoch* in the answer changes each time the cluster is recovered from a lost quorum.
+members. The answer also has the epoch.
 """
 
 from __future__ import annotations

@@ -3,8 +3,7 @@
 If a member answers at the virtual IP, the machine connects to that cluster, and the leader admits it. If no member
 answers, the machine that is configured as `first` bootstraps the cluster, and all other machines wait.
 
-In Kubernetes, the *group file* has the API server's data about the cluster. An *epoch* is the life of a cluster between
-two recoveries from a lost quorum. A *promise* is a short lease that a voter gives to the holder of a virtual IP.
+In Kubernetes, the *group file* has the API server's data about the cluster.
 """
 
 from __future__ import annotations

@@ -1,11 +1,10 @@
 """Determines what a raft member starts from: its identity, its saved state, and its first peers.
 
 `open_instance` calls `begin` before it creates the member. The identity is the node name, the *disk id* (a random
-number in the state file), and the *incarnation* (a number that grows with each start). The first peers come from the
-configuration. If it lists none, they come from the saved state, or else from a search on the network.
+number in the state file), and the incarnation. The first peers come from the configuration. If it lists none, they come
+from the saved state, or else from a search on the network.
 
-In Kubernetes, the *group file* tells the member the current *epoch*, which changes each time the cluster is recovered
-from a lost quorum. Saved state of an earlier epoch is moved aside.
+In Kubernetes, the *group file* tells the member the current epoch. Saved state of an earlier epoch is moved aside.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Describes a member on this machine, for `kubevip check` and `kubevip plan`.
 
 An `Outlook` has the facts about this machine. The resulting `Description` has lines of text, configuration problems,
-and *openings*: the ports that a firewall must let through. A *witness* is a member that votes, but holds no address.
+and *openings*: the ports that a firewall must let through.
 """
 
 from __future__ import annotations

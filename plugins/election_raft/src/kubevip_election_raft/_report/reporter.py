@@ -1,8 +1,4 @@
-"""Answers the election's questions about the cluster: its status, why no holder is known, and what would help.
-
-The *holder* is the member that answers for a group of virtual IPs. A *promise* is a short lease from a voter to the
-holder; after the loss of a holder, the failover waits until its promises have expired.
-"""
+"""Answers the election's questions about the cluster: its status, why no holder is known, and what would help."""
 
 from __future__ import annotations
 

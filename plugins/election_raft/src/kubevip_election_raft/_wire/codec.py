@@ -15,9 +15,8 @@ A frame above the length limit is refused before it is buffered. Unknown fields 
 add fields. Any other invalid frame raises FrameError, and no other exception.
 
 A *round* is the sequence number of a heartbeat. An idle member repeats the same messages with only a new round, so a
-typical frame is `{"k":"AppendEntries","r":42}`, and both sides cache the rest. The *incarnation* numbers the runs of
-the sender's process, and the *disk id* identifies its installation. The *epoch* changes when the cluster is recovered
-from a lost quorum.
+typical frame is `{"k":"AppendEntries","r":42}`, and both sides cache the rest. The *disk id* identifies the sender's
+installation.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""Receives and verifies a goodbye: the notice from a peer's keeper that the peer's process is dead.
+"""Receives and verifies a goodbye from a peer's keeper.
 
 Each process generates a secret, and sends its SHA-256 hash to its authenticated peers. It gives the secret itself only
-to its keeper (the parent process), which sends it once all addresses of the dead process are withdrawn. So the secret
-authenticates the goodbye without a TLS handshake, which would take longer than the rest of the failover. An
-eavesdropper can only replay the goodbye for the same process, and it is still true then.
+to its keeper, which sends it once all addresses of the dead process are withdrawn. So the secret authenticates the
+goodbye without a TLS handshake, which would take longer than the rest of the failover. An eavesdropper can only replay
+the goodbye for the same process, and it is still true then.
 
 A goodbye has a fixed length, so nothing in it is parsed before it is verified.
 """

@@ -4,8 +4,7 @@ The keeper runs this only after it has taken the addresses down, so a peer need 
 goodbye contains a secret that the peers verify (see `death_notices`). It uses no TLS handshake, which would take longer
 than the rest of the failover. This module imports only the standard library, because the keeper may have nothing else.
 
-The *keeper* is kubevip's small parent process, which cleans up after a crash. A *promise* is a voter's short lease to
-the member that holds an address. The member registers `FUNCTION` and the payload from `make` with its keeper.
+The member registers `FUNCTION` and the payload from `make` with its keeper.
 """
 
 from __future__ import annotations

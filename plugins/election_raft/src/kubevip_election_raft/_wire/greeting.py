@@ -1,8 +1,7 @@
 """The first exchange on a connection between raft members: one side sends `Hello`, and the other answers `Welcome`.
 
 The transport calls `Greeting` to check the other side's name, cluster, disk id and epoch. The *disk id* changes when a
-machine is reinstalled, and the *epoch* changes when the cluster is recovered from a lost quorum. Both messages carry an
-*introduction*, the list of members that the sender knows.
+machine is reinstalled. Both messages carry an *introduction*, the list of members that the sender knows.
 """
 
 from __future__ import annotations

@@ -4,8 +4,8 @@ Each connection starts with a *greeting*: one side sends `Hello`, and the other 
 an *introduction*, which says whether the sender has saved raft state, and which members the sender knows. After the
 greeting, the connection carries raft messages and keep-alive pings.
 
-The *epoch* is a number that changes each time the cluster is recovered from a lost quorum. A *disk id* is a random
-number in a member's state file. A reinstalled machine has the same name as before, but a new disk id.
+A *disk id* is a random number in a member's state file. A reinstalled machine has the same name as before, but a new
+disk id.
 """
 
 from __future__ import annotations

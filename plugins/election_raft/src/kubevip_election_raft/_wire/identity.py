@@ -1,7 +1,6 @@
 """The identity of a raft member, which it writes into the frames (encoded messages) that it sends.
 
-The *epoch* changes each time the cluster is recovered from a lost quorum. An *envelope* encodes frames in one version
-of the protocol.
+An *envelope* encodes frames in one version of the protocol.
 """
 
 from __future__ import annotations

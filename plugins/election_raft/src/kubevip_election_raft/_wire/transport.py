@@ -12,9 +12,9 @@ costs one system call on each side, plus the encryption of a few hundred bytes.
 
 With TLS, no frame is parsed before the other side has proven its name. Without TLS, its source address must match.
 
-The same port accepts two more kinds of connection. A *goodbye* is the report of a peer's parent process that the peer
-has died. It needs no TLS, because a secret authenticates it (see `death_notices`). *Notes* are data that members copy
-to each other outside the raft log, such as lists of open connections (see `notes`).
+The same port accepts two more kinds of connection. A goodbye needs no TLS, because a secret authenticates it (see
+`death_notices`). *Notes* are data that members copy to each other outside the raft log, such as lists of open
+connections (see `notes`).
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """Sends VRRP advertisements on a raw IP socket, also on behalf of a kubevip process that has crashed.
 
-A goodbye is an advertisement with priority 0, which lets a backup take over at once. The master stores its goodbyes as
-a cleanup action (a "will" in the API) with its parent process, the keeper. After a crash, the keeper blocks the virtual
-IPs and calls `say_goodbye`. So this module imports only the standard library.
+The master stores its goodbyes as a cleanup action (a "will" in the API) with the keeper. After a crash, the keeper
+blocks the virtual IPs and calls `say_goodbye`. So this module imports only the standard library.
 """
 
 from __future__ import annotations

@@ -41,8 +41,8 @@ class Malformed(ValueError):
 class Advertisement:
     """The fields of an advertisement. `addresses` are packed; `authentication` and `password` belong to version 2.
 
-    `is_silenced` is kubevip's extension to a version 3 goodbye (priority 0). It says that the sender held all
-    addresses, and no longer answers for them. `is_planned` says that the sender was stopped or drained.
+    `is_silenced` is kubevip's extension to a version 3 goodbye. It says that the sender held all addresses, and no
+    longer answers for them. `is_planned` says that the sender was stopped or drained.
     """
 
     version: int

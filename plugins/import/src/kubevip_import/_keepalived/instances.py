@@ -1,9 +1,8 @@
 """Converts keepalived's VRRP instances and sync groups, for `kubevip import`.
 
-Each sync group, and each instance outside one, becomes a VRRP election, a group (virtual IPs that fail over together)
-and its virtual IPs. A `Statement` is one line of keepalived.conf with its block, and a `Section` is a mapping of the
-YAML output. The `Draft` is the configuration under construction, which also collects a remark for each changed or lost
-line.
+Each sync group, and each instance outside one, becomes a VRRP election, a group and its virtual IPs. A `Statement` is
+one line of keepalived.conf with its block, and a `Section` is a mapping of the YAML output. The `Draft` is the
+configuration under construction, which also collects a remark for each changed or lost line.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """The maintenance actions of `kubevip lab chaos`, such as drain, reboot and upgrade, with the steps of the manual.
 
 Each action gets the test cluster, in which all members are ready, and a `Round`, which names the nodes and the virtual
-IP to act on. The holder is the node that has that virtual IP. An action checks the service wherever the manual promises
-no outage, and raises a `KubevipError` if a step fails. The caller checks the result of the last step.
+IP to act on. An action checks the service wherever the manual promises no outage, and raises a `KubevipError` if a step
+fails. The caller checks the result of the last step.
 """
 
 from __future__ import annotations

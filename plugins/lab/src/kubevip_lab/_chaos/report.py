@@ -1,7 +1,7 @@
 """The report of `kubevip lab chaos`, which tests a cluster with rounds of random faults and maintenance. Does no I/O.
 
 The report exists as text, as JSON and as an SVG timeline. A `Stretch` is a period in which one node held a virtual IP.
-An `Overlap` is a period in which two nodes held it (split brain). A `Step` is one injected fault.
+An `Overlap` is a period in which two nodes held it. A `Step` is one injected fault.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 The actions are shuffled like a deck of cards, and the whole deck is played before the next shuffle. So every action
 occurs within a few minutes. The same seed gives the same rounds, because the plan does not depend on how the nodes
-behaved in earlier rounds. The holder is the node that has a virtual IP.
+behaved in earlier rounds.
 """
 
 from __future__ import annotations

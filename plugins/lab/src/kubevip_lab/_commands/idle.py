@@ -1,7 +1,6 @@
 """`kubevip lab idle`: measures the CPU time, memory and disk writes of every process of an idle test cluster.
 
-Each node has a keeper (the parent process that supervises the others), a control process (which runs the election), and
-workers (which carry the traffic). The subject is the program under test.
+Each node has a keeper, a control process, and workers (which carry the traffic). The subject is the program under test.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 Each function runs inside the sandbox. It makes a `Plan` of the hosts from the command line, builds that network, and
 calls the module that measures. The subject is the program under test: kubevip, or a peer (another product, such as
-keepalived). `Show` prints the progress. The holder is the node that has the virtual IP.
+keepalived). `Show` prints the progress.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """`kubevip lab failover`: injects the same fault repeatedly, and measures the outages that a client sees.
 
-Each round injects the fault into the holder (the node that has the virtual IP), waits for the failover, and repairs the
-fault. Meanwhile probers send pings, ARP and HTTP requests, and `Watch` collects the replies. A silence is a period
-without a reply. The subject is the program under test.
+Each round injects the fault into the holder, waits for the failover, and repairs the fault. Meanwhile probers send
+pings, ARP and HTTP requests, and `Watch` collects the replies. A silence is a period without a reply. The subject is
+the program under test.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """The faults that `kubevip lab` can inject into a node of its test network, and their repairs.
 
 Each fault has two functions, `inject` and `repair`. After `repair`, the nodes recover without further help.
-`lab.subject` is the program under test. In kubevip, the control process runs the election, and its parent process, the
-keeper, restarts it.
+`lab.subject` is the program under test. In kubevip, the control process runs the election, and the keeper restarts it.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """Runs one round of a failover test: injects a fault, waits for the failover, repairs the fault, and measures.
 
-The fault hits the holder, which is the node that has the virtual IP. Probers on other hosts send pings, ARP and HTTP
-requests all the time, and `Watch.pump` collects their replies while this module waits. `lab.subject` is the program
-under test.
+The fault hits the holder. Probers on other hosts send pings, ARP and HTTP requests all the time, and `Watch.pump`
+collects their replies while this module waits. `lab.subject` is the program under test.
 """
 
 from __future__ import annotations

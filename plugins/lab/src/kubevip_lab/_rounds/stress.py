@@ -1,7 +1,6 @@
 """`kubevip lab many --stress`: checks that no virtual IP moves during edits, status requests and full CPU load.
 
-No fault is injected, so any election or lost lease is a failure. A tenure is an unbroken period in which one node holds
-its addresses. The fence is the firewall rules that block an address unless its lease is renewed in time.
+No fault is injected, so any election or lost lease is a failure.
 """
 
 from __future__ import annotations

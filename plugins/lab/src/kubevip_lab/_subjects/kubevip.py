@@ -1,9 +1,6 @@
 """Runs kubevip as the program under test (the subject) of `kubevip lab`: the real `kubevip run` on every node.
 
-This module writes each node's configuration from the `Plan` of the test network, and reads the nodes' status. A group
-is a set of virtual IPs that fail over together, and a tenure is an unbroken period in which one node holds a group. The
-fence is the firewall rules that block a virtual IP unless its lease is renewed in time. The keeper is kubevip's parent
-process.
+This module writes each node's configuration from the `Plan` of the test network, and reads the nodes' status.
 """
 
 from __future__ import annotations

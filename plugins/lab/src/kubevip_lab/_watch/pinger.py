@@ -1,7 +1,5 @@
 """Measures the outages of thousands of virtual IPs for `kubevip lab many`, with packet sockets and prebuilt frames.
 
-The holder of an address is the host that answers for it.
-
 The client keeps its own neighbour table, because the kernel's is limited to 1,024 entries. It sends each ping to the
 host that last announced the address. Pinging 3,000 addresses every few milliseconds would need more than one CPU. So
 the client combines three methods, which send 3,500 probes a second and use a seventh of a CPU:

@@ -1,7 +1,7 @@
 """Translates kube-vip's BGP and routing table settings into sections of a kubevip configuration.
 
-The sections configure two announcers, the plugins that make the network send a virtual IP's traffic to this node: `bgp`
-advertises the address to routers, and `route` adds it to a kernel routing table.
+The sections configure two announcers: `bgp` advertises the address to routers, and `route` adds it to a kernel routing
+table.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The cleanup action that removes the proxy's nftables tables after a crash. Standard library only.
 
-The daemon registers `FUNCTION` with the *keeper*, its small parent process, which runs the cleanup actions in `ORDER`
-if the daemon dies. The keeper notifies the other nodes as soon as each action has reached its `yield`.
+The daemon registers `FUNCTION` with the keeper, which runs the cleanup actions in `ORDER` if the daemon dies. The
+keeper notifies the other nodes as soon as each action has reached its `yield`.
 """
 
 from __future__ import annotations

@@ -28,9 +28,8 @@ neighbour. Each table has these maps and sets:
 A node that has just got the virtual IP has no flows, but its hash picks the same backends as on the previous node. So
 flows matter only after the set of backends has changed, and a full set of flows affects only that case.
 
-The rules run after the fence (which drops a virtual IP's traffic unless this node has the lease) and before connection
-tracking. A node that is also a backend recognizes packets forwarded by another node by their TTL, so no packet is
-forwarded twice.
+The rules run after the fence and before connection tracking. A node that is also a backend recognizes packets forwarded
+by another node by their TTL, so no packet is forwarded twice.
 
 nft(8) has to list and load every rule. It cannot use the result of a map in a key, so the number of the backend goes
 through the packet's mark, which is cleared before the packet leaves. Version 1.0.6 aborts at a rule that writes to a

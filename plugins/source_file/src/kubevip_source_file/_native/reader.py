@@ -3,8 +3,7 @@
 The reader continues after an error, so that the user sees every problem at once. `Places` maps each key to its line.
 
 A provider is a feature of a plugin, such as the election "raft". An `Instance` is one named use of a provider, and its
-`Section` has the raw settings, which the provider validates later. Announcers make a virtual IP reachable, agents are
-background tasks, and a group is a set of virtual IPs that fail over together.
+`Section` has the raw settings, which the provider validates later.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Sends Events about addresses without a holder, so that a Service's last Event never names a holder that is gone.
 
 Every node regularly reviews the addresses of the Services. Each address belongs to a group, whose election chooses its
-holder: the node that answers for the address. If an address has had no holder for longer than a failover takes, the
-node sends the Kubernetes Event `NoHolder` for each Service with that address.
+holder. If an address has had no holder for longer than a failover takes, the node sends the Kubernetes Event `NoHolder`
+for each Service with that address.
 """
 
 from __future__ import annotations

@@ -3,8 +3,8 @@
 The Kubernetes source tells `StatusWriter` which addresses are assigned to each Service. The writer follows the status
 of kubevip's core (a `Snapshot`) to learn which of them this node holds, because only the holder writes.
 
-A group is a set of virtual IPs with one holder, which leads the group. The source's group has the addresses of all
-Services that need no group of their own. With `spread`, it is split into subgroups that different nodes may hold.
+The source's group has the addresses of all Services that need no group of their own. With `spread`, it is split into
+subgroups that different nodes may hold.
 """
 
 from __future__ import annotations

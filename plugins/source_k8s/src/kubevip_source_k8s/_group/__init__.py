@@ -1,1 +1,1 @@
-"""The agent `k8s-group`: a background task that tells the raft election which nodes the Kubernetes cluster has."""
+"""The agent `k8s-group`, which tells the raft election which nodes the Kubernetes cluster has."""

@@ -2,10 +2,9 @@
 
 As in MetalLB, an advertisement selects Services and nodes, and announces either on the local segment (ARP and NDP) or
 by BGP. `Advertising.choose` combines the advertisements into an `Announcement`. Its `apply` then sets the virtual IP's
-announcers: the plugins that make the network send the address's traffic to this node.
+announcers.
 
-All nodes must put an address into the same group (a set of addresses that fail over together), so the choice of the
-group never depends on the node.
+All nodes must put an address into the same group, so the choice of the group never depends on the node.
 """
 
 from __future__ import annotations

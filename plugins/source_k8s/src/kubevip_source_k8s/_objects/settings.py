@@ -1,8 +1,8 @@
 """Derives from the Kubernetes source's configuration the settings that apply to all of its Services. No I/O.
 
-Above all, they say who elects the holder of an address. Most addresses share one group (a set of virtual IPs that fail
-over together). Unless the configuration names a group or an election, the source defines its own elections by Lease. An
-`Instance` is such a definition: a plugin's name with its configuration.
+Above all, they say who elects the holder of an address. Most addresses share one group. Unless the configuration names
+a group or an election, the source defines its own elections by Lease. An `Instance` is such a definition: a plugin's
+name with its configuration.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The history that the status page shows: past failovers, each group's holder, and the number of open connections.
 
-A group is a set of virtual IPs that fail over together, and its holder is the node that has them. `History` collects
-the data in the event loop. The page is rendered in a thread, so it gets an immutable `HistorySnapshot`.
+`History` collects the data in the event loop. The page is rendered in a thread, so it gets an immutable
+`HistorySnapshot`.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """Builds the view model of the status page, from this node's status and from the reports of all nodes.
 
 A report has the details that only one node knows, such as its problems and its listeners (the sockets of its load
-balancers). The holder of a virtual IP is the node that has the address. The tables are filtered and limited in size,
-and list rows with problems first.
+balancers). The tables are filtered and limited in size, and list rows with problems first.
 """
 
 from __future__ import annotations
@@ -70,7 +69,7 @@ class Overview:
     up_seconds: float | None
     config: str  # the start of the configuration's digest
     config_since: float | None
-    fence: str  # the state of the firewall rules that block a virtual IP when its lease expires
+    fence: str  # the state of the fence
     row_filter: Filter
     problems: tuple[Problem, ...]
     addresses: Table[Address]

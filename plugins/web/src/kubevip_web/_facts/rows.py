@@ -1,6 +1,6 @@
 """Builds the rows of the status page's two main tables: virtual IPs and load balancers.
 
-The holder of a virtual IP is the node that has the address. A listener is a load balancer's socket on one node.
+A listener is a load balancer's socket on one node.
 """
 
 from __future__ import annotations

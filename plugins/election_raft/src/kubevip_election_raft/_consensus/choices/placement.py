@@ -1,12 +1,12 @@
-"""Decides, on the raft leader, which member should hold each group (a set of virtual IPs that fail over together).
+"""Decides, on the raft leader, which member should hold each group.
 
-Every member sends the leader one *offer* for each group that it could hold. The offer has the member's *fitness*, a
-number from 0 to 100 that says how much of the group the member could serve. `placing` passes the offers to
-`Placer.decide`, and writes the result into the raft log. A *placement* is such an assignment of a group to a member.
+Every member sends the leader one *offer* for each group that it could hold. The offer has the member's fitness.
+`placing` passes the offers to `Placer.decide`, and writes the result into the raft log. A *placement* is such an
+assignment of a group to a member.
 
 The best member for a group is the first by these criteria:
 
-1. It has not recently failed to get a lease, the voters' permission to use the addresses.
+1. It has not recently failed to get a lease.
 2. It can serve more of the group.
 3. Its `Condition` is better.
 4. It comes earlier in the group's `prefer` list.

@@ -1,8 +1,8 @@
 """Rebalances groups to a member that holds few, for example because it joined late or was unfit.
 
-A group is a set of virtual IPs that fail over together. The raft leader calls `Spreader.decide` when no group has to
-move for another reason. A member can get only groups that it *offers* to hold, and its *load* is the total weight of
-its groups. For example, n1 holds six groups of equal weight when n2 and n3 join. Each of them then gets two.
+The raft leader calls `Spreader.decide` when no group has to move for another reason. A member can get only groups that
+it *offers* to hold, and its *load* is the total weight of its groups. For example, n1 holds six groups of equal weight
+when n2 and n3 join. Each of them then gets two.
 
 Without this, the first machine of a cluster would keep every group that was placed before the other machines joined. A
 move briefly interrupts clients, so a member gets groups only if it holds less than half the average. It is then filled

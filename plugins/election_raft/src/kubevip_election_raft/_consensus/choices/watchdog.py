@@ -1,8 +1,7 @@
 """Detects, on the leader, a group that is placed on a live member but gets no lease, whatever the cause.
 
-A group is a set of virtual IPs, and its placement is the log entry's assignment of the group to a member. The member
-may use the addresses only with a lease, which consists of short promises from a quorum of voters. For example, a member
-that reaches the leader but too few other voters looks alive, and yet serves nothing.
+A group's placement is the log entry's assignment of the group to a member. The member may use the addresses only with a
+lease. For example, a member that reaches the leader but too few other voters looks alive, and yet serves nothing.
 
 Such a group goes to another member, and the member that failed is on probation: it gets a group only if no other member
 can take it, or if an operator moves one there. Each failed attempt is an outage, so the probation doubles when the

@@ -1,8 +1,6 @@
 """The records that `holder_side` keeps about the groups of virtual IPs that this process holds or requests.
 
-A *claim* asks the raft voters to *promise* one group to this process, which means to refuse it to others for a short
-time. Its *grant* is the log entry that assigned the group to this process. A *round* is one numbered request to all
-voters, and a *tenure* is one uninterrupted period of holding a group.
+A *claim* asks the raft voters to promise one group to this process. A *round* is one numbered request to all voters.
 
 Groups in the same state share one record. For example, a log entry that assigns 200 groups here creates one `ClaimSet`.
 If a voter then refuses three of them, `ClaimSets.select` splits these three off into a set of their own.

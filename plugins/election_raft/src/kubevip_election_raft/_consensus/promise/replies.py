@@ -1,8 +1,8 @@
 """Computes from the voters' replies until when a quorum has promised groups to this process.
 
-A promise is one voter's short lease on a group. `holder_side` asks for promises in numbered rounds, records the rounds
-and the replies here, and decides from the results which groups it holds. Times are readings of the member's clock, and
-minus infinity means that nothing is promised.
+`holder_side` asks for promises in numbered rounds, records the rounds and the replies here, and decides from the
+results which groups it holds. Times are readings of the member's clock, and minus infinity means that nothing is
+promised.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """Gives or refuses one voter's promises, which ensure that no two processes use the same virtual IP at once.
 
-A *group* is a set of virtual IPs that fail over together. A process may hold a group only while a majority of the raft
-voters has *promised* it the group. Each item of its request is a *claim*: the group, and the *grant*, which identifies
-the log entry that assigned the group to the process. `holder_side` sends these requests.
+A process may hold a group only while a majority of the raft voters has promised it the group. Each item of its request
+is a *claim*: the group, and its grant. `holder_side` sends these requests.
 
 The rule: a voter promises a group to one process at a time. While the promise lasts, the voter refuses every other
 process, including its own and a restarted process of the same member. It also refuses every older grant. Any two
@@ -14,8 +13,8 @@ request as *deferred*. When the promise to n1 ends, the voter promises `web` to 
 counts the new promise from that moment, and n2 counts it from the time of its request.
 
 A promise ends when it expires on the voter's clock, or when the process reports that its addresses are withdrawn. After
-a crash, its parent process (the *keeper*) sends that report, which is called a goodbye. Promises are not saved to disk.
-Instead, a voter that starts gives no promise until the longest promise that it may have given has expired.
+a crash, the keeper sends that report as a goodbye. Promises are not saved to disk. Instead, a voter that starts gives
+no promise until the longest promise that it may have given has expired.
 
 The same rule applies to each address, because two members may have it in different groups; see `coverage`.
 

@@ -5,8 +5,8 @@ little later than the previous rank, so there is one candidate at a time and no 
 the default timing, n2 starts about 180 ms after the last heartbeat, and n3 about 40 ms later. Random timeouts are used
 only after a failed round (Raft thesis 3.4).
 
-Members that could hold virtual IPs go first. Such a member *offers* to hold a group of addresses, and its *fitness*
-says how well it could serve them. Times are multiples of `Timing.promise_seconds`, which is the election timeout.
+Members that could hold virtual IPs go first. Such a member *offers* to hold a group of addresses. Times are multiples
+of `Timing.promise_seconds`, which is the election timeout.
 """
 
 from __future__ import annotations

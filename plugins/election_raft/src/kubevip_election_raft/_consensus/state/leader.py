@@ -5,8 +5,8 @@
 contact is.
 
 Heartbeats also list the leader's successors, and ask for missing *offers*: the groups of virtual IPs that a member
-could hold. Responses report the longest *promise*, or short lease, that the follower may have given to the holder of a
-group. The leader must wait that long between two changes of the voters.
+could hold. Responses report the longest promise that the follower may have given to the holder of a group. The leader
+must wait that long between two changes of the voters.
 
 Non-voters are followers, too. They get entries once these are committed, and otherwise one heartbeat a second. That is
 enough, because a non-voter requests its promises directly from the voters.

@@ -3,7 +3,7 @@
 A machine that has lost its disk has forgotten its votes, so it is a new member under an old name. Its peers recognize
 it by its new *disk id*, a random number in the state file, which arrives with its *introduction* when it connects. The
 members act without an operator only on proof. The machine must have a certificate for the name. The previous member of
-that name must have been silent for longer than any *promise*, a voter's short lease on virtual IPs.
+that name must have been silent for longer than any promise.
 
 - If the other voters have a quorum, the leader gives the name to the new disk (see `member_changes`).
 - If they have none, as when two of three machines are reinstalled, the cluster can never commit an entry again. Each

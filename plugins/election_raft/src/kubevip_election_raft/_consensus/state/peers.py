@@ -1,8 +1,7 @@
 """Tracks, for each other member of the raft cluster, when it was last heard from and how suitable it is as the leader.
 
-A member's *offers* list the groups of virtual IPs that it could hold. Each offer has a *fitness* from 0 to 100, which
-says how much of the group the member could serve. When the leader *places* (assigns) a group on a member, that member
-starts to request *promises*, which are short leases from the voters.
+A member's *offers* list the groups of virtual IPs that it could hold. Each offer has a fitness. When the leader
+*places* (assigns) a group on a member, that member starts to request promises from the voters.
 """
 
 from __future__ import annotations

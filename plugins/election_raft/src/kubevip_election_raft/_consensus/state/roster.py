@@ -8,8 +8,8 @@ A member is identified by its name and its *disk id*, a random number in its sta
 example, n2 is reinstalled, and comes back with another disk id. It has forgotten its votes, so it may not vote until
 the log records its new disk id. A *founder* is one of the members that bootstrapped the cluster.
 
-The roster also stores each member's *offers*, the groups of virtual IPs that the member could hold. An *epoch* is the
-life of the cluster between two recoveries from a lost quorum. The wire format calls the non-voters `guests`.
+The roster also stores each member's *offers*, the groups of virtual IPs that the member could hold. The wire format
+calls the non-voters `guests`.
 """
 
 from __future__ import annotations

@@ -1,12 +1,11 @@
 """The entries of the replicated raft log, and the state that results from them.
 
-The log records the members, and which member *should* hold each group (a set of virtual IPs that fail over together).
-For example, a `Place` command with `Placed("web", n2)` is appended in term 3 at index 17. The state then has a
-`Placement` of `web` on n2, with the `Grant` 3.17. n2 shows that grant to the voters when it asks them for *promises*,
-the short leases without which it may not use the addresses.
+The log records the members, and which member *should* hold each group. For example, a `Place` command with
+`Placed("web", n2)` is appended in term 3 at index 17. The state then has a `Placement` of `web` on n2, with the `Grant`
+3.17. n2 shows that grant to the voters when it asks them for promises.
 
 These classes are sent and saved as JSON, so their names and fields are a released format. In that format, `guests` are
-the non-voting members. A *witness* is a voter that never holds a group.
+the non-voting members.
 """
 
 from __future__ import annotations

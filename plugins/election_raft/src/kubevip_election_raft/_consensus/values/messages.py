@@ -1,16 +1,16 @@
 """The messages that the members of a raft cluster exchange. Their names and fields are a released wire format.
 
 The messages that elect a leader and replicate the log follow the Raft thesis (Ongaro 2014), to which numbers such as
-3.5 refer. The other messages decide which member holds each *group*, a set of virtual IPs that fail over together. The
-holder need not be the leader. For example, the group `web` reaches the member n2 like this:
+3.5 refer. The other messages decide which member holds each group. The holder need not be the leader. For example, the
+group `web` reaches the member n2 like this:
 
-1. n2 sends the leader `Offers`, which say that n2 could hold `web`, and how well it could serve it (its *fitness*).
+1. n2 sends the leader `Offers`, which say that n2 could hold `web`, and how well it could serve it (its fitness).
 2. The leader *places* `web` on n2 with a log entry. The position of that entry is n2's `Grant`.
 3. With each heartbeat, n2 sends every voter a `PromiseRequest` that has a `Claim` for `web`. A voter that agrees
    *promises* to give `web` to no other process for a short time. n2 holds `web` while a majority has promised it.
 4. When `web` moves on, n2 removes the addresses and sends a `Release`, so that the next holder need not wait.
 
-An *incarnation* numbers the runs of a member's process, and a *disk id* identifies one installation of the member.
+A *disk id* identifies one installation of the member.
 """
 
 from __future__ import annotations
@@ -172,8 +172,8 @@ class Release:
 class Goodbye:
     """Reports that the sending process is dead, and that all its addresses are down.
 
-    Only the keeper (the parent process) sends it, after it has verified both facts. It ends the promises to that
-    incarnation, and the receiver ignores any further message from it. A goodbye is not a vote, and has no term.
+    Only the keeper sends it, after it has verified both facts. It ends the promises to that incarnation, and the
+    receiver ignores any further message from it. A goodbye is not a vote, and has no term.
     """
 
 

@@ -1,8 +1,5 @@
 """The values that the raft state machine (`Node`) returns: data to save, messages to send, and its current state.
 
-A process *holds* a group of virtual IPs while it has a *lease*, a short permission from a quorum of voters. The *grant*
-is the log entry that assigned the group to the process, and a *tenure* is one uninterrupted period of holding.
-
 The values that are created for each heartbeat are named tuples, which cost a third of a frozen attrs class.
 """
 

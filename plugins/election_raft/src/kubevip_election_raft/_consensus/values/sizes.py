@@ -1,8 +1,7 @@
 """The limits on the work of one step, which keep the heartbeat on time with thousands of groups.
 
-A step is one call of the raft state machine. A group is a set of virtual IPs that fail over together. Each member
-*offers* to hold the groups that it could serve, and the leader *places* (assigns) each group on one member. That member
-asks the voters for *promises*, which are short leases, with every heartbeat.
+A step is one call of the raft state machine. Each member *offers* to hold the groups that it could serve, and the
+leader *places* (assigns) each group on one member. That member asks the voters for promises with every heartbeat.
 """
 
 # Offering groups

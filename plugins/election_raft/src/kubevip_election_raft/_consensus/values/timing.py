@@ -1,9 +1,8 @@
 """The timing of the protocol. All intervals derive from two values: the heartbeat interval and the promise length.
 
-A *promise* is a raft voter's commitment to support only one holder of a virtual IP for a short time. The holder renews
-its promises with each heartbeat, and has a *lease* while a majority has promised. After a holder becomes unreachable,
-the failover waits until its promises expire. Shorter promises therefore mean a faster failover, and less tolerance for
-delays.
+The holder renews its promises with each heartbeat, and has a lease while a majority has promised. After a holder
+becomes unreachable, the failover waits until its promises expire. Shorter promises therefore mean a faster failover,
+and less tolerance for delays.
 """
 
 from __future__ import annotations

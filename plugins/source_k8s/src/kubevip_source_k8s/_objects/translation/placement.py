@@ -1,8 +1,8 @@
 """Decides whether this node is a candidate for an address, and builds the address's virtual IP and group. No I/O.
 
-The Kubernetes source calls `Placer.place_address` for each address that Services ask for. A group is a set of virtual
-IPs that fail over together. Most addresses share a common group. An address gets its own group if only some nodes can
-hold it, for example with externalTrafficPolicy Local, or if its Service has its own Lease.
+The Kubernetes source calls `Placer.place_address` for each address that Services ask for. Most addresses share a common
+group. An address gets its own group if only some nodes can hold it, for example with externalTrafficPolicy Local, or if
+its Service has its own Lease.
 """
 
 from __future__ import annotations

@@ -82,7 +82,7 @@ class Translator:
     ) -> None:
         self._settings = settings
         self.announcers: tuple[Instance, ...] = ()
-        """The announcers (plugins that attract an address's traffic, such as BGP) that the source configures itself."""
+        """The announcers that the source configures itself."""
         self.knows_endpoints: Callable[[], bool] = lambda: False
         """Returns whether the endpoints have been listed. Until then, a Service may have endpoints that are unknown."""
         self.held_elsewhere: frozenset[IPAddress] = frozenset()
