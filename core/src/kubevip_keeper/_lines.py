@@ -1,4 +1,4 @@
-"""Reads and writes JSON lines, the format of the control socket and of the pipes between the daemon and its parent.
+"""Reads and writes JSON lines, the format of the control socket and of the pipes between the daemon and the keeper.
 
 The length of a line is limited before the line is parsed, so a peer cannot exhaust the memory.
 """

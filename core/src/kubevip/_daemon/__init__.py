@@ -1,1 +1,1 @@
-"""The daemon's process: start and stop, the link to its parent, control socket, log and real-time scheduling."""
+"""The daemon's process: start and stop, the link to the keeper, control socket, log and real-time scheduling."""

@@ -1,4 +1,4 @@
-"""Registers three announcers: plugins that make the network send a virtual IP's traffic to the node that holds it.
+"""Registers three announcers.
 
 - "address" assigns the address to an interface. Its fence blocks the address when the lease expires.
 - "arp" tells the neighbours by gratuitous ARP or neighbour advertisements.

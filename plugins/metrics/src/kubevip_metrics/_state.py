@@ -3,8 +3,7 @@
 The status is a tree of rows: elections have members, listeners have backends, and so on. `_Table` pairs such rows with
 their label values, so that each metric below needs only a name, a help text and a function that reads the value.
 
-A listener is a socket of a load balancer. A service is a running plugin, such as an announcer, which attracts a virtual
-IP's traffic.
+A listener is a socket of a load balancer. A service is a running plugin, such as an announcer.
 """
 
 from __future__ import annotations

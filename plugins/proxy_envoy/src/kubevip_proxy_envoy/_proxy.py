@@ -3,7 +3,7 @@
 kubevip's own worker processes (the "front") accept the clients, and relay each connection to Envoy on loopback. Because
 the workers own the sockets, a listener opens and closes immediately when its virtual IP moves, and connected clients
 are reset. On a node that does not hold the virtual IP, the listener stands by: Envoy is configured, but the port is
-closed. A `Tenure` is the period during which this node holds the virtual IP.
+closed.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ The same applies if the machine gets the address later, while this node is on st
 address that an administrator or another program gave this machine, even if another machine has it too.
 
 Another instance is a second kubevip daemon on this machine. It is recognized by its fence, which contains both its held
-and its standby addresses. A "parked" address, which kube-proxy keeps on every node, is no conflict (`parked.py`).
+and its standby addresses. A parked address, which kube-proxy keeps on every node, is no conflict (`parked.py`).
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """Makes all kernel changes for the virtual IPs of this node: addresses, their routes, and the fence.
 
-A key is a set element that opens one group until the lease expires, and a gate is a key for all groups of one lease.
-`reconciler.py` describes each batch of changes (a job) as a `Work`. The thread of `kernel_thread.py` passes it to
-`Kernel.carry_out`, which returns an `Outcome`.
+A key is a set element that opens one group until the lease expires. `reconciler.py` describes each batch of changes (a
+job) as a `Work`. The thread of `kernel_thread.py` passes it to `Kernel.carry_out`, which returns an `Outcome`.
 
 Every call that can block in the kernel is here, so that none runs on the event loop. An nf_tables transaction waits
 while another program loads its rules (500 ms has been observed). An address change waits for any program that is

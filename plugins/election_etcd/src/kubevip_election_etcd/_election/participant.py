@@ -1,8 +1,8 @@
 """Decides this node's next step in the etcd election of one group of virtual IPs. It uses no I/O and no clock.
 
 The candidates' keys in etcd form a queue, oldest first. The caller keeps `Participant.queue` up to date, calls `decide`
-after each change, and executes the result. Each node publishes its fitness, a health score from 0 to 100. The coverage
-of a candidate is the part of that score that says how much of the group the node can serve.
+after each change, and executes the result. Each node publishes its fitness. The coverage of a candidate is the part of
+the fitness that says how much of the group the node can serve.
 
 Rules
 1. The first candidate in the queue holds the group while its lease is valid. It needs no request to confirm that,

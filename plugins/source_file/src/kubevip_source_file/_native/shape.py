@@ -1,8 +1,7 @@
 """Defines the keys of the native configuration format (`apiVersion: kubevip/v1`), and validates their values.
 
 Each class describes one kind of YAML mapping, and `NativeFile` is the top level. A field `fail_back` is the key
-`failBack`. The docstrings appear in the reference manual and in the JSON Schema. A node is "fit" while it passes its
-health checks, and the "holder" of a virtual IP is the node that has the address.
+`failBack`. The docstrings appear in the reference manual and in the JSON Schema.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ The messages that elect a leader and replicate the log follow the Raft thesis (O
 3.5 refer. The other messages decide which member holds each group. The holder need not be the leader. For example, the
 group `web` reaches the member n2 like this:
 
-1. n2 sends the leader `Offers`, which say that n2 could hold `web`, and how well it could serve it (its fitness).
+1. n2 sends the leader `Offers`, which say that n2 could hold `web`, and with which fitness.
 2. The leader *places* `web` on n2 with a log entry. The position of that entry is n2's `Grant`.
 3. With each heartbeat, n2 sends every voter a `PromiseRequest` that has a `Claim` for `web`. A voter that agrees
    *promises* to give `web` to no other process for a short time. n2 holds `web` while a majority has promised it.
