@@ -7,4 +7,4 @@ elections:
     - {name: n2, address: 192.168.0.71}
     - {name: n3, address: 192.168.0.72}
 virtualIPs:
-- {name: api, address: 192.168.0.75}
+- {name: web, address: 192.168.0.75}

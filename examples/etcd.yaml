@@ -11,4 +11,4 @@ elections:
     certFile: /etc/kubernetes/pki/apiserver-etcd-client.crt
     keyFile: /etc/kubernetes/pki/apiserver-etcd-client.key
 virtualIPs:
-- {name: api, address: 192.168.0.75}
+- {name: web, address: 192.168.0.75}
