@@ -84,7 +84,7 @@ check-imports:
 	@mkdir -p build
 	$(BIN)/lint-imports --no-logo >build/imports.log || { cat build/imports.log; exit 1; }
 
-# Type checkers read the source, not the tests, and run again only when a file or folder of it has changed since.
+# Type checkers read the source, not the tests, and run again only when a file or directory of it has changed since.
 SOURCE := core/src $(wildcard libs/*/src plugins/*/src) benchmarks tools
 TYPED = $(shell find $(SOURCE) -name __pycache__ -prune -o -print) pyproject.toml $(STAMP)
 

@@ -173,7 +173,7 @@ def loads(folder: Path) -> list[Row]:
 
 def create(host: Host, kubeconfig: Path, objects: Iterable[tuple[Resource, Mapping[str, object]]]) -> None:
     """Create objects, each given with its resource, as the cluster's administrator."""
-    from http.client import HTTPSConnection  # after `report` has moved http.py of this folder out of the way
+    from http.client import HTTPSConnection  # after `report` has moved http.py of this directory out of the way
 
     token = yaml.safe_load(kubeconfig.read_text())["users"][0]["user"]["token"]
     headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}

@@ -1,4 +1,4 @@
-"""The folders of this checkout that hold a distribution."""
+"""The directories of this checkout that hold a distribution."""
 
 from pathlib import Path
 

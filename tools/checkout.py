@@ -1,7 +1,7 @@
 """Builds the distribution `kubevip`: a command, and extras that name the distributions with the code.
 
-In a checkout those lie beside it. A wheel that is built there therefore asks for their folders, and no package index
-needs to know them: `pip install 'kubevip[raft] @ git+URL'` gets all of the same commit. The distributions of
+In a checkout those lie beside it. A wheel that is built there therefore asks for their directories, and no package
+index needs to know them: `pip install 'kubevip[raft] @ git+URL'` gets all of the same commit. The distributions of
 `make wheels` ask for versions instead; see distributions.py.
 
 `pip install --editable .` makes the source of the whole checkout importable, with every plugin and what it needs.
@@ -47,16 +47,16 @@ PARTS: dict[str, tuple[Path, dict[str, Any]]] = {
     for folder in this_project.PARTS
     for project in [tomllib.loads((folder / "pyproject.toml").read_text())["project"]]
 }
-"""Folder and table `project` of each distribution beside this one."""
+"""Directory and table `project` of each distribution beside this one."""
 
 SITE = "kubevip_checkout"
-"""The folder, below site-packages, that tells pip and Python of the distributions of an editable checkout."""
+"""The directory, below site-packages, that tells pip and Python of the distributions of an editable checkout."""
 
 OWN = re.compile(r"^Requires-Dist: (kubevip-[\w-]+)(\[[^]]+\])?[^;\n]*(;.*)?\n", re.MULTILINE)
 
 
 def build_wheel(directory: str, settings: dict[str, Any] | None = None, metadata: str | None = None) -> str:
-    """Build a wheel that asks for the folders of this checkout."""
+    """Build a wheel that asks for the directories of this checkout."""
     name = build.build_wheel(directory, settings, metadata)
     _rewrite(Path(directory, name), lambda text: OWN.sub(_at_its_folder, text), {})
     _keep_out_of_the_cache()
@@ -84,15 +84,15 @@ def build_editable(directory: str, settings: dict[str, Any] | None = None, metad
 def _keep_out_of_the_cache() -> None:
     """Have pip build the next wheel anew, too, when it was asked for a commit by its hash.
 
-    It clones the repository into a folder that it removes afterwards, and this wheel names that folder. It keeps the
-    wheel of a hash, unless a tag has the same name, as that could be moved.
+    It clones the repository into a directory that it removes afterwards, and this wheel names that directory. It keeps
+    the wheel of a hash, unless a tag has the same name, as that could be moved.
     """
     if any(parent.name.startswith("pip-") for parent in ROOT.parents) and (ROOT / ".git").is_dir():
         subprocess.run(("sh", "-c", "git tag $(git rev-parse HEAD)"), cwd=ROOT, capture_output=True, check=False)
 
 
 def _at_its_folder(line: re.Match[str]) -> str:
-    """Return the requirement of a part at its folder, and those of the parts that it needs itself."""
+    """Return the requirement of a part at its directory, and those of the parts that it needs itself."""
     name, extras, marker = line.groups(default="")
     needed = {f"{name}{extras}": name} | {part: part for part in _needed_parts(name)}
     places = (f"{part} @ {PARTS[folder][0].as_uri()} {marker}".rstrip() for part, folder in needed.items())

@@ -19,7 +19,7 @@ VERSIONS = {tomllib.loads((it / "pyproject.toml").read_text())["project"]["name"
 
 
 def complete_pyproject(folder: Path) -> str:
-    """Return the pyproject.toml of a folder with versions and URL, and without what needs the checkout."""
+    """Return the pyproject.toml of a directory with versions and URL, and without what needs the checkout."""
     text = (folder / "pyproject.toml").read_text().partition("[dependency-groups]")[0]
     text = re.sub(r'^build-backend = "checkout"\n.*', 'build-backend = "hatchling.build"', text, flags=re.MULTILINE)
     text = re.sub(r"^\[tool\.hatch\.version\]\n(.+\n)+\n", "", text, flags=re.MULTILINE)

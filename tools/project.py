@@ -19,12 +19,12 @@ REGISTRY: str = _SETTINGS["IMAGE_REGISTRY"]
 #: The name in the manifests. No registry can have a name below .invalid.
 IMAGE = f"{REGISTRY or 'kubevip.invalid'}/kubevip:{VERSION}"
 
-#: The folder of each distribution but the root's.
+#: The directory of each distribution but the root's.
 PARTS = [file.parent for it in ("core", "libs/*", "plugins/*") for file in sorted(ROOT.glob(f"{it}/pyproject.toml"))]
 
 
 def version_of(folder: Path) -> str:
-    """Return the version of the distribution in a folder."""
+    """Return the version of the distribution in a directory."""
     return CORE_VERSION if folder == ROOT / "core" else VERSION
 
 

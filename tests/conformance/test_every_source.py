@@ -42,7 +42,7 @@ localPeer: {{id: n1, address: 127.0.0.1, port: 10000}}
 
 @frozen(kw_only=True)
 class Rig:
-    """A source on a folder of its own; `prepare` writes what it reads and returns how to edit that."""
+    """A source on a directory of its own; `prepare` writes what it reads and returns how to edit that."""
 
     name: str
     open: Callable[[Path], AbstractAsyncContextManager[ConfigSource]]

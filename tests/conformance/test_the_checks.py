@@ -507,7 +507,7 @@ PROTOCOLS = GOOD.replace("open=open_it", 'open=open_it, protocols=("tcp",)')
 
 @frozen
 class Written:
-    """A module in a folder that can be imported."""
+    """A module in a directory that can be imported."""
 
     folder: Path = field()
 

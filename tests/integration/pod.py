@@ -1,7 +1,7 @@
 """A program: the container of a Pod as the kubelet would run it, without an image. It becomes what the Pod runs.
 
-Arguments: the Pod's file, the folder that stands for the node's disk, the node's name. Only what the Pod mounts of that
-disk is there, the root is read-only, and of all capabilities there are those that the Pod asks for.
+Arguments: the Pod's file, the directory that stands for the node's disk, the node's name. Only what the Pod mounts of
+that disk is there, the root is read-only, and of all capabilities there are those that the Pod asks for.
 """
 
 from __future__ import annotations

@@ -251,14 +251,14 @@ def check_from_haproxy(option, port):
 
 
 def find_server(name):
-    """Return a program's path, also in the folders where Debian keeps servers; skip the test without it."""
+    """Return a program's path, also in the directories where Debian keeps servers; skip the test without it."""
     folders = [os.environ.get("PATH", ""), "/usr/sbin", *sorted(glob("/usr/lib/postgresql/*/bin"), reverse=True)]
     return shutil.which(name, path=os.pathsep.join(folders)) or pytest.skip(f"{name} is not installed")
 
 
 @contextmanager
 def database(*commands):
-    """Run the commands in a new folder, and leave the last one running; PostgreSQL and MySQL refuse to be root."""
+    """Run the commands in a new directory, and leave the last one running; PostgreSQL and MySQL refuse to be root."""
     commands = [[find_server(command[0]), *command[1:]] for command in commands]
     with TemporaryDirectory() as folder, ExitStack() as stack:
         os.chmod(folder, 0o777)

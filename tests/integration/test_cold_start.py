@@ -1,6 +1,7 @@
 """A cluster that starts cold, with clients that know the virtual IP alone: the static Pods of `kubevip manifest pod`.
 
-Each node's disk is a folder, its Pod a process that sees of the disk what the Pod mounts. The one API server is real.
+Each node's disk is a directory, its Pod a process that sees of the disk what the Pod mounts. The one API server is
+real.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """A control plane from its first node: the Pods of `kubevip manifest pod --vip`, on nodes that have nothing.
 
-Each node's disk is a folder, its Pod a process that sees of the disk what the Pod mounts. The cluster's CA is made as
-kubeadm makes it, and is on a node from when that becomes one of the control plane.
+Each node's disk is a directory, its Pod a process that sees of the disk what the Pod mounts. The cluster's CA is made
+as kubeadm makes it, and is on a node from when that becomes one of the control plane.
 """
 
 from __future__ import annotations

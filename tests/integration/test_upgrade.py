@@ -42,7 +42,7 @@ SLOW_START = f"import os, time\nif {HANDOVER_VARIABLE!r} in os.environ:\n    tim
 
 
 def install(folder: Path, version: str) -> None:
-    """Have every package of kubevip in a folder, as pip would put it there."""
+    """Have every package of kubevip in a directory, as pip would put it there."""
     for source in (part / "src" for part in PARTS):
         shutil.copytree(source, folder, dirs_exist_ok=True)
     with (folder / "kubevip" / "_version.py").open("a") as module:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from random import Random
 
-#: What a script asks. It fails while a file of that name, for its machine, is in the folder `failing`.
+#: What a script asks. It fails while a file of that name, for its machine, is in the directory `failing`.
 CHECK = '#!/bin/sh\nread host < /proc/sys/kernel/hostname\n[ ! -e "${0%/*}/failing/${host#?}-$1" ]\n'
 #: Notes its arguments in a file for each machine and first argument.
 NOTIFY = '#!/bin/sh\nread host < /proc/sys/kernel/hostname\nname=$1; shift\necho "$@" >> "${0%/*}/calls/$host-$name"\n'

@@ -16,7 +16,7 @@ GUEST_MAC = "52:54:00:00:00:01"
 MORE_EXTRAS = "nft,checks,exec"
 PIP_CONF = f"[global]\nno-index = true\nfind-links = http://{CLIENT}:8000/wheelhouse/\ntrusted-host = {CLIENT}\n"
 
-#: The manual copies keys by ssh. Only n1 has a disk of its own; the other members read theirs in the folder.
+#: The manual copies keys by ssh. Only n1 has a disk of its own; the other members read theirs in the directory.
 SSH = f"""
 ssh() {{ [ $1 != root@n1 ] || {TOOL} exec n1 "${{*:2}}" </dev/null; }}
 scp() {{

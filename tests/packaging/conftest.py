@@ -35,7 +35,7 @@ def run(*command: str | Path, **options: Any) -> subprocess.CompletedProcess[str
 
 
 def install_by_uv(place: Path, variables: Mapping[str, str], *arguments: str | Path) -> Path:
-    """Make an environment, install into it, and return its bin folder."""
+    """Make an environment, install into it, and return its bin directory."""
     uv, python = Path(sys.executable).with_name("uv"), place / "bin" / "python"
     run(uv, "venv", "-q", "--allow-existing", "--python", sys.executable, place, env=variables)
     run(uv, "pip", "install", "-q", "--python", python, *arguments, env=variables)
@@ -53,7 +53,7 @@ def third_party() -> Iterable[str]:
 
 @pytest.fixture(scope="session")
 def wheelhouse(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A folder with all packages from elsewhere, so that only this fixture needs an index; skip where there is none."""
+    """A directory with all third-party packages, so that only this fixture needs an index; skip without one."""
     folder = tmp_path_factory.mktemp("wheelhouse")
     command = [sys.executable, "-m", "pip", "download", "-q", "-d", folder, "-c", ROOT / "constraints.txt"]
     wanted = sorted({*BUILDING_AND_TESTING, *third_party()})
@@ -79,7 +79,7 @@ def offline(wheelhouse: Path) -> dict[str, str]:
 
 @pytest.fixture(scope="session")
 def dist(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The folder that `make wheels` fills, elsewhere."""
+    """The directory that `make wheels` fills, elsewhere."""
     if not (ROOT / ".venv" / "bin" / "python").exists():
         pytest.skip("there is no .venv: run make setup")
     folder = tmp_path_factory.mktemp("dist")

@@ -1,4 +1,4 @@
-"""The image: its steps are carried out as they are written, in folders of the test's own and without a builder."""
+"""The image: its steps are carried out as they are written, in directories of the test's own and without a builder."""
 
 from __future__ import annotations
 
@@ -119,7 +119,7 @@ def run(*command: str, seconds: float = 60) -> subprocess.CompletedProcess[str]:
 
 @pytest.mark.long
 def test_image_holds_an_address_on_a_read_only_root(tmp_path: Path) -> None:
-    """As a Pod runs it: root without other capabilities than ours, and one folder to write to."""
+    """As a Pod runs it: root without other capabilities than ours, and one directory to write to."""
     tool = builder()
     base = (ROOT / "Containerfile").read_text().partition("ARG BASE=")[2].split()[0]
     if run(tool, "image", "inspect", base).returncode:
@@ -163,7 +163,7 @@ def test_steps_of_the_containerfile_build_a_working_kubevip(tmp_path: Path) -> N
     ignored = shutil.ignore_patterns("__pycache__", "*.egg-info", "build", "dist", ".venv")
     wheels, build, _ = stages()
     for word, rest in (*wheels, *build):
-        if word == "COPY" and not rest.startswith("--from"):  # here the stages share their folders
+        if word == "COPY" and not rest.startswith("--from"):  # here the stages share their directories
             *names, target = rest.split()
             for name in names:
                 if (ROOT / name).is_dir():

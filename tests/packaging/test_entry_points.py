@@ -1,4 +1,4 @@
-"""Entry points of the group "kubevip": those that are installed are those that the plugin folders declare."""
+"""Entry points of the group "kubevip": those that are installed are those that the plugin directories declare."""
 
 from __future__ import annotations
 

@@ -122,7 +122,7 @@ def test_kubevip_serves_when_installed_editable(clone: Path, offline, tmp_path: 
 @pytest.mark.long
 @pytest.mark.netns
 def test_kubevip_serves_when_pip_installs_its_commit_again(clone: Path, offline, tmp_path: Path) -> None:
-    """pip keeps the wheel of a commit that was asked for by its hash, but not the folder in which it was built."""
+    """pip keeps the wheel of a commit that was asked for by its hash, but not the directory in which it was built."""
     commit = run("git", "rev-parse", "HEAD", cwd=clone).stdout.strip()
     variables = {**offline, "PIP_CACHE_DIR": str(tmp_path / "cache")}
     source = f"kubevip[arp,tcp] @ git+{clone.as_uri()}@{commit}"

@@ -124,7 +124,7 @@ def test_wheel_can_be_built_from_the_sdist(dist: Path, name: str) -> None:
 
 @pytest.fixture(scope="module")
 def install(dist: Path, offline: dict[str, str], tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Path]:
-    """Return a function that installs a requirement into an environment of its own and returns its bin folder."""
+    """Return a function that installs a requirement into an environment of its own and returns its bin directory."""
 
     def installed(requirement: str) -> Path:
         sources = ("-c", ROOT / "constraints.txt", "--find-links", dist)

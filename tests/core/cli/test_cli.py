@@ -272,7 +272,7 @@ def ordinary_user() -> Iterator[None]:
 
 @outside_user_namespace
 def test_check_needs_no_right_to_see_the_keys(capsys, monkeypatch) -> None:
-    # An ordinary user may be unable to read the folder of this checkout, so the first run reads the metadata for all.
+    # An ordinary user may be unable to read this checkout, so the first run reads the metadata for all.
     found = list(metadata.distributions())
     monkeypatch.setattr(metadata.PathDistribution, "read_text", cache(metadata.PathDistribution.read_text))
     monkeypatch.setattr(metadata, "distributions", lambda: found)

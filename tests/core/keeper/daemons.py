@@ -99,7 +99,7 @@ class Daemon:
 
 
 def living(state_dir: Path) -> list[int]:
-    """The processes that have the folder of a test in their environment or command line."""
+    """The processes that have the directory of a test in their environment or command line."""
     found: list[int] = []
     for entry in Path("/proc").iterdir():
         if not entry.name.isdigit() or int(entry.name) == os.getpid():

@@ -208,7 +208,7 @@ def test_incarnation_grows_on_a_disk_that_takes_no_byte(tmp_path, monkeypatch, s
 
 
 def test_saved_content_reaches_no_file_that_was_there(tmp_path: Path) -> None:
-    """In a shared folder, such as /dev/shm, the leftover may be another user's."""
+    """In a shared directory, such as /dev/shm, the leftover may be another user's."""
     (tmp_path / "secret.new").write_bytes(b"")
     with open(tmp_path / "secret.new", "rb") as leftover:
         save_file(tmp_path / "secret", b"password", sync=False)

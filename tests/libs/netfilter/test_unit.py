@@ -48,7 +48,7 @@ def test_check_names_the_line_for_a_pid_file_of_another_user(tmp_path) -> None:
     file, line = tmp_path / "data" / "postmaster.pid", "CapabilityBoundingSet=CAP_DAC_READ_SEARCH"
     (problem,) = find_unusable_files([ConfiguredFile(path=file, place=Place(file=""))], Unit(SAMPLE))
     assert str(file) in problem.message
-    assert line in problem.message or "ProtectHome" in problem.message  # the tests' folder may be in a home
+    assert line in problem.message or "ProtectHome" in problem.message  # the tests' directory may be in a home
     assert Unit([SAMPLE[0], line]).refuses_reading(file, with_capabilities=True) is None
     assert Unit([SAMPLE[0], line]).refuses_reading(file, with_capabilities=False) is not None
 

@@ -15,7 +15,7 @@ from kubevip_control_plane._installers import INSTALLERS
 
 @pytest.fixture
 def authority(tmp_path, monkeypatch):
-    """The CA of a k3s whose files are in the test's folder."""
+    """The CA of a k3s whose files are in the test's directory."""
     made = Authority(tmp_path / "tls")
     k3s = INSTALLERS["k3s"]
     client = evolve(k3s.client, ca_cert=str(made.ca), ca_key=str(made.key), auto_deploy=str(tmp_path / "manifests"))

@@ -295,7 +295,7 @@ def test_pod_mounts_each_file_of_the_health_check(installer: str) -> None:
     spec = pod_of(manifest("pod", "--installer", installer))
     (files,) = (it for it in _credentials.candidates(ApiServerConfig()) if all(sees(spec, str(p)) for p in it.paths))
     paths = {it["hostPath"]["path"]: it["hostPath"]["type"] for it in spec["volumes"]}
-    assert paths[str(files.ca)] == "File"  # a folder made in its place would break kubeadm
+    assert paths[str(files.ca)] == "File"  # a directory made in its place would break kubeadm
 
 
 @pytest.mark.parametrize("installer", list(INSTALLERS))

@@ -19,7 +19,7 @@ NAMES = ("n1", "n2", "n3")
 
 
 def make_keys(folder: Path, names: Sequence[str] = NAMES) -> Path:
-    """Make keys as a user does; return their folder, with one folder a member."""
+    """Make keys as a user does; return their directory, with one directory a member."""
     KeyStore(folder).create(names)
     return folder
 
@@ -33,7 +33,7 @@ def make_own(
     usages: Sequence[x509.ObjectIdentifier] = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH),
     alternative: Callable[[str], x509.GeneralName] = x509.DNSName,
 ) -> Path:
-    """Make keys as another tool might; return the folder."""
+    """Make keys as another tool might; return the directory."""
     authority = authority or new_authority()
     signer = load_pem_private_key(authority.key, None)
     assert isinstance(signer, ec.EllipticCurvePrivateKey)

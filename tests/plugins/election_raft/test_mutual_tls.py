@@ -116,7 +116,7 @@ async def test_member_is_heard_from_whatever_address_it_comes(port: int, keys: P
 
 
 async def converse(port: int, keys: Path, data: bytes, *, source: str) -> bytes:
-    """Send bytes to n1 with the keys of a folder; return its first answer."""
+    """Send bytes to n1 with the keys of a directory; return its first answer."""
 
     def run() -> bytes:
         context = load_keys(keys, None).client

@@ -1,4 +1,4 @@
-"""Scenarios A 1-14, 16, 17, 19 and 20 that are not tested elsewhere in this folder.
+"""Scenarios A 1-14, 16, 17, 19 and 20 that are not tested elsewhere in this directory.
 
 4, 6, 7, 8, 11 and 16: test_thesis_*. 13: test_promise. 14 and 17: testdata/split_vote.txt and transfer.txt. 19 and 20:
 test_storage. 5, 9, 10, 11, 13 and 19 together and at random: test_simulation. 12: test_clock.

@@ -1,4 +1,4 @@
-# Paths are on the machine that runs Ansible. Relative ones begin in the folder in which it was started.
+# Paths are on the machine that runs Ansible. Relative ones begin in the directory in which it was started.
 
 # The .deb or .rpm for the node's architecture, from a release or from `make packages`.
 kubevip_package: ""
@@ -9,7 +9,7 @@ kubevip_config: config.yaml
 # The group that may read the configuration, for a daemon that runs without root.
 kubevip_config_group: root
 
-# The folder of `kubevip raft keys`. The role makes it, and adds missing members. "" for an election without such keys.
+# The directory of `kubevip raft keys`. The role makes it, and adds missing members. "" for an election without such keys.
 kubevip_keys: keys
 
 # This host's name among the members of the election.
