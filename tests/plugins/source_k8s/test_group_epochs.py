@@ -14,10 +14,9 @@ from kubevip import Health
 from kubevip_k8s import EVENTS, MERGE_PATCH, NODES
 from kubevip_k8s.testing import SECRETS, Fail
 from kubevip_source_k8s._group import files
+from kubevip_source_k8s._objects.node import DELETION_TAINTS, OUT_OF_SERVICE_TAINT, read_node
 from kubevip_source_k8s._objects.quorum.epoch import EPOCH_STEP, EpochRecord, EpochRules, MemberReport, Nodes
 from kubevip_source_k8s._objects.quorum.group import RECORD, record_of, record_patch
-from kubevip_source_k8s._objects.quorum.group_file import OUT_OF_SERVICE_TAINT, read_node
-from kubevip_source_k8s._objects.quorum.leaving import DELETION_TAINTS
 
 pytestmark = pytest.mark.anyio
 
@@ -263,5 +262,5 @@ async def test_damaged_record_is_written_again(cluster, tmp_path, text):
     ],
 )
 def test_node_that_is_about_to_go_is_draining(node):
-    assert read_node(node).is_draining
-    assert not read_node({"spec": {"taints": [{"key": "dedicated"}]}}).is_draining
+    assert read_node(node).is_leaving
+    assert not read_node({"spec": {"taints": [{"key": "dedicated"}]}}).is_leaving

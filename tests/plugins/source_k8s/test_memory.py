@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from contextlib import asynccontextmanager
 from pathlib import Path
 from random import Random
@@ -14,13 +15,14 @@ from tests.plugins.source_k8s.following import Following
 from tests.plugins.source_k8s.objects import endpoint_slice, service
 from tests.waiting import until_thread_is_done
 
-from kubevip_k8s import ENDPOINT_SLICES, ENDPOINTS, SERVICES
+from kubevip_k8s import ENDPOINT_SLICES, ENDPOINTS, NODES, SERVICES
 from kubevip_k8s.options import PoolPlaces
 from kubevip_k8s.testing import Drop, Fail, FakeCluster, Stall
 from kubevip_source_k8s._cluster.disk_cache import SAVE_SECONDS, DiskCache, make_cached_reflector
 from kubevip_source_k8s._cluster.services_source import ServicesSource
-from kubevip_source_k8s._config import Balance, EndpointsFrom, K8sSourceConfig
-from kubevip_source_k8s._objects.copies import read_copies
+from kubevip_source_k8s._config import Balance, EndpointsFrom, K8sSourceConfig, NodeState
+from kubevip_source_k8s._objects.copies import lines_of, read_copies
+from kubevip_source_k8s._objects.node import NodeInfo
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator
@@ -148,3 +150,25 @@ async def test_restart_remembers_endpoints_in_the_place_of_slices(cluster: FakeC
     cluster.fail(Drop(), **AWAY)
     async with following(cluster, tmp_path, endpoints=EndpointsFrom.AUTO) as source:
         await until_addresses(source, "192.168.0.80", "192.168.0.81")
+
+
+async def test_saved_node_keeps_the_format_of_earlier_releases() -> None:
+    saved = {"NetworkUnavailable": False, "cordoned": True, "excluded": True, "labels": {"a": "b"}, "annotations": {}}
+    lines = [{"format": 1, "cluster": "c"}, {"path": "/api/v1/nodes", "version": "7"}, [["", "n1"], saved]]
+    cluster, copies = read_copies(map(json.dumps, lines))
+    assert copies[0].objects == {("", "n1"): NodeInfo(is_leaving=True, is_excluded=True, labels={"a": "b"})}
+    assert list(map(json.loads, lines_of(cluster, copies))) == lines
+
+
+async def test_cordon_outlasts_a_restart_without_the_api(cluster: FakeCluster, tmp_path: Path) -> None:
+    cluster.put(NODES, {"metadata": {"name": "n1"}, "spec": {"unschedulable": True}})
+    config = {"election": "raft", "drain_when": tuple(NodeState)}
+    async with following(cluster, tmp_path, **config) as before:
+        await until_addresses(before, "192.168.0.80", "192.168.0.81")
+        await remembered(tmp_path)
+    cluster.put(NODES, {"metadata": {"name": "n1"}})
+    cluster.fail(Drop(), when=lambda request: True, times=20)
+    async with following(cluster, tmp_path, **config) as after:
+        await until_thread_is_done(lambda: after.source.status()["drained"] == "cordoned")
+        await sleep(300)
+        assert after.source.status()["drained"] == ""

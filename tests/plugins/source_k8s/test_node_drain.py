@@ -10,8 +10,8 @@ from tests.plugins.source_k8s.test_former_leases import TAKES_PART
 
 from kubevip_k8s import ENDPOINT_SLICES, EVENTS, LEASES, NAMESPACES, NODES, SERVICES
 from kubevip_k8s.testing import Delay, Fail, FakeCluster
-from kubevip_source_k8s._cluster.node_drain import EXCLUDED
 from kubevip_source_k8s._config import K8sSourceConfig, Mode, NodeState
+from kubevip_source_k8s._objects.node import EXCLUDED
 
 pytestmark = pytest.mark.anyio
 

@@ -15,7 +15,7 @@ from kubevip._contract.snapshot import GroupStatus
 from kubevip_k8s import ENDPOINT_SLICES, EVENTS, NAMESPACES, NODES, SERVICES
 from kubevip_k8s.testing import FakeCluster
 from kubevip_source_k8s._config import NodeState
-from kubevip_source_k8s._objects.quorum.ban import EXCLUDED
+from kubevip_source_k8s._objects.node import EXCLUDED
 
 pytestmark = pytest.mark.anyio
 

@@ -9,7 +9,7 @@ from kubevip_announce_bgp._config import BgpConfig
 from kubevip_k8s import NODES
 from kubevip_k8s.testing import FakeCluster
 from kubevip_source_k8s._config import K8sSourceConfig, NodeState
-from kubevip_source_k8s._objects.quorum.ban import EXCLUDED
+from kubevip_source_k8s._objects.node import EXCLUDED
 
 pytestmark = pytest.mark.anyio
 

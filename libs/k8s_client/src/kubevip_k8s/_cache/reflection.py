@@ -61,7 +61,7 @@ class Reflection(Generic[KeptT]):
         self._listed: dict[Key, KeptT] = {}  # the objects of the list in progress
         self._listed_versions: dict[Key, str] = {}
 
-    def restore(self, version: str, objects: Mapping[Key, KeptT]) -> list[Change[KeptT]]:
+    def restore(self, version: str | None, objects: Mapping[Key, KeptT]) -> list[Change[KeptT]]:
         """Begin with a saved copy, as it was at `version`; return the changes from an empty copy."""
         assert not self.objects
         self.version = version

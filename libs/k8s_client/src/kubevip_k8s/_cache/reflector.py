@@ -75,7 +75,7 @@ class Reflector(Generic[KeptT]):
     :param namespace: None means all namespaces.
     :param keep: returns the fields of an object to keep; the rest is dropped at once. It must be a pure function.
     :param recall: returns a saved copy and its version, or None. The copy is used if the first list fails. Changes
-        since that version are reported when the server responds.
+        since that version are reported when the server responds. A copy without a version is listed again then.
     :param is_optional: a collection that is forbidden from the start is treated as empty, without a problem.
     :param is_custom: a custom resource whose definition is not installed is treated as empty, without a problem.
     """
@@ -90,7 +90,7 @@ class Reflector(Generic[KeptT]):
         namespace: str | None = None,
         field_selector: str = "",
         label_selector: str = "",
-        recall: Callable[[], tuple[str, Mapping[Key, KeptT]] | None] = lambda: None,
+        recall: Callable[[], tuple[str | None, Mapping[Key, KeptT]] | None] = lambda: None,
         is_optional: bool = False,
         is_custom: bool = False,
     ) -> None:

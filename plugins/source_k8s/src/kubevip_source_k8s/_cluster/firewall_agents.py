@@ -11,26 +11,21 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from anyio import create_task_group
-
 from kubevip import Latest, Level, Snapshot
-from kubevip_k8s import NODES, Reflector
 from kubevip_source_k8s._objects.firewall import (
     cluster_networks,
     egress_rules,
     open_ports,
-    pod_networks_of,
     with_agent,
 )
 from kubevip_source_k8s._objects.request import MAX_PORTS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
-    from random import Random
 
     from kubevip import Desired, IPAddress
-    from kubevip_k8s import Api
     from kubevip_k8s.fields import Key
+    from kubevip_source_k8s._cluster.node_cache import NodeCache
     from kubevip_source_k8s._config import K8sSourceConfig
     from kubevip_source_k8s._objects.request import AddressRequest, Egress
     from kubevip_source_k8s._objects.translation.translator import Translation, Translator
@@ -43,12 +38,12 @@ class FirewallAgents:
     """
 
     def __init__(
-        self, api: Api, config: K8sSourceConfig, translator: Translator, rng: Random, on_change: Callable[[], None]
+        self, config: K8sSourceConfig, translator: Translator, nodes: NodeCache, on_change: Callable[[], None]
     ) -> None:
         self._config = config
         self._translator = translator
         self._on_change = on_change
-        self._nodes = Reflector(api, NODES, keep=pod_networks_of, rng=rng, is_optional=True)
+        self._nodes = nodes
         self._egress: dict[Key, Egress] = {}
         self._is_needed = Latest(False)  # whether any Service has ever asked for egress
         self._held: dict[str, IPAddress] = {}  # the virtual IPs that this node holds, by name
@@ -67,24 +62,21 @@ class FirewallAgents:
             self._egress.pop(key, None)
         else:
             self._egress[key] = request.egress
+        if self._egress and not self._is_needed.value:
             self._is_needed.set(True)
+            self._nodes.watch_all()
+            self.update_networks()
 
     async def run(self, status: Latest[Snapshot]) -> None:
         """Follow this node's addresses while an agent needs them, until cancelled."""
-        async with create_task_group() as tg:
-            tg.start_soon(self._follow_nodes)
-            await self._is_needed.wait_until(lambda is_needed: is_needed or self._config.only_service_ports)
-            seen = Snapshot()
-            while True:
-                snapshot = status.value
-                if self._update_vips(snapshot, seen):
-                    self._on_change()
-                seen = snapshot
-                await status.wait_for_change(snapshot)
-
-    async def _follow_nodes(self) -> None:
-        await self._is_needed.wait_until(bool)
-        await self._nodes.run(self._on_nodes)
+        await self._is_needed.wait_until(lambda is_needed: is_needed or self._config.only_service_ports)
+        seen = Snapshot()
+        while True:
+            snapshot = status.value
+            if self._update_vips(snapshot, seen):
+                self._on_change()
+            seen = snapshot
+            await status.wait_for_change(snapshot)
 
     def _update_vips(self, snapshot: Snapshot, seen: Snapshot) -> bool:
         """Record the virtual IPs that have changed. Return whether that may change an agent's configuration."""
@@ -154,8 +146,14 @@ class FirewallAgents:
         found = {*self._held.values(), *shown.intersection(self._usable.values())}
         return found - self._translator.held_elsewhere
 
-    def _on_nodes(self, changes: object) -> None:
-        of_nodes = (network for networks in self._nodes.objects.values() for network in networks)
+    def update_networks(self) -> None:
+        """Follow a change of the Nodes."""
+        nodes = self._nodes.all
+        if not self._is_needed.value or not nodes.synced.value:
+            return
+        if nodes.objects and nodes.version is None:  # a saved copy lacks the networks
+            return
+        of_nodes = (network for node in nodes.objects.values() for network in node.pod_networks)
         found = cluster_networks(self._config.cluster_networks, of_nodes)
         if found != self._cluster_networks:
             self._cluster_networks = found

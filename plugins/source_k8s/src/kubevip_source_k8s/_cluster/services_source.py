@@ -22,6 +22,7 @@ from kubevip_k8s import EVENT_BURST, SERVICES, ChangeKind, CountsAnswers, EventW
 from kubevip_source_k8s._cluster.bgp_settings import BgpSettings
 from kubevip_source_k8s._cluster.firewall_agents import FirewallAgents
 from kubevip_source_k8s._cluster.former_leases import FormerLeases
+from kubevip_source_k8s._cluster.node_cache import NodeCache
 from kubevip_source_k8s._cluster.node_drain import NodeDrain
 from kubevip_source_k8s._cluster.outages import OutageReports
 from kubevip_source_k8s._cluster.own_node import OwnNode, follow_subnets
@@ -114,7 +115,8 @@ class ServicesSource:
         )
         self._translator.set_held_elsewhere(frozenset(self._rules.shared))
         self._event_writer = EventWriter(api, controller=CONTROLLER, node=node, is_on=config.events)
-        self._firewall = FirewallAgents(api, config, self._translator, rng, lambda: self._publication.touch())
+        self._nodes = NodeCache(api, config, node, rng, disk_cache)
+        self._firewall = FirewallAgents(config, self._translator, self._nodes, lambda: self._publication.touch())
         self._publication: Publication = Publication(
             self._translator,
             self._event_writer,
@@ -141,16 +143,14 @@ class ServicesSource:
 
         self._own_node = OwnNode(api, node, self._translator.is_node_address)
         self._drain = NodeDrain(
-            api,
+            self._nodes,
             node,
             config.drain_when,
             is_last_resort=config.last_resort,
-            rng=rng,
             disk_cache=disk_cache,
             on_change=self._on_drain,
-            annotation_prefix=config.peer_annotations,
         )
-        self._bgp = BgpSettings(api, config, self._translator, rng, disk_cache)
+        self._bgp = BgpSettings(api, config, self._translator, self._nodes, rng, disk_cache)
         self._translator.knows_endpoints = lambda: all(it.has_endpoints.value for it in self._scopes)
         self._update_bgp()
 
@@ -171,9 +171,10 @@ class ServicesSource:
                 )
             reflectors += self._bgp.reflectors
             tg.start_soon(self._bgp.run, self._on_bgp_settings)
-            if self._config.drain_when or self._bgp.needs_own_node:
-                reflectors += self._drain.reflectors
-                tg.start_soon(self._drain.run)
+            reflectors += (self._nodes.own, self._nodes.all)
+            watches_own = bool(self._config.drain_when) or self._bgp.needs_own_node
+            tg.start_soon(partial(self._nodes.run, self._on_nodes, watches_own=watches_own))
+            tg.start_soon(self._drain.run)
             if self._config.share is not None and self._config.share.group is not None:
                 tg.start_soon(self._follow_shared_group, self._config.share, feed.status)
             if self._disk_cache is not None:
@@ -229,7 +230,8 @@ class ServicesSource:
             *self._writer.retries.problems,
         )
         reflectors += [
-            *self._drain.reflectors,
+            self._nodes.own,
+            self._nodes.all,
             *(self._former_leases.reflectors if self._former_leases is not None else ()),
         ]
         drain_reason = self._drain.reason.value
@@ -361,6 +363,12 @@ class ServicesSource:
     def _on_subnets(self, subnets: Subnets) -> None:
         self._translator.set_subnets(subnets)
         self._publication.touch()
+
+    def _on_nodes(self) -> None:
+        self._drain.update()
+        self._firewall.update_networks()
+        if self._bgp.prefers_nodes:
+            self._on_bgp_settings()
 
     def _on_drain(self) -> None:
         reason = self._drain.reason.value

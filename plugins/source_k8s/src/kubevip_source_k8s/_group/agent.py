@@ -24,6 +24,7 @@ from kubevip_k8s.fields import texts
 from kubevip_source_k8s._group.files import GroupFiles
 from kubevip_source_k8s._group.nodes import NodeList
 from kubevip_source_k8s._group.secret import GroupSecret
+from kubevip_source_k8s._objects.node import OUT_OF_SERVICE_TAINT
 from kubevip_source_k8s._objects.quorum import api_lease
 from kubevip_source_k8s._objects.quorum.epoch import (
     EPOCH_STEP,
@@ -36,7 +37,6 @@ from kubevip_source_k8s._objects.quorum.epoch import (
 )
 from kubevip_source_k8s._objects.quorum.group import GroupError, founding_of, record_of, secret_file
 from kubevip_source_k8s._objects.quorum.group_file import (
-    OUT_OF_SERVICE_TAINT,
     describe_epoch,
     describe_lease,
     describe_nodes,

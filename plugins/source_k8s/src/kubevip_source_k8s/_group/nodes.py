@@ -13,7 +13,7 @@ from anyio import current_time
 from kubevip import Backoff
 from kubevip_k8s import NODES, ChangeKind, Reflector, as_mapping
 from kubevip_k8s.fields import text
-from kubevip_source_k8s._objects.quorum.group_file import NodeInfo, read_node
+from kubevip_source_k8s._objects.node import NodeInfo, read_node
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

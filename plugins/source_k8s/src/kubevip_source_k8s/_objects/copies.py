@@ -13,8 +13,10 @@ from typing import TYPE_CHECKING, Any, cast
 from attrs import frozen
 
 from kubevip_k8s.fields import Key
+from kubevip_k8s.pools import labels_of
 from kubevip_source_k8s._objects.endpoints import Endpoint
 from kubevip_source_k8s._objects.kept import EndpointList
+from kubevip_source_k8s._objects.node import NO_NETWORK, NodeInfo
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
@@ -69,7 +71,15 @@ def read_copies(lines: Iterable[str]) -> tuple[str, tuple[Copy, ...]]:
 
 
 def _encode(kept: Any) -> Any:
-    """Return a cached object as JSON data. Only a list of endpoints needs converting."""
+    """Return a cached object as JSON data. Of a Node, only the facts that decide where addresses go are saved."""
+    if isinstance(kept, NodeInfo):
+        return {
+            NO_NETWORK: kept.lacks_network,
+            "cordoned": kept.is_leaving,
+            "excluded": kept.is_excluded,
+            "labels": kept.labels,
+            "annotations": kept.annotations,
+        }
     if not isinstance(kept, EndpointList):
         return kept
     return {
@@ -82,11 +92,23 @@ def _decode(plain: Any) -> Any:
     """Reverse `_encode`."""
     if not isinstance(plain, dict):
         raise ValueError("expected an object")
+    if "excluded" in plain:
+        return _node(cast("JsonObject", plain))
     if "endpoints" not in plain:
         return cast("JsonObject", plain)
     namespace, name = cast("tuple[str, str]", plain["service"])
     return EndpointList(
         service=(namespace, name), endpoints=tuple(map(_endpoint, cast("list[Any]", plain["endpoints"])))
+    )
+
+
+def _node(plain: JsonObject) -> NodeInfo:
+    return NodeInfo(
+        lacks_network=plain.get(NO_NETWORK) is True,
+        is_leaving=plain.get("cordoned") is True,
+        is_excluded=plain.get("excluded") is True,
+        labels=labels_of(plain, "labels"),
+        annotations=labels_of(plain, "annotations"),
     )
 
 

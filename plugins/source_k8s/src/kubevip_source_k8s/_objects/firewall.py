@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING
 from attrs import evolve
 
 from kubevip import AgentItem, Instance, Kind, Section
-from kubevip_k8s.fields import text, texts
 from kubevip_source_k8s._objects.request import Egress
 from kubevip_source_k8s._objects.settings import PLACES
 
@@ -22,7 +21,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 
     from kubevip import Desired, IPAddress
-    from kubevip_k8s import JsonObject
     from kubevip_source_k8s._objects.endpoints import Endpoint
     from kubevip_source_k8s._objects.request import AddressRequest, Network
 
@@ -76,11 +74,6 @@ def read_egress(annotation: Callable[[str], str]) -> Egress | None:
     # Despite its name, this annotation makes kube-vip apply the egress address to traffic inside the cluster too.
     is_internal = annotation(_INTERNAL).lower() not in ("", "false")
     return Egress(ports=tuple(ports), allowed=networks(_ALLOWED), denied=networks(_DENIED), is_internal=is_internal)
-
-
-def pod_networks_of(node: JsonObject) -> tuple[str, ...]:
-    """Return the networks of a Node's Pods."""
-    return tuple(texts(node, "spec", "podCIDRs") or filter(None, [text(node, "spec", "podCIDR")]))
 
 
 def cluster_networks(configured: Sequence[Network], of_nodes: Iterable[str]) -> list[str]:

@@ -17,7 +17,7 @@ from kubevip import Instance, Kind, Section
 from kubevip_netfilter.bgp_options import check_password, read_asn, read_peer_address
 from kubevip_source_k8s._config import NodeState
 from kubevip_source_k8s._objects.advertising import BGP
-from kubevip_source_k8s._objects.quorum.ban import EXCLUDED, NOT_EXCLUDED
+from kubevip_source_k8s._objects.node import EXCLUDED, NOT_EXCLUDED
 from kubevip_source_k8s._objects.settings import PLACES
 
 if TYPE_CHECKING:

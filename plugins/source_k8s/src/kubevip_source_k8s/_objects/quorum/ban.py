@@ -11,15 +11,10 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
+from kubevip_source_k8s._objects.node import EXCLUDED
+
 if TYPE_CHECKING:
     from collections.abc import Collection
-
-#: The label that excludes a Node from load balancers. kubeadm sets it on every control-plane node.
-EXCLUDED = "node.kubernetes.io/exclude-from-external-load-balancers"
-
-#: These values of the label do not exclude a node, as in Kubernetes' service controller (strconv.ParseBool). Any other
-#: value does, including the empty value.
-NOT_EXCLUDED = ("0", "f", "F", "false", "False", "FALSE")
 
 
 class DrainReason(enum.Enum):

@@ -11,12 +11,10 @@ from hashlib import sha256
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
-from attrs import frozen
-
-from kubevip_k8s.fields import inner, objects, text, texts
+from kubevip_k8s.fields import text, texts
+from kubevip_source_k8s._objects.node import OUT_OF_SERVICE_TAINT, NodeInfo
 from kubevip_source_k8s._objects.quorum.api_lease import CONTACT_SECONDS, OWN_SHARE
 from kubevip_source_k8s._objects.quorum.group import Founding, GroupError, number
-from kubevip_source_k8s._objects.quorum.leaving import is_leaving
 from kubevip_source_k8s._objects.quorum.record import EpochRecord, MemberReport, Nodes
 
 if TYPE_CHECKING:
@@ -24,54 +22,8 @@ if TYPE_CHECKING:
 
     from kubevip_k8s import JsonObject
 
-ZONE_LABEL = "topology.kubernetes.io/zone"
-
-#: This label has a value on some clusters, and none on others.
-CONTROL_PLANE_LABEL = "node-role.kubernetes.io/control-plane"
-
-#: With this taint an administrator declares that a node is powered off.
-OUT_OF_SERVICE_TAINT = "node.kubernetes.io/out-of-service"
-
 #: A node remembers this many deleted Nodes, the newest ones.
 MAX_DELETED = 256
-
-
-@frozen(kw_only=True)
-class NodeInfo:
-    """The facts of a Node that the election needs. `address` is its first InternalIP, or empty."""
-
-    name: str
-    address: str
-    zone: str
-    created: str
-    is_control_plane: bool
-    is_draining: bool
-    is_out_of_service: bool
-
-
-def read_node(node: JsonObject) -> NodeInfo:
-    """Return the facts of a Node object."""
-    labels = inner(node, "metadata", "labels")
-    taints = {text(taint, "key") for taint in objects(node, "spec", "taints")}
-    return NodeInfo(
-        name=text(node, "metadata", "name"),
-        address=_find_address(node),
-        zone=text(labels, ZONE_LABEL),
-        created=text(node, "metadata", "creationTimestamp"),
-        is_control_plane=CONTROL_PLANE_LABEL in labels,
-        is_draining=is_leaving(node),
-        is_out_of_service=OUT_OF_SERVICE_TAINT in taints,
-    )
-
-
-def _find_address(node: JsonObject) -> str:
-    for each in objects(node, "status", "addresses"):
-        if text(each, "type") == "InternalIP":
-            try:
-                return str(ip_address(text(each, "address")))
-            except ValueError:
-                continue
-    return ""
 
 
 def summarize(nodes: Sequence[NodeInfo]) -> Nodes:
@@ -108,7 +60,7 @@ def describe_nodes(nodes: Sequence[NodeInfo], own_name: str, before: JsonObject)
         "nodes": list(by_name),
         "deleted": deleted[-MAX_DELETED:],
         "out_of_service": [name for name, node in by_name.items() if node.is_out_of_service],
-        "draining": [name for name, node in by_name.items() if node.is_draining],
+        "draining": [name for name, node in by_name.items() if node.is_leaving],
         "created": {name: node.created for name, node in by_name.items()},
     }
 
