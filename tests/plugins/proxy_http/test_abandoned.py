@@ -8,17 +8,14 @@ from tests.libs.dataplane.bench import Server
 from .bench import GET, OK
 
 
-@pytest.mark.parametrize("begun", [b"", OK[:-1]], ids=["waiting", "stalled"])
 @pytest.mark.parametrize(("options", "seconds"), [({}, 5), ({"half_closed_timeout": 1.0}, 1)])
-def test_abandoned_request_ends_at_the_backend(make_bench, begun, options, seconds):
+def test_abandoned_request_ends_at_the_backend(make_bench, options, seconds):
     server = Server()
     bench = make_bench([server], **options)
     client = bench.client()
     client.send(GET)
     taken = bench.taken(server)
     bench.receive(taken, b"\r\n\r\n")
-    taken.send(begun)
-    bench.receive(client, begun[-1:])
     client.close()
     bench.settle()
     bench.advance(seconds - 0.1)
@@ -28,16 +25,31 @@ def test_abandoned_request_ends_at_the_backend(make_bench, begun, options, secon
     assert bench.connections() == 0
 
 
-def test_half_closed_client_gets_a_response_that_moves(make_bench):
-    server = Server()
-    bench = make_bench([server])
+def half_closed(bench, server, request=GET):
     client = bench.client()
-    client.send(GET)
+    client.send(request)
     client.shutdown(socket.SHUT_WR)
     taken = bench.taken(server)
     bench.receive(taken, b"\r\n\r\n")
-    for piece in (OK[:-2], b"o", b"k"):
-        bench.advance(4)
+    return client, taken
+
+
+@pytest.mark.parametrize("pieces", [(OK[:-2], b"o", b"k"), (b"HTTP/1.1 103 Early Hints\r\n\r\n", OK)])
+def test_half_closed_client_gets_a_slow_response(make_bench, pieces):
+    server = Server()
+    bench = make_bench([server])
+    client, taken = half_closed(bench, server)
+    for piece in pieces:
+        bench.advance(11)
         taken.send(piece)
         bench.settle()
-    assert bench.rest(client) == OK
+    assert bench.rest(client) == b"".join(pieces)
+
+
+def test_half_closed_client_gets_the_proxys_own_response(make_bench):
+    server = Server()
+    bench = make_bench([server], response_timeout=20.0)
+    client, _ = half_closed(bench, server)
+    bench.advance(11)
+    bench.advance(11)
+    assert bench.rest(client).startswith(b"HTTP/1.1 504 ")

@@ -125,8 +125,9 @@ class HttpOptions(RelayOptions):
     connection that has switched to another protocol, such as a WebSocket or `kubectl exec`.
     """
     half_closed_timeout: Duration = field(default=Duration(5.0))
-    """How long a request may carry no data after its client has closed the connection. The proxy then ends the request
-    at the backend. It waits at all because some scripts close only their sending side, and still read the response.
+    """How long a request waits for its response after the client has closed its side of the connection. The proxy then
+    tests whether the client is gone, and if so ends the request at the backend. A script that closes only its sending
+    side still gets its response.
     """
     keep_absolute_urls: bool = False
     """If true, a request such as `GET http://example.org/a` reaches the backend with its whole URL, which a backend

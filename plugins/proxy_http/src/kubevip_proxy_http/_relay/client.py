@@ -46,6 +46,9 @@ LINGER_SECONDS = 2.0
 #: A timer cannot be cancelled, so a long one would keep a closed connection in memory.
 _MAX_TIMER_SECONDS = 5.0
 
+#: The first byte of every response.
+_PROBE = b"H"
+
 _empty_lines = re.compile(rb"\A(?:\r\n)+").sub
 _NO_ROUTE = frozenset[str]()
 
@@ -59,6 +62,7 @@ class Client(Requester):
         "_is_last",
         "_is_leaving",
         "_is_over",
+        "_is_probed",
         "_last_error",
         "_listener",
         "_message",
@@ -101,6 +105,7 @@ class Client(Requester):
         self._is_last = False  # the connection ends with this response
         self._is_leaving = False  # it got its last response; its further bytes are discarded
         self._is_over = False  # the listener has forgotten this connection
+        self._is_probed = False  # it has got the first byte of the next head already; see `on_hang_up`
         self.began_at = 0.0
         self._since = self.active_at  # when an incomplete header began, or the last response was sent
 
@@ -299,14 +304,21 @@ class Client(Requester):
                 response.passed_on = head_of(response, service.response_edits, is_last=False)
                 response.passed_by = service
             head = response.passed_on
-        if service.rewriting is None:
+        if service.rewriting is not None:
+            head = service.rewriting.restore_location(head, self._forwarding.host, server.target.path)
+        return self._cut_probe(head) if self._is_probed else head
+
+    def _cut_probe(self, head: bytes) -> bytes:
+        """Return the part of the next head that the client has not got yet."""
+        if not self._is_probed:
             return head
-        return service.rewriting.restore_location(head, self._forwarding.host, server.target.path)
+        self._is_probed = False
+        return head.removeprefix(_PROBE)
 
     def on_interim(self, response: Response) -> None:
         """Pass on a response that is not the last one (RFC 9110 15.2)."""
         if not self.is_1_0:
-            self.send(head_of(response, None, is_last=False))
+            self.send(self._cut_probe(head_of(response, None, is_last=False)))
 
     def on_answered(self, status: int, size: int, target: Target | None) -> None:
         """Note that a response of that status and size, by `target`, was passed on as a whole."""
@@ -351,7 +363,7 @@ class Client(Requester):
         listener.own_counts.count(refusal.status, listener.now - self.began_at)
         if service.response_counts is not None:
             service.response_counts.count(refusal.status, listener.now - self.began_at)
-        self.send(head + body)
+        self.send(self._cut_probe(head) + body)
         if not self.is_closed:
             self.on_answered(refusal.status, len(body), None)
 
@@ -384,7 +396,7 @@ class Client(Requester):
         self.request = None
         server.response_counts.count(response.status, self._listener.now - self.began_at)
         self._close_own_servers()
-        head = head_of(response, self.service.response_edits, is_last=False)
+        head = self._cut_probe(head_of(response, self.service.response_edits, is_last=False))
         self._tunnel = Tunnel(self._listener, self, server, head + data, partial(self._listener.forget, self))
 
     # The end
@@ -439,18 +451,26 @@ class Client(Requester):
             self.reset()
 
     def on_hang_up(self) -> None:
-        """End the request once it has stalled, because a FIN usually means that the client has given up."""
+        """Find out whether a client that has sent its FIN has given up, once its request has stalled.
+
+        A script that closes only its sending side sends the same FIN, and still reads. Only data tells the two apart,
+        because a closed socket answers with a RST. So the client gets the first byte of its response ahead of time.
+        """
         if self.is_closed or self._tunnel is not None:
             return
         loop = self._resources.loop
+        server = self.server
         seconds = self._listener.options.half_closed_seconds
-        active_at = self.active_at if self.server is None else max(self.active_at, self.server.active_at)
-        if self.request is None:  # the client is reading its response, and may have sent a further request
-            active_at = loop.now
-        if loop.now >= active_at + seconds:
-            self.reset()
-        else:
+        active_at = self.active_at if server is None else max(self.active_at, server.active_at)
+        is_waiting = self.request is not None and (server is None or server.response is None)
+        if not is_waiting or self._is_probed:  # a pipelined request may follow
+            loop.call_at(loop.now + _MAX_TIMER_SECONDS, self.on_hang_up)
+        elif loop.now < active_at + seconds:
             loop.call_at(min(active_at + seconds, loop.now + _MAX_TIMER_SECONDS), self.on_hang_up)
+        else:
+            self._is_probed = True
+            self.send(_PROBE)
+            self.on_hang_up()
 
     def on_lost(self) -> None:
         """Give up the request of a client that is gone."""
