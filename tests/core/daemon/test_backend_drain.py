@@ -101,3 +101,11 @@ async def test_drain_outlasts_a_restart(name, drained, tmp_path) -> None:
 async def test_unknown_backend_is_refused_with_the_known_ones(tmp_path) -> None:
     with pytest.raises(ControlError, match=r"no backend '192.0.2.2' \(backends: 192.0.2.11:80, 192.0.2.1:443"):
         await BackendDrain(tmp_path).change("192.0.2.2", BACKENDS, is_drained=True)
+
+
+@pytest.mark.anyio
+async def test_drain_of_the_active_backend_warns_of_resets(tmp_path) -> None:
+    async with running(tmp_path) as drain:
+        drain.drained.activate({"db": "192.0.2.1:80"})
+        assert "resets" in await drain.change("192.0.2.1:80", BACKENDS, is_drained=True)
+        assert "resets" not in await drain.change("192.0.2.1:443", BACKENDS, is_drained=True)

@@ -83,10 +83,13 @@ class BackendDrain:
             raise ControlError(f"there is no backend {name[:80]!r} (backends: {_list(known) or 'none'})")
         if is_drained and len(self.drained.names | found) > MAX_BACKENDS:
             raise ControlError(f"at most {MAX_BACKENDS} backends can be drained: give others `weight: 0` in the file")
+        is_active = not found.isdisjoint(self.drained.active.values())
         self.drained.change(found, is_drained=is_drained)
         with move_on_after(SAVE_SECONDS) as saving:
             await self._saved.wait_until(lambda text: text == self.drained.text.value)
         sentences = [f"{_list(found)}: {'drained; open connections go on' if is_drained else 'enabled'}"]
+        if is_drained and is_active:
+            sentences[0] += ", except with singleBackend, which resets them"
         if is_unconfirmed:
             sentences.append("Only the holder can tell whether a backend's host name has this address; see its status")
         if not self.drained.is_shared:
