@@ -22,7 +22,8 @@ if TYPE_CHECKING:
 #: The ciphers of TLS 1.2, and OpenSSL's security level. Debian builds Python with OpenSSL's much longer list.
 _CIPHERS = "@SECLEVEL=2:ECDH+AESGCM:ECDH+CHACHA20:ECDH+AES:DHE+AES:!aNULL:!eNULL:!aDSS:!SHA1:!AESCCM"
 
-_BUNDLES = (
+#: Where distributions keep the CAs that a machine trusts.
+CA_BUNDLES = (
     "/etc/ssl/certs/ca-certificates.crt",  # Debian, Ubuntu, Alpine, Arch, Gentoo
     "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",  # RHEL, Fedora
     "/etc/pki/tls/certs/ca-bundle.crt",  # their older releases
@@ -78,4 +79,4 @@ def _find_foreign_bundle() -> str | None:
     is_chosen = paths.openssl_cafile_env in os.environ or paths.openssl_capath_env in os.environ
     if is_chosen or paths.cafile:
         return None
-    return next(filter(os.path.isfile, _BUNDLES), None)
+    return next(filter(os.path.isfile, CA_BUNDLES), None)

@@ -1,7 +1,7 @@
 """Selects a listener's server certificate by the name that a client asks for (SNI), and builds the TLS contexts.
 
 Worker processes use `Certificates` to terminate TLS. `kubevip check` uses the same selection to warn about a
-certificate that no client can get. The names and the key type are read directly from a certificate's DER encoding.
+certificate that no client can get.
 
 Standard library only; imported only where something is encrypted, because `ssl` takes 6 MB.
 """
@@ -13,6 +13,7 @@ from binascii import Error, a2b_base64
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
+from kubevip_keeper.x509 import read_certificates
 from kubevip_dataplane.pem import DIRECTORY, key_of, opened
 from kubevip_keeper.tls import make_tls_context
 
@@ -24,15 +25,6 @@ if TYPE_CHECKING:
     from kubevip_dataplane.tls import TlsSocket
 
 __all__ = ["Certificates", "Identity", "assign_names", "read_identity"]
-
-_BEGIN = "-----BEGIN CERTIFICATE-----"
-_END = "-----END CERTIFICATE-----"
-
-#: The extension subjectAltName (RFC 5280 4.2.1.6) as an object identifier, and a DNS name in it.
-_SUBJECT_ALT_NAME = bytes((0x06, 0x03, 0x55, 0x1D, 0x11))
-_DNS_NAME = 0x82
-_CRITICAL = bytes((0x01, 0x01, 0xFF))
-_SEQUENCE = 0x30
 
 
 class Identity(NamedTuple):
@@ -135,43 +127,7 @@ class Certificates:
 
 def read_identity(pem: str) -> Identity:
     """Return the identity of the first certificate in a PEM file. Wildcard names are returned unchanged."""
-    try:
-        der = a2b_base64(pem.partition(_BEGIN)[2].partition(_END)[0])
-        signed = _first_value(_first_value(der))
-        # RFC 5280 4.1: signature, issuer, validity, subject, subjectPublicKeyInfo
-        public_key = [content for tag, content in _values(signed, 0) if tag == _SEQUENCE][4]
-        return Identity(_read_names(signed), _first_value(_first_value(public_key)))
-    except (Error, ValueError, IndexError):
+    certificates = read_certificates(pem)
+    if not certificates:
         return Identity((), b"")
-
-
-def _read_names(der: bytes) -> list[str]:
-    """Return the DNS names in the extension subjectAltName."""
-    at = der.find(_SUBJECT_ALT_NAME)
-    if at < 0:
-        return []
-    at += len(_SUBJECT_ALT_NAME)
-    if der.startswith(_CRITICAL, at):
-        at += len(_CRITICAL)
-    names = _first_value(_first_value(der[at:]))
-    return [name.decode("ascii", "replace").lower() for tag, name in _values(names, 0) if tag == _DNS_NAME]
-
-
-def _first_value(der: bytes) -> bytes:
-    """Return the content of the first DER value in `der`."""
-    _, content = next(_values(der, 0), (0, b""))
-    return content
-
-
-def _values(der: bytes, at: int) -> Iterator[tuple[int, bytes]]:
-    """Yield tag and content of consecutive DER values (X.690 8.1)."""
-    while at + 2 <= len(der):
-        tag = der[at]
-        length = der[at + 1]
-        at += 2
-        if length & 0x80:
-            size = length & 0x7F
-            length = int.from_bytes(der[at : at + size], "big")
-            at += size
-        yield tag, der[at : at + length]
-        at += length
+    return Identity(list(certificates[0].names), certificates[0].key_type)

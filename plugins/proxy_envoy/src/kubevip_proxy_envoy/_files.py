@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from itertools import count
 from typing import TYPE_CHECKING
 
+from kubevip_keeper.tls import CA_BUNDLES
 from kubevip import save_file
 from kubevip_proxy_envoy._resources.routes import ROUTES_FILE, route_table
 
@@ -21,14 +22,6 @@ if TYPE_CHECKING:
 
     from kubevip_proxy_envoy._resources.names import Resource
     from kubevip_proxy_envoy._settings import Resources, Settings
-
-#: Where distributions keep the CAs that a machine trusts; Envoy has none of its own.
-_CA_BUNDLES = (
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/ca-bundle.pem",
-    "/etc/ssl/cert.pem",
-)
 
 _numbers = count(1)
 
@@ -57,7 +50,7 @@ class Files:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self.request_log = directory / "requests.pipe"
-        self._ca_bundle = next((file for file in _CA_BUNDLES if os.path.exists(file)), _CA_BUNDLES[0])
+        self._ca_bundle = next((file for file in CA_BUNDLES if os.path.exists(file)), CA_BUNDLES[0])
         self._written: dict[str, tuple[Settings, Resources]] | None = (
             None  # by load balancer; None before the first write
         )

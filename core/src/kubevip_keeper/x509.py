@@ -1,6 +1,6 @@
 """Reads the dates, names and uses of certificates (RFC 5280, 4.1). It verifies nothing.
 
-The standard library cannot parse a certificate, and the core depends on no library that can.
+The standard library cannot parse a certificate, and neither the core nor a worker depends on a library that can.
 """
 
 from __future__ import annotations
@@ -29,7 +29,10 @@ _USES = {bytes.fromhex("2b06010505070301"): "server", bytes.fromhex("2b060105050
 
 
 class Certificate(NamedTuple):
-    """One certificate. Times are seconds since 1970. `uses` is None if the certificate does not limit them."""
+    """One certificate. Times are seconds since 1970. `uses` is None if the certificate does not limit them.
+
+    `key_type` is the encoded identifier of the public key's algorithm.
+    """
 
     not_before: float
     not_after: float
@@ -37,6 +40,7 @@ class Certificate(NamedTuple):
     uses: frozenset[str] | None = None
     is_ca: bool = False
     is_self_issued: bool = False
+    key_type: bytes = b""
 
 
 def read_certificates(pem: str) -> list[Certificate]:
@@ -52,7 +56,7 @@ def _parse(der: bytes) -> Certificate:
     """Parse one certificate in DER, where each element is a tag, a length and a content."""
     signed = _contents(_contents(der)[0])[0]  # Certificate.tbsCertificate
     fields = [(tag, content) for tag, content in _elements(signed) if tag != _VERSION]
-    _serial, _algorithm, issuer, (_, validity), subject, _public_key, *optional = fields
+    _serial, _algorithm, issuer, (_, validity), subject, (_, public_key), *optional = fields
     not_before, not_after = (_parse_time(tag, content) for tag, content in _elements(validity))
     extensions: dict[bytes, bytes] = {}  # by identifier; the content of the one sequence that is its value
     for content in (content for tag, content in optional if tag == _EXTENSIONS):
@@ -69,6 +73,7 @@ def _parse(der: bytes) -> Certificate:
         uses=None if uses is None else frozenset(_USES[it] for it in _contents(uses) if it in _USES),
         is_ca=any(tag == _BOOLEAN and any(it) for tag, it in _elements(extensions.get(_BASIC_CONSTRAINTS, b""))),
         is_self_issued=issuer == subject,
+        key_type=_contents(_contents(public_key)[0])[0],
     )
 
 
