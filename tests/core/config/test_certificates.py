@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 from tests.core.config.checking import check
 
 from kubevip._config.review.certificates import describe_dates, describe_misuse, find_expiring
-from kubevip_keeper.x509 import read_certificates
 from kubevip.status import CertificateRow, Status, problems_of
+from kubevip_keeper.x509 import read_certificates
 from kubevip_metrics._state import state_metrics
 
 NOW = datetime.now(UTC).replace(microsecond=0)

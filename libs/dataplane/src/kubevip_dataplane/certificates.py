@@ -9,16 +9,15 @@ Standard library only; imported only where something is encrypted, because `ssl`
 from __future__ import annotations
 
 import ssl
-from binascii import Error, a2b_base64
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
-from kubevip_keeper.x509 import read_certificates
 from kubevip_dataplane.pem import DIRECTORY, key_of, opened
 from kubevip_keeper.tls import make_tls_context
+from kubevip_keeper.x509 import read_certificates
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Sequence
 
     from kubevip_dataplane._messages import Message
     from kubevip_dataplane.pem import Contents

@@ -62,6 +62,6 @@ class ApiServerConfig:
 
     def find_certificates(self) -> list[CertificateSource]:
         """Return the installer's certificates that the check uses if no key names a file."""
-        from kubevip_control_plane._check.credentials import find_default_certificates
+        from kubevip_control_plane._tls_files import find_default_certificates
 
-        return find_default_certificates(self)
+        return find_default_certificates() if self.ca_file is None else []

@@ -12,8 +12,8 @@ from contextlib import contextmanager
 from itertools import count
 from typing import TYPE_CHECKING
 
-from kubevip_keeper.tls import CA_BUNDLES
 from kubevip import save_file
+from kubevip_keeper.tls import CA_BUNDLES
 from kubevip_proxy_envoy._resources.routes import ROUTES_FILE, route_table
 
 if TYPE_CHECKING:

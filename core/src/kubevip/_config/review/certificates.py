@@ -16,18 +16,18 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Literal
 
 from kubevip._config.review.sections import list_sections
-from kubevip_keeper.x509 import read_certificates
 from kubevip._config.structuring.roles import find_marked
 from kubevip._contract.places import Problem, Severity
 from kubevip._contract.roles import CertificateSource, Role
 from kubevip.status import CertificateRow, list_some
+from kubevip_keeper.x509 import read_certificates
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
     from kubevip._config.resolved import Resolved
-    from kubevip_keeper.x509 import Certificate
     from kubevip._contract.places import Path, Place, Places
+    from kubevip_keeper.x509 import Certificate
 
 #: A certificate expires soon within this time, or within this share of its life if that is shorter. Tools that renew
 #: certificates do so when a third is left.

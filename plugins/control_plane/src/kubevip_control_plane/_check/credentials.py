@@ -2,37 +2,19 @@
 
 from __future__ import annotations
 
-import os
 import ssl
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 
 from attrs import field, frozen
 
-from kubevip import CertificateSource, make_tls_context
+from kubevip import make_tls_context
 from kubevip_control_plane._config import ApiServerConfig
-from kubevip_control_plane._installers import CLIENT_DIRECTORY, INSTALLERS, Installer
-
-_SERVICE_ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
+from kubevip_control_plane._tls_files import TlsFiles, list_default_files
 
 
 class CredentialsError(Exception):
     """The files are missing or broken; the message is one line."""
-
-
-@frozen(kw_only=True)
-class TlsFiles:
-    """The files of one installer, or the configured files."""
-
-    ca: Path
-    cert: Path | None = None
-    key: Path | None = None
-    token: Path | None = None
-
-    @property
-    def paths(self) -> tuple[Path, ...]:
-        """The files that a TLS context is made of."""
-        return tuple(path for path in (self.ca, self.cert, self.key) if path is not None)
 
 
 @frozen(kw_only=True)
@@ -47,27 +29,7 @@ def candidates(config: ApiServerConfig) -> tuple[TlsFiles, ...]:
     """Return the files that may be used, best first."""
     if config.ca_file is not None:
         return (TlsFiles(ca=config.ca_file, cert=config.cert_file, key=config.key_file),)
-    of_installers = (files for installer in INSTALLERS.values() for files in _files_of(installer))
-    return (*of_installers, TlsFiles(ca=_SERVICE_ACCOUNT / "ca.crt", token=_SERVICE_ACCOUNT / "token"))
-
-
-def find_default_certificates(config: ApiServerConfig) -> list[CertificateSource]:
-    """Return the certificates of the first installer whose files exist; none if the configuration names files."""
-    files = next((it for it in candidates(config) if all(map(os.path.exists, it.paths))), None)
-    if files is None or config.ca_file is not None:
-        return []
-    client = [] if files.cert is None else [CertificateSource(file=files.cert, use="client")]
-    return [CertificateSource(file=files.ca, use="ca"), *client]
-
-
-def _files_of(installer: Installer) -> Iterator[TlsFiles]:
-    """Yield the files that a service of systemd sees, then the files that a static Pod sees."""
-    ca = Path(installer.ca_cert)
-    if installer.client is None:
-        yield TlsFiles(ca=ca)
-        return
-    yield TlsFiles(ca=ca, cert=Path(installer.client.admin_cert), key=Path(installer.client.admin_key))
-    yield TlsFiles(ca=ca, cert=Path(CLIENT_DIRECTORY, "tls.crt"), key=Path(CLIENT_DIRECTORY, "tls.key"))
+    return list_default_files()
 
 
 class Credentials:
