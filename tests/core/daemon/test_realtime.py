@@ -219,6 +219,20 @@ async with RealTime().held(1), anyio.create_task_group() as tg:
 
 
 @needs_permission
+def test_background_work_is_traced_only_for_real_time() -> None:
+    said = run("""
+import sys
+from kubevip import in_background
+print(await in_background(sys.gettrace) is None)
+real_time = RealTime()
+async with real_time.held(1):
+    real_time.pause()
+    print(await in_background(sys.gettrace) is None)
+""")
+    assert said == "True\nFalse\n"
+
+
+@needs_permission
 def test_large_start_is_ordinary_until_its_work_is_done() -> None:
     said = run("""
 import gc

@@ -56,13 +56,24 @@ def _run_with_pauses(work: Callable[[], T]) -> T:
                 time.sleep(_PAUSE_SECONDS)  # noqa: TID251 -- in a thread of its own
             pause_at = time.monotonic() + _WORK_SECONDS
 
-    _follow_main_thread()
+    if not _follow_main_thread() and not _has_used_real_time():
+        return work()  # the trace function makes Python code several times slower
     tracer = sys.gettrace()  # of a debugger
     sys.settrace(tracer or pause_when_due)  # called whenever this thread enters a function
     try:
         return work()
     finally:
         sys.settrace(tracer)
+
+
+def _has_used_real_time() -> bool:
+    """Return whether the process has asked for real time. It leaves real time for moments, but keeps this limit."""
+    if sys.platform == "linux":
+        import resource
+
+        soft_limit, _ = resource.getrlimit(resource.RLIMIT_RTTIME)
+        return soft_limit != resource.RLIM_INFINITY
+    return False
 
 
 def _follow_main_thread() -> bool:
