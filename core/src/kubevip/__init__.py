@@ -47,6 +47,7 @@ if TYPE_CHECKING:
     from kubevip._contract.election import Following as Following
     from kubevip._contract.election import Leadership as Leadership
     from kubevip._contract.election import Leading as Leading
+    from kubevip._contract.fitness import FitnessScale as FitnessScale
     from kubevip._contract.health import BackendHealth as BackendHealth
     from kubevip._contract.health import Health as Health
     from kubevip._contract.health import Level as Level
@@ -125,6 +126,7 @@ _HOMES = {
         "kubevip._contract.drained": "DrainedBackends",
         "kubevip._contract.notes": "Notes",
         "kubevip._contract.election": "Candidacy Following Leadership Leading",
+        "kubevip._contract.fitness": "FitnessScale",
         "kubevip._contract.health": "BackendHealth Health Level ListenerHealth RequestCounts RouteHealth",
         "kubevip._contract.toolbox.latencies": "Latencies",
         "kubevip._contract.toolbox.latest": "Latest",

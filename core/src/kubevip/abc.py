@@ -461,14 +461,8 @@ class SupportsHandover(Protocol):
 class SupportsFitness(Protocol):
     """An election that compares the `Candidacy.fitness` of all nodes, and moves a group to the fittest node by itself.
 
-    Fitness is a number that says how much of a group a node could serve:
-    - 0: the node is unfit, or can hold no address of the group.
-    - 1: the node can hold the group, but would serve no client.
-    - 2 to 49: the node would serve only some clients. A higher number means more clients.
-    - 50 to 100: the node would serve all clients.
-
-    When the election compares two nodes, all values from 50 to 100 count as equal. It moves a group only to a node
-    whose `min(fitness, 50)` is higher than that of the current holder.
+    The election moves a group only to a node whose `min(fitness, FitnessScale.SERVES_ALL)` is higher than that of the
+    current holder.
 
     If an election lacks this protocol, the core handles an unfit leader itself. It makes the node release the lease and
     stay out of the election for a while.

@@ -139,6 +139,8 @@ class Candidacy:
     """Whether this node's fitness is 0 on purpose, as after `kubevip drain`, and not only because of a fault."""
     is_second_choice: Latest[bool] = field(factory=lambda: Latest(False))
     """Whether this node's fitness is lowered on purpose, because `Group.is_second_choice` is set."""
+    is_last_choice: Latest[bool] = field(factory=lambda: Latest(False))
+    """Whether this node's fitness is at most `FitnessScale.LAST_CHOICE` on purpose, as on a cordoned Node."""
     fitness_without_checks: Latest[int] = field(factory=lambda: Latest(100))
     """The fitness that this node would have if all health checks passed, for an election that weighs checks itself."""
     weights: Latest[int] = field(factory=lambda: Latest(0))

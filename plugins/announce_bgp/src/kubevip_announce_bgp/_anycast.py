@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 from anyio import CancelScope, Event, current_time, sleep
 
-from kubevip import Following, Handover, Latest, Leading, Lease
+from kubevip import FitnessScale, Following, Handover, Latest, Leading, Lease
 from kubevip_announce_bgp._advertisements import ANYCAST_CAUSE
 from kubevip_announce_bgp._config import WhenUnfit
 
@@ -36,19 +36,15 @@ _LONGEST_STOP_SECONDS = 1.0
 _RENEWALS_PER_LEASE = 4
 _LONGEST_PAUSE_SECONDS = 0.25
 
-#: The fitness of a node that serves no clients, and the lowest of a node that serves all; see `SupportsFitness`.
-_SERVES_NONE = 1
-_SERVES_ALL = 50
-
 #: A term numbers one period of leading a group. The counter is global, so a reopened election repeats no term.
 _terms = count(1)
 
 
 def _rank_for(fitness: int) -> int | None:
     """Return the rank of this node's routes: None if it serves all clients, 0 if it serves none, else its fitness."""
-    if fitness >= _SERVES_ALL:
+    if fitness >= FitnessScale.SERVES_ALL:
         return None
-    return 0 if fitness <= _SERVES_NONE else fitness
+    return 0 if fitness <= FitnessScale.SERVES_NONE else fitness
 
 
 class _GroupState:
@@ -143,7 +139,7 @@ class AnycastElection:
         if self._lease.valid_until <= now:
             self._renew()
         fitness = candidacy.fitness.value
-        is_wanted = fitness > _SERVES_NONE or self._config.when_unfit is WhenUnfit.DEMOTE
+        is_wanted = fitness > FitnessScale.SERVES_NONE or self._config.when_unfit is WhenUnfit.DEMOTE
         if is_wanted and not candidacy.is_drained.value and not self._is_stopping:
             group.leaving_since = math.inf
             if not group.term or group.lease is not self._lease:

@@ -149,7 +149,7 @@ class Candidate:
         """
         placement = self.candidacy.placement
         fitness = min(max(self.candidacy.fitness.value, 0), 100)
-        is_drained = self.candidacy.is_drained.value
+        is_drained = self.candidacy.is_drained.value or self.candidacy.is_last_choice.value
         if self._offer is None or self._offer.fitness != fitness or self._offer.is_drained != is_drained:
             self._offer = Offer(
                 group=self.candidacy.group,

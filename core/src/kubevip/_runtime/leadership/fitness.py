@@ -19,10 +19,11 @@ from typing import TYPE_CHECKING, TypeVar
 
 from anyio import current_time, move_on_at
 
+from kubevip._contract.fitness import FitnessScale
 from kubevip._contract.health import Health, Level
 from kubevip._contract.toolbox.latest import Latest
 from kubevip._runtime.leadership.delays import LINK_SETTLE_SECONDS, DelayedCondition
-from kubevip._runtime.leadership.rating import FAILED_CHECK, HEALTHY, LAST_CHOICE, STALLED, Check, Condition, Facts
+from kubevip._runtime.leadership.rating import FAILED_CHECK, HEALTHY, STALLED, Check, Condition, Facts
 
 if TYPE_CHECKING:
     from kubevip._contract.tenure import Tenure
@@ -54,6 +55,7 @@ class Fitness:
         self.weights = Latest(0)  # the sum of the weighted checks, for elections with priorities
         self.is_drained = Latest(False)  # whether the fitness is 0 on purpose
         self.is_second_choice = Latest(False)  # whether the fitness is halved on purpose
+        self.is_last_choice = Latest(False)
         self.passes_checks = Latest(True)
         self.pending_checks = Latest(frozenset[str]())
         """The health checks that have not answered yet, and are presumed to pass."""
@@ -153,7 +155,7 @@ class Fitness:
         if is_drained:
             level = Level.FAILED
         elif is_last:
-            level = LAST_CHOICE
+            level = FitnessScale.LAST_CHOICE
         self._facts.set_condition(_SOURCE, Condition(int(level)))
         self._facts.role = self._facts.role._replace(is_second_choice=is_second and not is_drained)
         self._publish()
@@ -255,6 +257,7 @@ class Fitness:
         changed = [
             _set(self.is_second_choice, facts.role.is_second_choice),
             _set(self.is_drained, any(facts.condition_of(it).level == Level.FAILED for it in (DRAIN, _SOURCE))),
+            _set(self.is_last_choice, facts.condition_of(_SOURCE).level == FitnessScale.LAST_CHOICE),
             _set(self.without_checks, rating.without_checks),
             _set(self.value, rating.value),
             _set(self.offered, rating.offered),

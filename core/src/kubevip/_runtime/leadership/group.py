@@ -246,6 +246,7 @@ class GroupTask:
             vips=self._vips,
             is_drained=fitness.is_drained,
             is_second_choice=fitness.is_second_choice,
+            is_last_choice=fitness.is_last_choice,
             fitness_without_checks=fitness.without_checks,
             weights=fitness.weights,
             may_lead=lambda: not self._must_withdraw,

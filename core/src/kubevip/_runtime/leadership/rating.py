@@ -21,15 +21,11 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from attrs import define, field
 
+from kubevip._contract.fitness import FitnessScale
 from kubevip._contract.health import Level
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
-
-#: Fitness values: a node that serves no client; a node that is the last choice; the minimum for serving all clients.
-SERVES_NONE = 1
-LAST_CHOICE = 2
-SERVES_ALL = 50
 
 #: The level of a failed check. It differs from `Level.FAILED`, so that `Rating.without_checks` can ignore it.
 FAILED_CHECK = -1
@@ -132,7 +128,7 @@ def _level_of(condition: Condition, moves_group: bool | None) -> int:
     """Return the highest fitness that a part allows. An address that is down counts by its lost ports instead."""
     if moves_group is None or condition.level > Level.FAILED:
         return condition.level
-    return int(Level.FAILED) if condition.level == STALLED and moves_group else SERVES_ALL
+    return int(Level.FAILED) if condition.level == STALLED and moves_group else FitnessScale.SERVES_ALL
 
 
 def rate(losses: Mapping[Loss, int], checks: Collection[Check], role: Role) -> Rating:
@@ -148,11 +144,11 @@ def rate(losses: Mapping[Loss, int], checks: Collection[Check], role: Role) -> R
     if lost or role.is_second_choice:
         # The scale is logarithmic, so that one more fault is visible next to a few faults that all nodes share, and
         # thousands of faults still fit.
-        limit = (SERVES_ALL - math.ceil(4 * math.log2(1 + lost))) // (1 + role.is_second_choice)
-        level = min(level, max(limit, LAST_CHOICE))
+        limit = (FitnessScale.SERVES_ALL - math.ceil(4 * math.log2(1 + lost))) // (1 + role.is_second_choice)
+        level = min(level, max(limit, FitnessScale.LAST_CHOICE))
     addresses = [it for it in losses if it.is_address]
     if addresses and all(it.serves_nobody for it in addresses):
-        level = min(level, SERVES_NONE)
+        level = min(level, FitnessScale.SERVES_NONE)
     if addresses and all(it.is_down for it in addresses):
         level = Level.FAILED
     value = 0 if any(it.fails_check for it in losses) else int(level)

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 import anyio
 from anyio import CapacityLimiter, create_task_group, move_on_after, sleep, to_thread
 
-from kubevip import __version__, in_background
+from kubevip import FitnessScale, __version__, in_background
 from kubevip.status import HistoryRow, list_some, number, read_row, text
 from kubevip_commands._history.file import FILE_NAME, MAX_RECORDS, HistoryFile, read_records
 
@@ -33,9 +33,6 @@ GATHER_SECONDS = 0.1
 RETRY_SECONDS = 10.0
 #: How long a stopping daemon waits for the last write.
 CLOSE_SECONDS = 0.5
-
-#: A node with at least this fitness can serve a whole group; see `kubevip.abc.SupportsFitness`.
-FULL_FITNESS = 50
 
 #: The events that are recorded unchanged. "fitness" events are merged into "health" records instead.
 _RECORDED = frozenset(
@@ -100,7 +97,7 @@ class History:
         """
         group = text(event.fields, "group")
         fitness = number(event.fields, "fitness") or 0
-        if fitness < FULL_FITNESS:
+        if fitness < FitnessScale.SERVES_ALL:
             self._degraded_groups.add(group)
             state = "is less fit for" if fitness else "is unfit for"
             reason = f": {event.fields['reason']}" if event.fields.get("reason") else ""

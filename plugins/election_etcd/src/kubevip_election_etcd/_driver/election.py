@@ -147,7 +147,7 @@ class EtcdElection:
         async def follow_fitness() -> None:
             while True:
                 participant.fitness = await candidacy.fitness.wait_for_change(participant.fitness)
-                participant.is_drained = candidacy.is_drained.value
+                participant.is_drained = candidacy.is_drained.value or candidacy.is_last_choice.value
                 self._groups.review_groups((group,))
 
         def let_go() -> None:

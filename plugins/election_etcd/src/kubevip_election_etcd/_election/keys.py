@@ -18,11 +18,10 @@ from urllib.parse import quote, unquote
 
 from attrs import frozen
 
-#: The fitness of a node that is fully fit; see `kubevip.abc.SupportsFitness`.
-MAX_FITNESS = 100
+from kubevip import FitnessScale
 
-#: The end of a drained node's value. Earlier releases read it as the fitness 0.
-DRAINED_SUFFIX = b" 00"
+#: The end of a drained node's value: a fitness with a leading zero, which earlier releases read as the plain number.
+DRAINED_SUFFIXES = (b" 00", b" 01", b" 02")
 
 _MOVE = ":move"
 
@@ -101,9 +100,9 @@ def lease_of(key: bytes) -> str:
 
 def write_value(node: str, fitness: int, *, is_drained: bool = False) -> bytes:
     """Return the value of a candidate's key."""
-    if is_drained and not fitness:
-        return node.encode() + DRAINED_SUFFIX
-    return (node if fitness >= MAX_FITNESS else f"{node} {fitness}").encode()
+    if is_drained and fitness <= FitnessScale.LAST_CHOICE:
+        return node.encode() + DRAINED_SUFFIXES[fitness]
+    return (node if fitness >= FitnessScale.MAX else f"{node} {fitness}").encode()
 
 
 def read_value(value: bytes) -> tuple[str, int]:
@@ -112,4 +111,4 @@ def read_value(value: bytes) -> tuple[str, int]:
     node, _, fitness = text.rpartition(" ")
     if node and fitness.isascii() and fitness.isdecimal() and len(fitness) < 4:
         return node[:_MAX_NAME_LENGTH], int(fitness)
-    return text[:_MAX_NAME_LENGTH], MAX_FITNESS
+    return text[:_MAX_NAME_LENGTH], FitnessScale.MAX

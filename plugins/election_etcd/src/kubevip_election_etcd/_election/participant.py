@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-from kubevip_election_etcd._election.keys import MAX_FITNESS
+from kubevip import FitnessScale
 from kubevip_election_etcd._election.queue import Candidate, CandidateQueue
 
 if TYPE_CHECKING:
@@ -78,7 +78,7 @@ class Participant:
         self.queue = CandidateQueue()
         self.move_to = ""
         self.key = b""
-        self.fitness = MAX_FITNESS
+        self.fitness = FitnessScale.MAX
         self.is_drained = False
         self.node = node
         self._placement: Placement | None = None  # the group's preferred nodes; None while this node is no candidate

@@ -10,11 +10,9 @@ from collections.abc import Iterator
 
 from attrs import frozen
 
+from kubevip import FitnessScale
 from kubevip_election_etcd._client.values import KeyValue
-from kubevip_election_etcd._election.keys import DRAINED_SUFFIX, read_value
-
-#: A node with a lower fitness can serve only part of a group; see `kubevip.abc.SupportsFitness`.
-_FULL_COVERAGE = 50
+from kubevip_election_etcd._election.keys import DRAINED_SUFFIXES, read_value
 
 
 @frozen(kw_only=True)
@@ -31,13 +29,13 @@ class Candidate:
     def of(cls, found: KeyValue) -> Candidate:
         """Read a candidate from its key."""
         node, fitness = read_value(found.value)
-        is_drained = found.value.endswith(DRAINED_SUFFIX)
+        is_drained = found.value.endswith(DRAINED_SUFFIXES)
         return cls(key=found.key, node=node, fitness=fitness, created=found.created, is_drained=is_drained)
 
     @property
     def coverage(self) -> int:
         """How much of the group the candidate can serve, from 0 (nothing) to 50 (everything)."""
-        return min(self.fitness, _FULL_COVERAGE)
+        return min(self.fitness, FitnessScale.SERVES_ALL)
 
 
 class CandidateQueue:

@@ -14,9 +14,8 @@ from datetime import UTC, datetime
 from anyio import current_time, sleep
 from attrs import define
 
-from kubevip import Candidacy, Cause, Following, Leading, Placement
+from kubevip import Candidacy, Cause, FitnessScale, Following, Leading, Placement
 from kubevip_election_k8s._lease.candidate import Candidate
-from kubevip_election_k8s._lease.transfer import SOME_FITNESS, WHOLE_FITNESS
 from kubevip_k8s.leases import micro_time
 from kubevip_netfilter.clock import SLEEP_SECONDS, in_loop_time
 from kubevip_netfilter.clock import Clock as BootClock
@@ -71,14 +70,15 @@ class Candidacies:
     def fitness(self) -> int:
         """The node's fitness for all groups: the mean, or the maximum if the node can fully serve every group."""
         each = [report.candidacy.fitness.value for report in self._candidacies] or [0]
-        if min(each) >= WHOLE_FITNESS or not max(each):
+        if min(each) >= FitnessScale.SERVES_ALL or not max(each):
             return max(each)
-        return max(sum(min(it, WHOLE_FITNESS) for it in each) // len(each), SOME_FITNESS)
+        return max(sum(min(it, FitnessScale.SERVES_ALL) for it in each) // len(each), FitnessScale.SERVES_NONE)
 
     @property
     def is_drained(self) -> bool:
-        """Whether the node is drained for all groups."""
-        return all(report.candidacy.is_drained.value for report in self._candidacies)
+        """Whether the node is drained, or the last choice, for all groups."""
+        candidacies = (report.candidacy for report in self._candidacies)
+        return all(candidacy.is_drained.value or candidacy.is_last_choice.value for candidacy in candidacies)
 
     @property
     def term(self) -> int | None:

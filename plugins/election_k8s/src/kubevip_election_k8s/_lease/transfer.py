@@ -24,6 +24,7 @@ from collections.abc import Mapping
 
 from attrs import evolve, frozen
 
+from kubevip import FitnessScale
 from kubevip_election_k8s._lease.candidate import Candidate, Decision, Wait, Write
 from kubevip_election_k8s._lease.record import Observation, annotations_of, node_of
 from kubevip_k8s.fields import text
@@ -37,11 +38,6 @@ MOVE_SECONDS = 5.0
 
 REMOVE_REQUEST: Mapping[str, str | None] = {TO: None, SUCCESSOR: None}
 
-#: The minimum fitness of a successor, and the fitness of a node that can serve a whole group. A holder below
-#: `WHOLE_FITNESS` asks for a fitter successor.
-SOME_FITNESS = 1
-WHOLE_FITNESS = 50
-
 #: A Lease leaves an unfit holder at most this often.
 UNFIT_MOVE_SECONDS = 10.0
 
@@ -52,8 +48,8 @@ REWRITE_SECONDS = 0.3
 #: A request that is open to any node has "*" and the minimum fitness instead of a node's name.
 _ANYBODY = re.compile(r"\*([0-9]{1,3})", re.ASCII)
 
-#: The request of a drained holder. Earlier releases read it as "*1", the request of an unfit holder.
-_DRAINED = "*01"
+#: The request of a drained holder has a leading zero. Earlier releases read it as the request of an unfit holder.
+_DRAINED_PREFIX = "*0"
 
 
 @frozen(kw_only=True)
@@ -70,7 +66,7 @@ class MoveRequest:
     @property
     def is_of_drain(self) -> bool:
         """Whether the holder asks because it was drained."""
-        return self.to == _DRAINED
+        return self.to.startswith(_DRAINED_PREFIX)
 
     @property
     def is_ready(self) -> bool:
@@ -177,7 +173,7 @@ class Transfer:
 
     def _changes_as_holder(self, request: MoveRequest, now: float, fitness: int) -> Mapping[str, str | None]:
         """Ask for a fitter successor while this node is unfit, and remove requests that are obsolete."""
-        needed = max(fitness + 1, SOME_FITNESS) if fitness < WHOLE_FITNESS else None
+        needed = max(fitness + 1, FitnessScale.SERVES_NONE) if fitness < FitnessScale.SERVES_ALL else None
         if request.fitness is None and request.to:
             is_over = request.to == self._node or (not request.is_ready and now - self._request_seen_at >= MOVE_SECONDS)
             return REMOVE_REQUEST if is_over and request.to != self.to else {}
@@ -190,7 +186,8 @@ class Transfer:
             self._retry_at = due
             return {}
         self._written_at = now  # when this node last made or answered a request that is open to any node
-        return {TO: _DRAINED if self.is_drained and needed == SOME_FITNESS else f"*{needed}", SUCCESSOR: None}
+        prefix = _DRAINED_PREFIX if self.is_drained else "*"
+        return {TO: f"{prefix}{needed}", SUCCESSOR: None}
 
     def _changes_as_follower(
         self,
@@ -206,7 +203,9 @@ class Transfer:
             self._was_successor_at = now
         is_fit = fitness > 0
         # A holder that asks for no fitter node can serve everything. A less fit node would have to give the Lease back.
-        is_as_fit = fitness >= (WHOLE_FITNESS if request.fitness is None else max(request.fitness - 1, SOME_FITNESS))
+        is_as_fit = fitness >= (
+            FitnessScale.SERVES_ALL if request.fitness is None else max(request.fitness - 1, FitnessScale.SERVES_NONE)
+        )
         if fail_back_seconds is None or not is_as_fit:
             self._wanted_since = math.inf
         else:
@@ -220,7 +219,7 @@ class Transfer:
         if (
             request.fitness is None
             or request.successor
-            or fitness < max(request.fitness, SOME_FITNESS)
+            or fitness < max(request.fitness, FitnessScale.SERVES_NONE)
             or holder == self._node
         ):
             return {}

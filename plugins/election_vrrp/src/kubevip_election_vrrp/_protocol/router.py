@@ -22,14 +22,14 @@ import math
 
 from attrs import frozen
 
+from kubevip import FitnessScale
+
 GOODBYE = 0
 OWNER = 255  # the priority of the address owner (RFC 9568 5.2.4)
 
 #: A backup waits for at least three intervals. 1.2 is the safety margin that the other elections use too.
 LEASE_INTERVALS = 3 / 1.2
 
-#: Below this fitness a node cannot hold all of a group; see `kubevip.abc.SupportsFitness`.
-_FIT = 50
 _OFFER_EVERY = 5  # every fifth advertisement of an unfit holder has priority 0, so that a fit backup takes over
 _SOONEST_REPLY_SECONDS = 0.01  # limits the rate of replies to a flood of advertisements
 
@@ -69,7 +69,7 @@ def rank_of(priority: int, fitness: int) -> Rank:
     An unfit node advertises its fitness plus 1, and always less than its normal priority. So if all nodes are unfit,
     the node that can serve the most wins.
     """
-    if fitness >= _FIT:
+    if fitness >= FitnessScale.SERVES_ALL:
         return Rank(priority)
     return Rank(max(min(1 + fitness, priority - 1), 1), is_fit=False)
 

@@ -20,13 +20,8 @@ from collections.abc import Collection, Iterable, Mapping, Set
 
 from attrs import frozen
 
-from kubevip_election_raft._consensus.choices.placement import (
-    LAST_CHOICE_FITNESS,
-    UNFIT_MOVE_SECONDS,
-    WHOLE_FITNESS,
-    Condition,
-    LiveMember,
-)
+from kubevip import FitnessScale
+from kubevip_election_raft._consensus.choices.placement import UNFIT_MOVE_SECONDS, Condition, LiveMember
 from kubevip_election_raft._consensus.values.addresses import AddressMap
 from kubevip_election_raft._consensus.values.entries import Placed, Placement
 
@@ -55,7 +50,7 @@ class Contender:
         if self.member is None:
             return True
         offer = self.member.offers.get(self.group)
-        is_fit = offer is not None and offer.fitness > LAST_CHOICE_FITNESS
+        is_fit = offer is not None and offer.fitness > FitnessScale.LAST_CHOICE
         return is_fit and not (self.member.is_leaving or self.member.has_failed)
 
 
@@ -145,5 +140,5 @@ class Gatherer:
         if offer is None or to.is_leaving or to.condition >= Condition.STALE:
             return False
         held_offer = contender.member.offers.get(group) if contender.member is not None else None
-        is_as_fit = offer.fitness >= min(held_offer.fitness if held_offer else 0, WHOLE_FITNESS)
+        is_as_fit = offer.fitness >= min(held_offer.fitness if held_offer else 0, FitnessScale.SERVES_ALL)
         return is_as_fit and now >= self.moved_at.get(group, -math.inf) + UNFIT_MOVE_SECONDS

@@ -35,6 +35,7 @@ from itertools import groupby, islice
 
 from attrs import define, evolve, field, frozen
 
+from kubevip import FitnessScale
 from kubevip_election_raft._consensus.values.entries import Placed, Placement, Process
 from kubevip_election_raft._consensus.values.messages import Offer, Offers, SplitOffers
 from kubevip_election_raft._consensus.values.sizes import (
@@ -55,14 +56,6 @@ UNFIT_MOVE_SECONDS = 10.0
 
 #: A stale holder keeps its groups this long. When the API server fails or returns, all members notice within that time.
 STALE_SECONDS = 15.0
-
-#: The lowest fitness at which a member can serve all of a group. Differences above this value never move a group: a
-#: holder with 60 keeps its group although another member has 100, but a holder with 40 loses it.
-WHOLE_FITNESS = 50
-
-#: The fitness of a healthy member that should hold a group only if no other member can, such as a cordoned node.
-#: A member that fails to serve thousands of a group's ports has this fitness too, and is then also reported as drained.
-LAST_CHOICE_FITNESS = 2
 
 
 #: Returns the reason why a process is gone, for the operator; "" if the process may still be running.
@@ -273,7 +266,7 @@ class Placer:
                     down[group] = stopped
                 elif is_leaving:
                     served[group] = why_leaving
-                elif offer.fitness < WHOLE_FITNESS or offer.prefer or is_impaired:
+                elif offer.fitness < FitnessScale.SERVES_ALL or offer.prefer or is_impaired:
                     served[group] = ""
         for group, placement in self.unserved.items():
             if self.wanted.get(group) == placement and group not in down:
@@ -468,7 +461,7 @@ class Placer:
 
 def _explain_low_fitness(offer: Offer) -> str:
     """Return why the member that made `offer` loses the group to a fitter member."""
-    if offer.is_drained or offer.fitness == LAST_CHOICE_FITNESS:
+    if offer.is_drained:
         return "was drained"
     return "cannot hold all of it" if offer.fitness else "is unfit"
 
@@ -495,8 +488,8 @@ def _choose(group: str, live: Iterable[LiveMember], load: Load) -> LiveMember | 
 
 
 def _effective_fitness(member: LiveMember, group: str) -> int:
-    """Return how much of a group a member would serve: from 0 for nothing to `WHOLE_FITNESS` for all."""
-    return min(member.offers[group].fitness, WHOLE_FITNESS)
+    """Return how much of a group a member would serve: from 0 for nothing to `FitnessScale.SERVES_ALL` for all."""
+    return min(member.offers[group].fitness, FitnessScale.SERVES_ALL)
 
 
 def _rank(member: LiveMember, held_offer: Offer) -> int:

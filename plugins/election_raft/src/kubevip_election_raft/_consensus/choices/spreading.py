@@ -18,7 +18,8 @@ from collections.abc import Mapping
 
 from attrs import define, field
 
-from kubevip_election_raft._consensus.choices.placement import WHOLE_FITNESS, Condition, LiveMember, Placer
+from kubevip import FitnessScale
+from kubevip_election_raft._consensus.choices.placement import Condition, LiveMember, Placer
 from kubevip_election_raft._consensus.values.entries import Placed, Process
 from kubevip_election_raft._consensus.values.sizes import (
     BATCH_SECONDS,
@@ -93,7 +94,7 @@ class Spreader:
 
 def _is_well(member: LiveMember) -> bool:
     return member.condition is Condition.GOOD and any(
-        offer.fitness >= WHOLE_FITNESS for offer in member.offers.values()
+        offer.fitness >= FitnessScale.SERVES_ALL for offer in member.offers.values()
     )
 
 
@@ -117,7 +118,7 @@ def _add_share(
         if load[name] + offer.weight >= load[holder]:
             continue  # nothing would be gained
         held = live[holder].offers.get(group, offer) if holder in live else offer
-        if offer.fitness < min(held.fitness, WHOLE_FITNESS):
+        if offer.fitness < min(held.fitness, FitnessScale.SERVES_ALL):
             continue  # the group would come back
         if held.prefer or held.weight != offer.weight:
             continue  # the holder's file says otherwise, so the group might come back

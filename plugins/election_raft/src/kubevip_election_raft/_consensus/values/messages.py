@@ -188,7 +188,7 @@ class Offer:
     - `prefer`: the names of the preferred members, best first.
     - `fail_back_seconds`: how long a preferred member must be up before the group returns to it; None for never.
     - `spent`: a grant that the member has already released. The member needs a new grant to hold the group again.
-    - `is_drained`: the fitness is 0 on purpose. This changes only the reason that is reported for a move.
+    - `is_drained`: the fitness is low on purpose. This changes only the reason that is reported for a move.
     """
 
     group: str = field(metadata=KEY)
