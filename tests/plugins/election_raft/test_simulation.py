@@ -250,9 +250,8 @@ def ignores_the_grant_of_an_answer(node: Node) -> None:
     def with_any_round(groups: list[str], grant: Grant, failover: Failover, *, is_committed: bool, now: float) -> None:
         with holder.batch(now):
             place(groups, grant, failover, is_committed=is_committed, now=now)
-            for lot in holder._claim_sets.select(groups):
-                if not lot.is_leaving:
-                    lot.first_round = 0
+            for claim_set in holder._claim_sets.select(groups):
+                claim_set.first_round = 0
 
     holder.place = with_any_round
 

@@ -8,6 +8,7 @@ If a voter then refuses three of them, `ClaimSets.select` splits these three off
 
 from __future__ import annotations
 
+import enum
 import math
 from collections.abc import Iterable, Mapping
 from itertools import groupby
@@ -18,28 +19,72 @@ from kubevip_election_raft._consensus.values.messages import Claim, Grant
 from kubevip_election_raft._consensus.values.ready import Failover, Holding, Lease
 
 
+class ClaimState(enum.Enum):
+    """The state of a claim set. A set ends in any state when the holder releases it.
+
+    | state    | requested | addresses | next state                                                   |
+    |----------|-----------|-----------|--------------------------------------------------------------|
+    | PROPOSED | yes       | down      | WAITING when its log entry is committed                      |
+    | WAITING  | yes       | down      | HELD when a quorum has promised it                           |
+    | HELD     | yes       | up        | EXPIRED when its lease ends; LEAVING when placed elsewhere   |
+    | EXPIRED  | yes       | may be up | HELD, in a new tenure; LEAVING when placed elsewhere         |
+    | LEAVING  | no        | may be up | none: it is released once the addresses are withdrawn        |
+
+    A WAITING set that is placed elsewhere has nothing to withdraw, and is released at once.
+    """
+
+    PROPOSED = enum.auto()
+    WAITING = enum.auto()
+    HELD = enum.auto()
+    EXPIRED = enum.auto()
+    LEAVING = enum.auto()
+
+    @property
+    def may_be_up(self) -> bool:
+        """Whether this process may have assigned the addresses."""
+        return self not in (ClaimState.PROPOSED, ClaimState.WAITING)
+
+    @property
+    def lacks_lease(self) -> bool:
+        """Whether this process requests the set, but does not hold it."""
+        return self not in (ClaimState.HELD, ClaimState.LEAVING)
+
+
 @define(kw_only=True, eq=False)
 class ClaimSet:
     """Groups that one log entry placed on this process, and that have been in the same state ever since.
 
-    - `first_round`: the first round that requested the set. Responses to earlier rounds do not count for it.
+    - `first_round`: the first round that requested the set.
     - `promised`: for each voter, the end of a promise that the voter's newest response does not cover.
-    - `tenure`: 0 while the set is not held.
-    - `was_held`: the addresses may be up, until the caller releases the set.
-    - `is_leaving`: the set was placed elsewhere. This process stops requesting it, and withdraws the addresses.
-    - `kept_until`: the end of the lease that the set had when the list of voters changed.
+    - `kept_until`: the end of the lease that the set had when the list of voters last changed.
+    - `tenure`: the number of the set's newest tenure.
     """
 
     claims: dict[str, Claim]  # by group
     grant: Grant
     failover: Failover
-    is_committed: bool
-    first_round: float
+    state: ClaimState
+    first_round: int
     promised: dict[str, float] = field(factory=dict[str, float])
-    tenure: int = 0
-    was_held: bool = False
-    is_leaving: bool = False
     kept_until: float = -math.inf
+    tenure: int = 0
+
+    def was_requested_in(self, round_: int) -> bool:
+        """Return whether a response to that round counts for the set.
+
+        A response names only the groups that it refuses, so it would seem to promise a group that was never requested.
+        """
+        return self.state is not ClaimState.LEAVING and round_ >= self.first_round
+
+    @property
+    def has_earlier_promises(self) -> bool:
+        """Whether the set's lease may rest on more than the newest responses."""
+        return bool(self.promised) or self.kept_until > -math.inf
+
+    def forget_earlier_promises(self) -> None:
+        """Let the set's lease rest on the newest responses alone."""
+        self.promised = {}
+        self.kept_until = -math.inf
 
 
 class ClaimSets:

@@ -16,7 +16,7 @@ arrived. So the lease ends before the promises do, even if each clock runs 8.3 %
 One request names all groups, and a response promises all of them except those that it refuses. All groups without a
 refusal therefore share one lease, and renewing thousands of groups costs as much as renewing one. Groups in the same
 state form a `ClaimSet`. A set that is new, or that a voter refuses, is *separate*: its lease is computed individually
-until it can share the common lease.
+until it can share the common lease. `ClaimState` has the table of states.
 
 A promise also covers the group's addresses, except those that the voter withholds. The lease of a group is a lease of
 all its usable addresses (`own_addresses`), because a response that withholds one of them counts as a refusal.
@@ -38,7 +38,7 @@ from itertools import groupby
 
 from attrs import evolve
 
-from kubevip_election_raft._consensus.promise.claimed import ClaimSet, ClaimSets, describe_holdings
+from kubevip_election_raft._consensus.promise.claimed import ClaimSet, ClaimSets, ClaimState, describe_holdings
 from kubevip_election_raft._consensus.promise.own_addresses import OwnAddresses
 from kubevip_election_raft._consensus.promise.replies import Replies, VoterReply
 from kubevip_election_raft._consensus.values.addresses import NO_ADDRESSES, AddressMap, Line
@@ -131,29 +131,32 @@ class Holder:
         # An existing holding changes only when the placement is committed.
         existing = self._claim_sets.select(groups) if is_committed else []
         for claim_set in existing:
-            if claim_set.grant == grant:
-                claim_set.is_committed = True
-            elif not claim_set.is_leaving:  # otherwise `Leases.release` applies the placement again later
-                # The group was placed on this process again, so the holding continues under the new grant.
-                claim_set.promised = self._replies.list_promise_ends(claim_set)
-                claim_set.first_round = self.round + 1
-                claim_set.claims = _claim_all(claim_set.claims, grant)
-                claim_set.grant = grant
-                claim_set.failover = failover
-                claim_set.is_committed = True
-                self._claim_sets.separate[claim_set] = None
-                self._claims = None
-                self.beat_at = now
+            if claim_set.state is ClaimState.PROPOSED:
+                claim_set.state = ClaimState.WAITING
+            # `Leases.release` applies the placement of a leaving set again later.
+            if claim_set.grant != grant and claim_set.state is not ClaimState.LEAVING:
+                self._continue_under(claim_set, grant, failover, now)
         new = _claim_all([group for group in groups if group not in self._claim_sets.by_group], grant)
         if new:
+            state = ClaimState.WAITING if is_committed else ClaimState.PROPOSED
             self._claim_sets.add(
-                ClaimSet(
-                    claims=new, grant=grant, failover=failover, is_committed=is_committed, first_round=self.round + 1
-                )
+                ClaimSet(claims=new, grant=grant, failover=failover, state=state, first_round=self.round + 1)
             )
             self._claims = None
             self.beat_at = now
         self._update_holdings(now)
+
+    def _continue_under(self, claim_set: ClaimSet, grant: Grant, failover: Failover, now: float) -> None:
+        """Request a set under a new grant, because it was placed on this process again. Its tenure goes on."""
+        # The promises under the old grant bridge the time until the voters have answered for the new one.
+        claim_set.promised = self._replies.list_promise_ends(claim_set)
+        claim_set.first_round = self.round + 1
+        claim_set.claims = _claim_all(claim_set.claims, grant)
+        claim_set.grant = grant
+        claim_set.failover = failover
+        self._claim_sets.separate[claim_set] = None
+        self._claims = None
+        self.beat_at = now
 
     def withdraw(self, groups: Iterable[str], now: float) -> tuple[Claim, ...]:
         """Stop requesting `groups`, because a committed entry has placed them elsewhere.
@@ -163,12 +166,12 @@ class Holder:
         """
         unused: list[str] = []
         for claim_set in self._claim_sets.select(groups):
-            if claim_set.is_committed and not claim_set.was_held:
+            if claim_set.state is ClaimState.WAITING:
                 unused += claim_set.claims
-            elif claim_set.is_committed and not claim_set.is_leaving:
+            elif claim_set.state in (ClaimState.HELD, ClaimState.EXPIRED):
+                # No later response counts, but the addresses may answer until the present promises end.
                 claim_set.promised = self._replies.list_promise_ends(claim_set)
-                claim_set.first_round = math.inf
-                claim_set.is_leaving = True
+                claim_set.state = ClaimState.LEAVING
                 self._claim_sets.separate[claim_set] = None
                 self._claims = None
         return self.release(unused, now)
@@ -185,8 +188,9 @@ class Holder:
 
     def forget_uncommitted(self, now: float) -> None:
         """Stop requesting uncommitted placements. Do not release them, because they may still be committed."""
-        for claim_set in [claim_set for claim_set in self._claim_sets.separate if not claim_set.is_committed]:
-            self._remove(claim_set)
+        for claim_set in tuple(self._claim_sets.separate):
+            if claim_set.state is ClaimState.PROPOSED:
+                self._remove(claim_set)
         self._update_holdings(now)
 
     def ask_for_at_least(self, seconds: float, now: float) -> None:
@@ -218,7 +222,8 @@ class Holder:
         """Mark every claim as held, because the previous version may have assigned its addresses."""
         for claim_set in self._claim_sets.list_all():
             claim_set.failover = evolve(claim_set.failover, why="upgraded")
-            claim_set.was_held = True
+            if claim_set.state is ClaimState.WAITING:
+                claim_set.state = ClaimState.EXPIRED
 
     def set_timing(self, timing: Timing) -> None:
         """Request promises of another length from now on. Earlier promises stay valid."""
@@ -237,9 +242,9 @@ class Holder:
     def end_all(self, now: float) -> None:
         """End all holdings now, and discard all promises, because the addresses may have been up unsupervised."""
         for claim_set in self._claim_sets.list_all():
-            claim_set.promised.clear()
-            claim_set.tenure = 0
-            claim_set.kept_until = -math.inf
+            claim_set.forget_earlier_promises()
+            if claim_set.state is ClaimState.HELD:
+                claim_set.state = ClaimState.EXPIRED
         self._replies.forget_rounds()
         self._claim_sets.separate_all()
         self._update_holdings(now)
@@ -251,7 +256,7 @@ class Holder:
     def note_previous_release(self, groups: Iterable[str], now: float) -> None:
         """Record that the previous holder released `groups` now. The time is used only in reports."""
         for claim_set in self._claim_sets.select(groups):
-            if claim_set.tenure == 0:
+            if claim_set.state.lacks_lease:
                 claim_set.failover = evolve(claim_set.failover, silent_since=now)
 
     # Addresses
@@ -266,7 +271,7 @@ class Holder:
 
     def _may_be_up(self, group: str) -> bool:
         claim_set = self._claim_sets.by_group.get(group)
-        return claim_set is not None and claim_set.was_held
+        return claim_set is not None and claim_set.state.may_be_up
 
     def _apply_withheld(self, lines: tuple[Line, ...], round_: int) -> tuple[frozenset[str], frozenset[str]]:
         """Return the addresses that a response withholds, and the groups for which that counts as a refusal."""
@@ -293,12 +298,11 @@ class Holder:
             [claim_set] = self._claim_sets.select([group])
             # Older promises do not cover the new addresses, so the lease must rest on the newest round alone. It must
             # not get shorter by that, because the kernel already enforces its end.
-            renewed = evolve(claim_set, first_round=max(claim_set.first_round, common_round), promised={})
-            renewed.kept_until = -math.inf
+            renewed = evolve(claim_set, first_round=max(claim_set.first_round, common_round))
+            renewed.forget_earlier_promises()
             if replies.find_lease_end(renewed) >= replies.find_lease_end(claim_set):
                 claim_set.first_round = renewed.first_round
-                claim_set.promised = {}
-                claim_set.kept_until = -math.inf
+                claim_set.forget_earlier_promises()
                 accepted[group] = ready
         if accepted:
             self.addresses.accept(accepted)
@@ -311,7 +315,11 @@ class Holder:
         if self._claims is None:
             claim_sets = self._claim_sets.by_group
             self._claims = tuple(
-                [claim_set.claims[group] for group, claim_set in claim_sets.items() if not claim_set.is_leaving]
+                [
+                    claim_set.claims[group]
+                    for group, claim_set in claim_sets.items()
+                    if claim_set.state is not ClaimState.LEAVING
+                ]
             )
         return self._claims
 
@@ -347,7 +355,7 @@ class Holder:
         waiting = [
             claim_set
             for claim_set in self._claim_sets.separate
-            if not claim_set.tenure and now > claim_set.failover.stood_at + UNHELD_SECONDS
+            if claim_set.state.lacks_lease and now > claim_set.failover.stood_at + UNHELD_SECONDS
         ]
         return tuple([group for claim_set in waiting for group in claim_set.claims])
 
@@ -396,7 +404,7 @@ class Holder:
     def _count_late(self, voter: str, round_: int, until: float, groups: Collection[str]) -> None:
         """Count the promises for `groups` in a response that a newer response has overtaken."""
         for claim_set in self._claim_sets.select(sorted(groups)):
-            if claim_set.first_round <= round_:
+            if claim_set.was_requested_in(round_):
                 claim_set.promised[voter] = max(until, claim_set.promised.get(voter, -math.inf))
 
     def notice(self, now: float) -> None:
@@ -434,7 +442,8 @@ class Holder:
             return
         until = self._replies.find_shared_end()
         lease = self._lease
-        if min(until, lease.until) <= now:  # the shared lease has expired or never began, so start a new one
+        if min(until, lease.until) <= now:
+            # An expired lease is never extended: another process may have held its groups in between.
             self._lease = Lease(until=until, is_shared=True)
             if self._is_lease_used:
                 self._claim_sets.separate_all()
@@ -459,39 +468,32 @@ class Holder:
         _discard(leaving, self._dropped)
         self._dropped.clear()
         for claim_set in self._claim_sets.separate:
+            has_quorum_answered = claim_set.was_requested_in(common_round)
+            # The kernel already enforces the end of a lease, so a set joins the shared lease only if that is no shorter.
             shares = (
-                claim_set.first_round <= common_round
-                and refused.isdisjoint(claim_set.claims)
-                and claim_set.kept_until <= lease.until
+                has_quorum_answered and refused.isdisjoint(claim_set.claims) and claim_set.kept_until <= lease.until
             )
             if shares:
                 until = lease.until
-            elif claim_set.promised or claim_set.kept_until > -math.inf or claim_set.first_round <= common_round:
+            elif has_quorum_answered or claim_set.has_earlier_promises:
                 until = self._replies.find_lease_end(claim_set)
             else:
-                until = -math.inf  # no majority has answered a request for this set yet
-            if claim_set.is_leaving:
+                until = -math.inf
+            self._advance_state(claim_set, until, now)
+
+            if claim_set.state is ClaimState.LEAVING:
                 _discard(holdings, claim_set.claims)
                 leaving |= describe_holdings(claim_set, until, leaving)
-            elif until <= now or not claim_set.is_committed:
-                if claim_set.tenure:  # the set was held, and its lease has expired
-                    ended = until if until > -math.inf else now
-                    claim_set.failover = Failover(why="its lease had run out", silent_since=ended, stood_at=ended)
-                    claim_set.tenure = 0
+            elif claim_set.state.lacks_lease:
                 _discard(holdings, claim_set.claims)
                 separate[claim_set] = None
+            elif shares:
+                claim_set.forget_earlier_promises()
+                holdings |= describe_holdings(claim_set, until, holdings, lease)
             else:
-                if claim_set.tenure == 0:
-                    self._tenures += 1
-                    claim_set.tenure = self._tenures
-                    claim_set.was_held = True
-                if shares:
-                    claim_set.promised = {}
-                    claim_set.kept_until = -math.inf
-                else:
-                    separate[claim_set] = None
-                    ends.append(until)
-                holdings |= describe_holdings(claim_set, until, holdings, lease if shares else None)
+                separate[claim_set] = None
+                ends.append(until)
+                holdings |= describe_holdings(claim_set, until, holdings)
         self._claim_sets.separate = separate
         self._first_end = min(ends, default=math.inf)
         self._last_end = max(ends, default=-math.inf)
@@ -500,6 +502,17 @@ class Holder:
             self.holdings = holdings
         if leaving != self.leaving:
             self.leaving = leaving
+
+    def _advance_state(self, claim_set: ClaimSet, until: float, now: float) -> None:
+        """Begin or end the tenure of a claim set whose lease ends at `until`."""
+        if claim_set.state is ClaimState.HELD and until <= now:
+            ended = until if math.isfinite(until) else now
+            claim_set.failover = Failover(why="its lease had run out", silent_since=ended, stood_at=ended)
+            claim_set.state = ClaimState.EXPIRED
+        elif claim_set.state in (ClaimState.WAITING, ClaimState.EXPIRED) and until > now:
+            self._tenures += 1
+            claim_set.tenure = self._tenures
+            claim_set.state = ClaimState.HELD
 
     def _remove(self, claim_set: ClaimSet) -> None:
         """Stop requesting a claim set. Earlier rounds do not count for a later claim: see `first_round`."""

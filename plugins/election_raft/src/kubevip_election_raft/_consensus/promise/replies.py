@@ -116,9 +116,9 @@ class Replies:
         """Return until when `voter` has promised all groups of a claim set."""
         before = claim_set.promised.get(voter, -math.inf)
         newest = self.newest.get(voter)
-        if newest is None or newest.round < claim_set.first_round or not newest.refused.isdisjoint(claim_set.claims):
+        if newest is None or not claim_set.was_requested_in(newest.round):
             return before
-        return max(before, newest.until)
+        return max(before, newest.until) if newest.refused.isdisjoint(claim_set.claims) else before
 
     def list_promise_ends(self, claim_set: ClaimSet) -> dict[str, float]:
         """Return, for each voter, until when it has promised all groups of a claim set."""
