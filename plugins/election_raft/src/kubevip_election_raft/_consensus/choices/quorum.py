@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
+from typing import NamedTuple
 
 from attrs import frozen
 
@@ -69,6 +70,23 @@ class Change:
     votes: bool
 
 
+class _Departures(NamedTuple):
+    """The names of the voters that may have to be replaced."""
+
+    deleted: set[str]
+    silent: set[str]  # unreachable, perhaps only for a restart
+    lost: set[str]  # not expected back
+    passing: set[str]  # see `list_passing`
+
+
+class _Penalty(NamedTuple):
+    """The reasons against giving a member a vote, the strongest first."""
+
+    is_silent_surplus: bool  # fewer voters tolerate fewer failures, so a shrinking cluster drops silent voters first
+    is_lost: bool
+    is_going: bool
+
+
 def next_change(members: Sequence[Member], max_voters: int, delays: Delays = DELAYS) -> Change | None:
     """Return the next change, or None if the right members vote.
 
@@ -76,39 +94,72 @@ def next_change(members: Sequence[Member], max_voters: int, delays: Delays = DEL
     :param max_voters: the maximum number of voters; odd.
     """
     voters = [member for member in members if member.votes]
-    deleted = {voter.name for voter in voters if voter.is_deleted}
-    silent = {voter.name for voter in voters if voter.away_seconds >= delays.ready_seconds}
-    lost = {voter.name for voter in voters if voter.away_seconds >= delays.lost_seconds} | (deleted & silent)
-    passing = list_passing(voters)
-
-    # Find the non-voters that can be promoted, and the voters that should be demoted.
-    ready = _list_ready(members, 0.0 if passing else delays.ready_seconds)  # a stopping voter cannot wait
-    going = lost | deleted
-    if len(ready) + len(voters) - len(going) < FEW:  # otherwise three voters can do without the stopping one
-        going |= passing
-    if sum(member.is_control_plane and not member.is_deleted for member in (*voters, *ready)) >= FEW:
+    departures = _find_departures(voters, delays)
+    # A stopping voter cannot wait for a non-voter to prove that it stays up.
+    ready = _list_ready(members, 0.0 if departures.passing else delays.ready_seconds)
+    going = _list_going(voters, ready, departures)
+    if _has_control_plane(voters, ready):
         ready = [non_voter for non_voter in ready if non_voter.is_control_plane]
-        going |= {voter.name for voter in voters if not voter.is_control_plane}
 
-    # Choose the number of voters.
-    size = _size(len(ready) + len(voters) - len(going), len(voters) - len(deleted), max_voters)
+    available = len(ready) + len(voters) - len(going)
+    size = _size(available, len(voters) - len(departures.deleted), max_voters)
     has_too_many = len(voters) > size
+    is_complete = len(voters) == size and not going and not any(voter.is_draining for voter in voters)
     if has_too_many:
         ready = []
-    elif len(voters) == size and not going and not any(voter.is_draining for voter in voters):
+    elif is_complete:
         # No change is needed, so only a member that is likely to stay may replace a voter.
         ready = [non_voter for non_voter in ready if non_voter.here_seconds >= delays.settled_seconds]
 
-    # Choose the next change. Fewer voters tolerate fewer failures, so the silent voters must be demoted first.
+    penalties = {
+        member.name: _Penalty(
+            is_silent_surplus=has_too_many and member.name in departures.silent,
+            is_lost=member.name in departures.lost,
+            is_going=member.name in going,
+        )
+        for member in members
+    }
     positions = {member.name: position for position, member in enumerate(members)}
-    penalties = {name: (has_too_many and name in silent, name in lost, name in going) for name in positions}
     chosen = _choose([*voters, *ready], penalties, size, positions)
-    new = next((member for member in chosen if not member.votes), None)
+    return _first_step(voters, chosen, penalties)
+
+
+def _find_departures(voters: Sequence[Member], delays: Delays) -> _Departures:
+    deleted = {voter.name for voter in voters if voter.is_deleted}
+    silent = {voter.name for voter in voters if voter.away_seconds >= delays.ready_seconds}
+    timed_out = {voter.name for voter in voters if voter.away_seconds >= delays.lost_seconds}
+    # A deleted voter does not restart, so there is no reason to wait for it.
+    return _Departures(
+        deleted=deleted, silent=silent, lost=timed_out | (deleted & silent), passing=list_passing(voters)
+    )
+
+
+def _list_going(voters: Sequence[Member], ready: Sequence[Member], departures: _Departures) -> set[str]:
+    """Return the voters that should lose their votes."""
+    going = departures.lost | departures.deleted
+    if len(ready) + len(voters) - len(going) < FEW:  # otherwise three voters can do without the stopping one
+        going |= departures.passing
+    if _has_control_plane(voters, ready):
+        going |= {voter.name for voter in voters if not voter.is_control_plane}
+    return going
+
+
+def _has_control_plane(voters: Sequence[Member], ready: Sequence[Member]) -> bool:
+    """Return whether there are enough control plane machines to be the only voters."""
+    return sum(member.is_control_plane and not member.is_deleted for member in (*voters, *ready)) >= FEW
+
+
+def _first_step(voters: Sequence[Member], chosen: Sequence[Member], penalties: Mapping[str, _Penalty]) -> Change | None:
+    """Return the first change on the way from `voters` to the `chosen` voters."""
+    newcomer = next((member for member in chosen if not member.votes), None)
     needless = [voter.name for voter in voters if voter not in chosen]
-    first = max(needless, key=penalties.__getitem__, default=None)
-    if first is not None and (first in lost or new is None):
-        return Change(name=first, votes=False)
-    return Change(name=new.name, votes=True) if new is not None else None
+    worst = max(needless, key=penalties.__getitem__, default=None)
+    # With a lost voter, a promotion would raise the quorum from two of three to three of four, with only three alive.
+    if worst is not None and (penalties[worst].is_lost or newcomer is None):
+        return Change(name=worst, votes=False)
+    if newcomer is not None:
+        return Change(name=newcomer.name, votes=True)
+    return None
 
 
 def list_passing(voters: Sequence[Member]) -> set[str]:
@@ -129,7 +180,7 @@ def _size(available: int, voting: int, max_voters: int) -> int:
 
 
 def _choose(
-    members: Collection[Member], penalties: Mapping[str, tuple[bool, ...]], size: int, positions: Mapping[str, int]
+    members: Collection[Member], penalties: Mapping[str, _Penalty], size: int, positions: Mapping[str, int]
 ) -> list[Member]:
     """Return the best `size` of `members`."""
     left = list(members)
