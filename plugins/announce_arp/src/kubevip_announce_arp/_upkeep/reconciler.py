@@ -50,7 +50,7 @@ from typing import TYPE_CHECKING
 from weakref import WeakSet
 
 from anyio import Event, create_task_group, current_time, sleep
-from attrs import evolve
+from attrs import define, evolve
 
 from kubevip import Latest
 from kubevip.errors import AnnounceError
@@ -84,6 +84,16 @@ _REMOVE_SECONDS = 1.0
 _FIRST_PAUSE_SECONDS = 0.01
 _EXPIRY_SECONDS = 2.0  # how late the kernel may remove an expired address; it checks about once a second
 _ENDED = Failure("the announcer has ended")
+
+
+@define(kw_only=True)
+class _AddressChanges:
+    """The addresses that one job changes."""
+
+    put: list[Held]
+    remove: list[Held]
+    move: list[Held]  # removed and added again; they are in `put`, too
+    refresh: list[Held]  # their lifetime is renewed
 
 
 class AddressReconciler:
@@ -390,31 +400,46 @@ class AddressReconciler:
         before = self._health.shared_problems()
         self._health.step_links(now)
 
-        moving = self._next_to_move()
-        requested = self._next_to_put(moving)
-        removing = self._next_to_remove()
-        refreshing = self._next_to_refresh(now)
-        fence_plan = self._plan_fence(now, requested, removing, refreshing, retries_missing=is_check)
-        putting = self._skip_down_interfaces(requested + self._missing_to_put(fence_plan, requested))
-        moving = [held for held in moving if held in putting]
+        addresses = self._take_address_changes(now)
+        fence_plan = self._plan_fence(now, addresses, retries_missing=is_check)
+        self._match_addresses_to_fence(addresses, fence_plan)
+        work = self._describe_work(addresses, fence_plan, is_check=is_check)
+        return Plan(work, partial(self._finish, work, addresses.put, addresses.remove, before))
 
+    def _take_address_changes(self, now: float) -> _AddressChanges:
+        moving = self._next_to_move()
+        return _AddressChanges(
+            move=moving,
+            put=self._next_to_put(moving),
+            remove=self._next_to_remove(),
+            refresh=self._next_to_refresh(now),
+        )
+
+    def _match_addresses_to_fence(self, addresses: _AddressChanges, fence_plan: FencePlan) -> None:
+        """Add the missing addresses whose fence the job renews, and drop those that cannot be added now."""
+        addresses.put = self._skip_down_interfaces(addresses.put + self._missing_to_put(fence_plan, addresses.put))
+        # A move removes the address first, so it must not begin unless the address is added again.
+        addresses.move = [held for held in addresses.move if held in addresses.put]
+
+    def _describe_work(self, addresses: _AddressChanges, fence_plan: FencePlan, *, is_check: bool) -> Work:
+        """Return the instructions for the thread."""
+        # Renewals wait for each job, so a node that holds addresses changes the fence only a batch at a time.
         to_fence, to_unfence = self.fence_members.next_changes(BATCH if self._held else None)
-        work = Work(
+        return Work(
             close=fence_plan.close,
             to_fence=to_fence,
             to_unfence=to_unfence,
             parked=self.fence_members.take_parked(),
-            remove=_places(removing + moving),
-            owned=self.owned_addresses.add(_places(putting)),
+            remove=_places(addresses.remove + addresses.move),
+            owned=self.owned_addresses.add(_places(addresses.put)),
             until=fence_plan.until,
             renew=frozenset(fence_plan.renew),
             fence_keys=fence_plan.fence_keys,
-            put=_places(putting),
-            refresh=_places(refreshing),
+            put=_places(addresses.put),
+            refresh=_places(addresses.refresh),
             check=is_check and self.fence.has_tables,
             check_subnets=is_check and self._has_subnets(),
         )
-        return Plan(work, partial(self._finish, work, putting, removing, before))
 
     def _abandon_expired(self, now: float) -> None:
         """Queue the removal of the addresses whose tenure ended before their task entered `announce`."""
@@ -423,17 +448,17 @@ class AddressReconciler:
             if held not in self._to_put:  # the thread refuses those itself, and reports why
                 self._queue_removal(held)
 
-    def _plan_fence(
-        self, now: float, putting: list[Held], removing: list[Held], refreshing: list[Held], *, retries_missing: bool
-    ) -> FencePlan:
+    def _plan_fence(self, now: float, addresses: _AddressChanges, *, retries_missing: bool) -> FencePlan:
         """Plan the fence for the groups of a job's addresses.
 
         :param retries_missing: whether to renew the groups that have a missing address, too.
         """
-        for held in removing:
+        for held in addresses.remove:
             self._groups.note_removal(held.tenure)
         with_missing = _groups_of(self._in_state[State.MISSING])
-        plan = self._groups.plan(now, wanted=_groups_of(putting), named=_groups_of(refreshing) | with_missing)
+        plan = self._groups.plan(
+            now, wanted=_groups_of(addresses.put), named=_groups_of(addresses.refresh) | with_missing
+        )
         if retries_missing:
             still_held = with_missing & plan.until.keys()
             plan.renew.update(map(plan.key_of, still_held))
