@@ -469,7 +469,7 @@ class Holder:
         self._dropped.clear()
         for claim_set in self._claim_sets.separate:
             has_quorum_answered = claim_set.was_requested_in(common_round)
-            # The kernel already enforces the end of a lease, so a set joins the shared lease only if that is no shorter.
+            # The kernel already enforces the end of a lease, so the shared lease must not be shorter.
             shares = (
                 has_quorum_answered and refused.isdisjoint(claim_set.claims) and claim_set.kept_until <= lease.until
             )
