@@ -76,7 +76,10 @@ async def test_election_learns_that_the_node_is_drained(tmp_path):
         assert not candidacy.is_drained.value
         app.set(Desired(groups=(evolve(GROUP, is_drained=True),), vips=(VIP,)))
         await app.wait_until(lambda status: [it.fitness for it in status.groups] == [0])
-        assert candidacy.is_drained.value
+        assert (candidacy.is_drained.value, candidacy.is_last_choice.value) == (True, False)
+        app.set(Desired(groups=(evolve(GROUP, is_last_choice=True),), vips=(VIP,)))
+        await app.wait_until(lambda status: [group.fitness for group in status.groups] == [2])
+        assert (candidacy.is_drained.value, candidacy.is_last_choice.value) == (False, True)
 
 
 async def test_announcer_for_one_holder_is_refused_with_many(tmp_path):

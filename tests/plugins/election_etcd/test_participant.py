@@ -181,7 +181,7 @@ def test_move_is_refused_to_a_node_that_would_give_it_away() -> None:
 
 @pytest.mark.parametrize(
     ("fitness", "is_drained", "why"),
-    [(100, False, "n1 is gone"), (0, False, "n1 is unfit"), (0, True, "n1 was drained")],
+    [(100, False, "n1 is gone"), (0, False, "n1 is unfit"), (0, True, "n1 was drained"), (2, True, "n1 was drained")],
 )
 @pytest.mark.anyio
 async def test_next_holder_reads_the_cause_from_the_last_key(fitness, is_drained, why) -> None:

@@ -280,6 +280,16 @@ async def test_group_stays_until_one_node_passes_the_health_check(server: Leases
         assert it.silent_seconds("a") < 0.1
 
 
+async def test_cordoned_holder_marks_its_offer_as_a_drain(server: Leases, tmp_path: Path) -> None:
+    async with world(server, tmp_path) as it:
+        for name in ("n2", "n3"):
+            it.machines[name].drain()
+        await sleep(10)
+        it.machines["n1"].group_state.fitness.set_choice(is_last=True)
+        await sleep(10)
+        assert server.objects[LEASE]["metadata"]["annotations"] == {"kubevip.io/move-to": "*03"}
+
+
 async def test_holder_withdraws_its_offer_when_it_is_fit_again(server: Leases, tmp_path: Path) -> None:
     async with world(server, tmp_path) as it:
         for name in ("n2", "n3"):

@@ -46,13 +46,19 @@ def held_by_n1() -> Placer:
         ((0, 25, 100), "n3", "n1 is unfit"),
         ((0, 25, 0), "n2", "n1 is unfit"),
         ((25, 50, 0), "n2", "n1 cannot hold all of it"),
-        ((2, 100, 0), "n2", "n1 was drained"),  # Kubernetes has cordoned it
+        ((2, 100, 0), "n2", "n1 cannot hold all of it"),
     ],
 )
 def test_group_goes_where_more_of_it_can_be_held(fitness: tuple[int, ...], to: str, why: str) -> None:
     assert held_by_n1().decide(stands(*fitness), is_there, 100.0) == (
         Placed(group="g", process=PROCESSES[to], why=why),
     )
+
+
+def test_cordoned_holder_is_reported_as_drained() -> None:
+    offers = Offers(version=1, offers=(Offer(group="g", fitness=2, is_drained=True),))
+    live = stands(2, 100, 0) | {"n1": LiveMember.of(PROCESSES["n1"], offers)}
+    assert [placed.why for placed in held_by_n1().decide(live, is_there, 100.0)] == ["n1 was drained"]
 
 
 @pytest.mark.parametrize("fitness", [(0, 0, 0), (25, 25, 0), (25, 0, 25), (50, 100, 100), (100, 100, 100)])
