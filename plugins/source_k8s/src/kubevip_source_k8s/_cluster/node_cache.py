@@ -51,11 +51,15 @@ class NodeCache:
 
     async def run(self, on_change: Callable[[], None], *, watches_own: bool) -> None:
         """Call `on_change` after each change of a Node, until cancelled."""
+
+        def on_changes(_: object) -> None:
+            on_change()
+
         async with create_task_group() as tg:
             if watches_own:
-                tg.start_soon(self.own.run, lambda _: on_change())
+                tg.start_soon(self.own.run, on_changes)
             await self._needs_all.wait()
-            await self.all.run(lambda _: on_change())
+            await self.all.run(on_changes)
 
     def _recall(self, path: str) -> tuple[None, Mapping[Key, NodeInfo]] | None:
         """Return the saved Nodes without their version: they lack some facts, which only a new list brings."""

@@ -201,7 +201,7 @@ class GroupAgent:
         founding = founding_of(secret)
         epoch_fields = describe_epoch(record, founding, self._node, is_writable=is_writable)
         needs_lease = is_writable and api_lease.wants_lease(record, self._node, summarize(nodes))
-        lease_fields = describe_lease(record, self._node) if needs_lease else {}
+        lease_fields: JsonObject = describe_lease(record, self._node) if needs_lease else {}
         is_suspended = decision.is_suspended and is_writable
         await self._files.save({**node_fields, **epoch_fields, **lease_fields, "suspended": is_suspended}, founding.key)
         self._publish()
