@@ -376,6 +376,23 @@ def json_type(kind: Any) -> str:
     return "object" if origin is Mapping else "null" if kind is NoneType else TYPE_NAMES[kind.__name__]
 
 
+#: The names that most plugins need, and what for.
+FIRST_NAMES = {
+    "kubevip.hookimpl": "Mark the function that offers your providers to the core.",
+    "kubevip.Provider": "Name a service, its configuration class, and the function that opens it.",
+    "kubevip.Host": "Get the node's name, its state directory and its status.",
+    "kubevip.abc.Announcer": "Make an address reachable while this node holds it.",
+    "kubevip.abc.Observer": "React to failovers and other events.",
+    "kubevip.abc.ConfigSource": "Supply virtual IPs and load balancers.",
+    "kubevip.abc.Election": "Choose the holder of each group.",
+    "kubevip.VirtualIP": "Read the address that an announcer gets.",
+    "kubevip.Tenure": "Find out for how long this node may still answer.",
+    "kubevip.Health": "Report a problem to the status and the election.",
+    "kubevip.Desired": "Describe what a configuration source wants to run.",
+    "kubevip.testing.running_app": "Test your plugin in the real core.",
+}
+
+
 def names_page() -> Iterator[str]:
     """Yield the paragraphs of the page that explains the public names, from their source."""
     yield "# Plugin API"
@@ -383,6 +400,10 @@ def names_page() -> Iterator[str]:
         "[Plugins](../how-to/extend/first-plugin.md) and [programs](../how-to/extend/follow-the-election.md) may use\n"
         "these names. Every later release keeps them."
     )
+    yield "## Start here"
+    yield "Most plugins need only a few of these twelve names. The sections after the table list all names by module."
+    rows = [f"| [`{name}`](#{name.replace('.', '').lower()}) | {purpose} |" for name, purpose in FIRST_NAMES.items()]
+    yield "\n".join(("| Name | Purpose |", "|---|---|", *rows))
     for module in map(import_module, PUBLIC_MODULES):
         yield f"## `{module.__name__}`"
         yield prose(module.__doc__ or "")
