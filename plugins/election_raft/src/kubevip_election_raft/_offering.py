@@ -89,7 +89,7 @@ class Offering:
             self._has_other_addresses = True  # sent after the group's release
 
     def list_offers(self) -> tuple[Offer, ...]:
-        """Return this member's offers. A witness, which only votes, has none."""
+        """Return this member's offers. A witness has none."""
         roster = self._driver.node.roster
         configured = roster.introductions.own_record
         own = next((record for record in roster.records if record.name == roster.process.name), configured)

@@ -1,8 +1,8 @@
 """Adds the firewall rules for Kubernetes Services to the desired state, and watches the data that the rules need.
 
-Two agents (plugins that run as background tasks on each node) apply the rules. `egress` gives a Service's address to
-the outgoing connections of its Pods. `port-filter` drops traffic to ports that no Service uses, and resets unknown
-connections. The Kubernetes source calls `FirewallAgents.complete` before it publishes each desired state.
+Two agents apply the rules. `egress` gives a Service's address to the outgoing connections of its Pods. `port-filter`
+drops traffic to ports that no Service uses, and resets unknown connections. The Kubernetes source calls
+`FirewallAgents.complete` before it publishes each desired state.
 
 The rules depend on which virtual IPs this node holds, so `run` follows the node's status (a `Snapshot`).
 """

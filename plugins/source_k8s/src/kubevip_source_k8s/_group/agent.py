@@ -1,4 +1,4 @@
-"""The agent `k8s-group`: a background task that connects this node's raft election with the Kubernetes API server.
+"""The agent `k8s-group`, which connects this node's raft election with the Kubernetes API server.
 
 The agent tells the election where the other nodes are and which key they share, and keeps that in the group file for a
 start without the API server. The election answers with a report of its voters and its leader, which the code calls

@@ -1,7 +1,7 @@
 """Provides the list of the cluster's Nodes to the agent `k8s-group`.
 
-That agent is a background task that tells the raft election which nodes exist, and where they are. It usually takes the
-Nodes from a watch. Before it treats a Node as deleted, it calls `fetch` for a list that cannot be out of date.
+That agent tells the raft election which nodes exist, and where they are. It usually takes the Nodes from a watch.
+Before it treats a Node as deleted, it calls `fetch` for a list that cannot be out of date.
 """
 
 from __future__ import annotations

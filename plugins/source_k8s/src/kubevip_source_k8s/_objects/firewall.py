@@ -1,8 +1,8 @@
 """Builds the firewall configuration for Kubernetes Services. No I/O.
 
-Two agents (plugins that run as background tasks on each node) apply it. `egress` gives a Service's address to the
-outgoing connections of its Pods. `port-filter` drops traffic to the ports of an address that no Service uses. The
-configuration is built again after each change, so no rule outlives its Service, its Pod or its address.
+Two agents apply it. `egress` gives a Service's address to the outgoing connections of its Pods. `port-filter` drops
+traffic to the ports of an address that no Service uses. The configuration is built again after each change, so no rule
+outlives its Service, its Pod or its address.
 """
 
 from __future__ import annotations

@@ -151,7 +151,7 @@ class Roster:
     def own_fitness(self) -> int:
         """How suitable this member is as the leader, from 0 to 100; NO_CANDIDATE if it is only a last resort.
 
-        A member that the log lists as a witness, which only votes, gets NO_CANDIDATE whatever its configuration says.
+        A member that the log lists as a witness gets NO_CANDIDATE whatever its configuration says.
         """
         is_able = self.is_member and self.process.name not in self.witnesses
         return fitness_of(self.offers, for_others=self.leads_for_others) if is_able else NO_CANDIDATE
