@@ -339,7 +339,7 @@ def test_history_records_a_bootstrap_and_a_replaced_member():
     Liveness(site).try_each_member()
     records.update()
     site.reinstall("n3")
-    site.wait(REJOIN_SECONDS)
-    records.update()
-    records.update()
+    for _ in range(round(100 * REJOIN_SECONDS)):  # so that each step of the replacement is seen
+        site.wait(0.01)
+        records.update()
     assert [(row.cause, row.member) for row in rows] == [("bootstrapped", "n1"), ("replaced", "n3")]

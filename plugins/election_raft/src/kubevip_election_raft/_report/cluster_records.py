@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 
 from kubevip.status import HistoryRow
 from kubevip_election_raft._consensus.node import Node
+from kubevip_election_raft._consensus.values.entries import NO_DISK
 
 
 class ClusterRecords:
@@ -36,7 +37,9 @@ class ClusterRecords:
             return
         self._members = node.state.agreed.members
         for member in self._members:
-            if member.disk_id and self._disk_ids.get(member.name, 0) not in (0, member.disk_id):
+            if member.disk_id in (0, NO_DISK):  # a replacement empties the member's place first
+                continue
+            if self._disk_ids.get(member.name, 0) not in (0, member.disk_id):
                 message = f"member {member.name} was replaced by a machine with another disk"
                 yield HistoryRow(kind="member", message=message, member=member.name, cause="replaced")
-            self._disk_ids[member.name] = member.disk_id or self._disk_ids.get(member.name, 0)
+            self._disk_ids[member.name] = member.disk_id
