@@ -72,6 +72,7 @@ class Stand:
         self.ended = Event()
         self.withdrawals = 0
         self.placement = Placement()
+        self.addresses = Latest(())
 
     async def run(self, election: RaftElection) -> None:
         candidacy = Candidacy(
@@ -81,6 +82,7 @@ class Stand:
             placement=self.placement,
             grace_seconds=self.grace_seconds,
             withdrawn=self._withdrawn,
+            addresses=self.addresses,
         )
         with self.scope:
             await election.campaign(candidacy)

@@ -102,6 +102,32 @@ async def test_candidacy_that_ends_gives_its_group_to_others(tmp_path: Path) -> 
         assert len(rig.stands[first].reports) == reports  # duty 6: never after returning
 
 
+@pytest.mark.parametrize("is_edit", [True, False], ids=["edit", "failure"])
+async def test_address_that_changes_its_group_has_a_true_cause(tmp_path, is_edit):
+    """The new group was placed long before it gets the address, so the reason in the log says nothing."""
+    rig = Rig(tmp_path)
+    async with rig.running(), create_task_group() as tg:
+        holder = await rig.holder()
+        edited, third = (name for name in rig.stands if name != holder)
+        for name in (holder, third):
+            rig.stands[name].addresses.set(["10.0.0.5"])
+        await until(lambda: rig.elections[holder]._driver.node.state.addresses.of("api"))
+        await sleep(TIMING.promise)
+        rig.stands[edited].scope.cancel()
+        renamed = Stand("www")
+        renamed.addresses.set(["10.0.0.5"])
+        tg.start_soon(renamed.run, rig.elections[edited])
+        await until(lambda: "www" in rig.elections[edited]._driver.node.state.holdings)
+        await until(lambda: renamed.last == Following(leader=holder))
+        if is_edit:
+            rig.stands[holder].addresses.set([])
+        else:
+            rig.stands[holder].fitness.set(0)
+        await until(lambda: renamed.holds and rig.stands[third].last == Following(leader=edited))
+        assert {stand.last.cause.kind for stand in (renamed, rig.stands[third])} == {"moved" if is_edit else "other"}
+        tg.cancel_scope.cancel()
+
+
 async def test_member_keeps_leading_when_one_of_two_candidacies_ends(tmp_path: Path) -> None:
     async with RAFT.open(config(1), host(tmp_path, "n1")) as election, create_task_group() as tg:
         assert isinstance(election, RaftElection)

@@ -48,6 +48,9 @@ _PHRASES = {
     "returned": ("its lease had run out",),
 }
 
+#: `explain_regrouping` of `_report/disputes.py`, without its first argument.
+ExplainRegrouping = Callable[[str, str, str, float], Cause]
+
 
 @define(kw_only=True, eq=False)
 class Candidate:
@@ -61,6 +64,8 @@ class Candidate:
     candidacy: Candidacy
     term: int
     own: str
+    explain_regrouping: ExplainRegrouping
+    _served_by: tuple[str, str] | None = None  # the last reported holder, and the group in which it had the addresses
     _tenure: int = 0  # the number of the tenure that was last reported; 0 while this node does not hold the group
     _permitted: frozenset[str] | None = None  # the addresses that were last permitted
     _until: float = -math.inf  # the end that was last reported; infinity while the shared lease decides the end
@@ -103,17 +108,28 @@ class Candidate:
             self._report_leading(holding, offset, lease if self.candidacy.shares_lease else None)
             return
         leaving = state.leaving.get(group)
-        placement = state.agreed.placements.get(state.addresses.served_as.get(group, group))
-        is_elsewhere = placement is not None and placement.process.name != self.own
-        following = Following(
-            leader=placement.process.name if placement is not None and is_elsewhere and is_in_touch else None,
-            valid_until=leaving.until + offset if leaving is not None else -math.inf,
-            cause=_decode_cause(placement.why) if placement is not None else None,
-        )
+        served_as = state.addresses.served_as.get(group, group)
+        placement = state.agreed.placements.get(served_as)
+        leader = None
+        cause = None if placement is None else _decode_cause(placement.why)
+        if placement is not None and placement.process.name != self.own and is_in_touch:
+            leader = placement.process.name
+            cause = self._note_holder(leader, served_as, offset) or cause
+        valid_until = leaving.until + offset if leaving is not None else -math.inf
+        following = Following(leader=leader, valid_until=valid_until, cause=cause)
         if following != self._following:
             self._tenure = 0
             self._following = following
             self.candidacy.report(following)
+
+    def _note_holder(self, holder: str, group: str, offset: float) -> Cause | None:
+        """Note who serves the addresses, and in which group. Return the cause if that group has changed."""
+        previous, previous_group = self._served_by or (holder, group)
+        self._served_by = holder, group
+        if previous_group == group:
+            return None
+        address = min(self.candidacy.addresses.value, default="")
+        return self.explain_regrouping(previous, previous_group, address, offset)
 
     def _report_leading(self, holding: Holding, offset: float, lease: Lease | None) -> None:
         """Report `Leading` when a tenure begins, and when it gets an end that differs from the shared lease."""
@@ -123,7 +139,8 @@ class Candidate:
             self._tenure = holding.tenure
             self._following = None
             self.term = max(self.term + 1, holding.grant.index)
-            self._cause = _cause_of(holding.failover, offset)
+            regrouping = self._note_holder(self.own, self.candidacy.group, offset)
+            self._cause = regrouping or _cause_of(holding.failover, offset)
         follows_lease = lease is not None and holding.lease.is_shared
         reported_until = math.inf if follows_lease else holding.until
         leading = partial(
@@ -193,12 +210,19 @@ class Candidates:
     """
 
     def __init__(
-        self, own: str, state: SoftState, last_terms: dict[str, int], clock: Clock, claim: Callable[[str], None]
+        self,
+        own: str,
+        state: SoftState,
+        last_terms: dict[str, int],
+        clock: Clock,
+        claim: Callable[[str], None],
+        explain_regrouping: ExplainRegrouping,
     ) -> None:
         self._own = own
         self._last_terms = last_terms
         self._clock = clock
         self._claim = claim
+        self._explain_regrouping = explain_regrouping
         self.by_group: dict[str, Candidate] = {}
         self._renewed_by_report: dict[str, Candidate] = {}  # the candidacies that do not share the lease
         self._lease = Lease(-math.inf)  # of all groups that are held here
@@ -225,7 +249,10 @@ class Candidates:
         """Report to a candidacy while the body runs."""
         group = candidacy.group
         candidate = self.by_group[group] = Candidate(
-            candidacy=candidacy, term=self._last_terms.get(group, 0), own=self._own
+            candidacy=candidacy,
+            term=self._last_terms.get(group, 0),
+            own=self._own,
+            explain_regrouping=self._explain_regrouping,
         )
         candidate.offer()  # create it now, to avoid creating thousands in one loop iteration
         if not candidacy.shares_lease:

@@ -15,6 +15,7 @@ import math
 import os
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
+from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
 from random import Random
@@ -37,6 +38,7 @@ from kubevip_election_raft._leader_requests import LeaderRequests, LeaderRespons
 from kubevip_election_raft._machine.driver import Driver
 from kubevip_election_raft._offering import Offering
 from kubevip_election_raft._releases import Releases
+from kubevip_election_raft._report.disputes import explain_regrouping
 from kubevip_netfilter.clock import Clock
 
 logger = logging.getLogger("kubevip.raft")
@@ -123,7 +125,10 @@ class RaftElection:
         self._renewals = Latencies()
 
         self._previous = PreviousHoldings(None if before is None else before.member, clock)
-        self._candidates = Candidates(self._process.name, self._state.value, last_terms, clock, self._previous.claim)
+        explain = partial(explain_regrouping, node)
+        self._candidates = Candidates(
+            self._process.name, self._state.value, last_terms, clock, self._previous.claim, explain
+        )
         joins_later_epoch = node.epoch > 0 and node.roster.is_new
         self._candidates.probe_until = clock.now() + (PROBE_SECONDS if joins_later_epoch else 0.0)
         self._offering = Offering(driver, self._candidates, self._previous)

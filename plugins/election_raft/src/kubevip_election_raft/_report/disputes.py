@@ -1,9 +1,11 @@
-"""Tells the operator which addresses the members have in different groups."""
+"""Tells the operator which addresses the members have in different groups, and why such an address has moved."""
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 
+from kubevip import Cause
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.addresses import NO_ADDRESSES, AddressMap
 
@@ -31,6 +33,21 @@ def describe_disputes(node: Node) -> str:
         f"the members have an address in different groups{more}: {address} is {', and '.join(places)}. "
         f"The holder of {chosen} serves it. Give all members the same configuration"
     )
+
+
+def explain_regrouping(node: Node, holder: str, group: str, address: str, offset: float) -> Cause:
+    """Return why another group serves an address now, which `holder` has served as part of `group`.
+
+    The log does not say: the other group may have had its holder for a long time.
+
+    :param offset: by how much the event loop's time is ahead of the node's.
+    """
+    listed = dict(_list_addresses(node)).get(holder)
+    peer = node.roster.peers.get(holder)
+    silent_since = peer.heard_at + offset if peer is not None and math.isfinite(peer.heard_at) else None
+    if listed is not None and address not in listed[group]:
+        return Cause(why=f"an edit on {holder} changed the group", kind="moved", silent_since=silent_since)
+    return Cause(why=f"{holder} failed or stopped", kind="other", silent_since=silent_since)
 
 
 def _list_addresses(node: Node) -> Iterator[tuple[str, AddressMap]]:
