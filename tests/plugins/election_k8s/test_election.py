@@ -76,7 +76,16 @@ async def test_follower_takes_a_released_lease_within_milliseconds(server: Lease
         assert server.objects[LEASE]["spec"]["leaseTransitions"] == 1
         cause = (await holding.leads()).cause
         assert cause is not None
-        assert (cause.why, cause.kind) == ("n1 let go", "stopped")
+        assert (cause.why, cause.kind, cause.is_planned) == ("n1 stopped", "stopped", True)
+
+
+async def test_release_by_the_keeper_is_not_planned(server, tmp_path):
+    async with AsyncExitStack() as stack:
+        first, second = await held_and_followed(stack, server, tmp_path)
+        first.node.way.is_cut = True
+        server.edit(LEASE, holderIdentity="", leaseDurationSeconds=1)
+        cause = (await second.leads()).cause
+        assert (cause.why, cause.is_planned) == ("n1 let go", False)
 
 
 async def test_holder_names_itself_when_it_gets_its_lease_back(server: Leases, tmp_path: Path) -> None:
@@ -129,7 +138,7 @@ async def test_later_group_reports_no_outage(server: Leases, tmp_path: Path) -> 
         await sleep(100)
         later = (await second.node.stand("later").leads()).cause
         assert held.cause is not None
-        assert later == Cause(why=held.cause.why, kind=held.cause.kind, may_be_fault=True)
+        assert later == Cause(why=held.cause.why, kind=held.cause.kind)
         assert held.cause.silent_since is not None
 
 

@@ -1,6 +1,6 @@
 """Finds out why this node takes a Lease, for the log and the history of failovers.
 
-The elector (the task that competes for a Kubernetes Lease) calls `CauseTracker` previous each write that makes this
+The elector (the task that competes for a Kubernetes Lease) calls `CauseTracker` before each write that makes this
 node the holder. The cause follows from the previous holder, and from what that holder left in the Lease: its identity
 if it stopped renewing, a request to move the Lease, or nothing if it released the Lease.
 """
@@ -14,7 +14,8 @@ from attrs import evolve
 from kubevip import Cause
 from kubevip_election_k8s._election.groups import Clock
 from kubevip_election_k8s._lease.candidate import Candidate
-from kubevip_election_k8s._lease.transfer import MoveRequest, read_move_request
+from kubevip_election_k8s._lease.record import Observation, Record
+from kubevip_election_k8s._lease.transfer import read_move_request
 from kubevip_netfilter.clock import in_loop_time
 
 
@@ -30,19 +31,23 @@ class CauseTracker:
         """Why this node last took the Lease; None if it never tried."""
         self.of_other: Cause | None = None
         """Why the current holder took the Lease, if that is another node and the Lease was released for it."""
-        self._release: MoveRequest | None = None  # the request in the Lease, while it has no holder
+        self._held: Record | None = None  # the record as last seen with a holder
+        self._released: Observation | None = None  # the Lease, while it has no holder
 
     def note_holder(self) -> None:
         """Remember the current holder, if there is one."""
+        seen = self._candidate.seen
         holder = self._candidate.holder_node
         previous = self._previous_holder
-        if not holder:
-            self._release = read_move_request(self._candidate.seen)
+        if seen is None or not holder:
+            self._released = seen
             return
         if holder != previous:
-            self.of_other = _explain_release(previous, self._release, holder) if previous and self._release else None
+            released = self._released
+            self.of_other = self._explain_release(previous, released, holder) if previous and released else None
         self._previous_holder = holder
-        self._release = None
+        self._held = seen.record
+        self._released = None
 
     def note_acquisition(self, now: float) -> None:
         """Record the cause when this node is about to acquire the Lease."""
@@ -59,7 +64,7 @@ class CauseTracker:
         elif seen.holder:
             cause = Cause(why=f"{previous} is silent", kind="lost")
         else:
-            cause = _explain_release(previous, read_move_request(seen), self._node)
+            cause = self._explain_release(previous, seen, self._node)
         self.latest = evolve(cause, silent_since=in_loop_time(seen.since, self._clock.now), stood_at=stood_at)
 
     def note_return(self, now: float) -> None:
@@ -72,14 +77,25 @@ class CauseTracker:
                 why="its lease had run out", kind="returned", silent_since=silent_since, stood_at=stood_at
             )
 
+    def _explain_release(self, previous: str, released: Observation, holder: str) -> Cause:
+        """Return why `holder` has the Lease that `previous` has released."""
+        request = read_move_request(released)
+        if request.is_of_drain:
+            return Cause(why=f"{previous} was drained", kind="drained")
+        if request.fitness is not None:
+            return Cause(why=f"{previous} is unfit", kind="unfit")
+        if request.to == holder:  # by `kubevip move`, or by `failBack`
+            return Cause(why=f"{previous} handed it over on request", kind="moved")
+        if self._is_orderly(released.record):
+            return Cause(why=f"{previous} stopped", kind="stopped")
+        return Cause(why=f"{previous} let go", kind="stopped", may_be_fault=True)
 
-def _explain_release(previous: str, request: MoveRequest, holder: str) -> Cause:
-    """Return why `holder` has the Lease that `previous` has released with this request."""
-    if request.is_of_drain:
-        return Cause(why=f"{previous} was drained", kind="drained")
-    if request.fitness is not None:
-        return Cause(why=f"{previous} is unfit", kind="unfit")
-    if request.to == holder:  # by `kubevip move`, or by `failBack`
-        return Cause(why=f"{previous} handed it over on request", kind="moved")
-    # After a crash, the keeper releases the Lease in the same way.
-    return Cause(why=f"{previous} let go", kind="stopped", may_be_fault=True)
+    def _is_orderly(self, record: Record | None) -> bool:
+        """Return whether the holder has released the Lease itself, which sets a new `acquireTime`.
+
+        After a crash, the keeper releases the Lease, and leaves the times as they are.
+        """
+        held = self._held
+        if record is None or held is None or not record.was_released:
+            return False
+        return record.transitions == held.transitions and record.acquire_time != held.acquire_time
