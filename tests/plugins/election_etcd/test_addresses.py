@@ -12,7 +12,7 @@ from tests.plugins.election_etcd.test_simulation import KEYS, Store
 from tests.stages import two_quick
 from tests.waiting import until
 
-from kubevip import Following, Placement
+from kubevip import Following, Latest, Placement
 from kubevip_election_etcd._client.values import Delete, Put
 from kubevip_election_etcd._election.addresses import AddressKeys
 from kubevip_election_etcd._election.keys import AddressSubject
@@ -136,4 +136,32 @@ async def test_renamed_group_waits_for_the_holder_of_the_old_name(etcd_server, t
         old.stop("web")
         await until(lambda: len(new.permitted) == 1000)
         assert "warnings" not in new.election.status()
+        tg.cancel_scope.cancel()
+
+
+@pytest.mark.anyio
+@pytest.mark.etcd
+async def test_unedited_nodes_follow_the_node_that_serves(etcd_server, tmp_path):
+    async with opened(tmp_path, etcd_server.url, "n1", "n2", "n3") as nodes, create_task_group() as tg:
+        holder, second, third = nodes
+        for node in nodes:
+            node.addresses.set(["10.0.0.5"])
+            tg.start_soon(node.stand, "web")
+            await until(lambda node=node: "web" in node.now)
+        await until(lambda: len(third.election._table["web"].queue) == 3)
+
+        # The holder renames the group, and keeps the old one for a moment without its address.
+        old_addresses = holder.addresses
+        holder.addresses = Latest(["10.0.0.5"])
+        old_addresses.set([])
+        tg.start_soon(holder.stand, "www")
+        await until(lambda: holder.leads("www"))
+        holder.stop("web")
+        await until(lambda: len(third.election._table["web"].queue) == 2)
+        assert [node.now["web"] for node in (second, third)] == [Following(leader="n1")] * 2
+
+        # It undoes the edit, so the address goes to the next holder of the old group.
+        holder.addresses.set([])
+        await until(lambda: second.leads("web") and third.now["web"] == Following(leader="n2"))
+        assert [node.now["web"].cause.is_planned for node in (second, third)] == [True, True]
         tg.cancel_scope.cancel()

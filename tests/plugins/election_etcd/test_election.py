@@ -43,7 +43,18 @@ async def test_follower_knows_who_holds_the_group(etcd_server: Member, tmp_path:
         now = nodes["n2"].now["api"]
         assert isinstance(now, Leading)
         assert now.cause is not None
-        assert (now.cause.why, now.cause.kind) == ("n1 is gone", "lost")
+        assert (now.cause.why, now.cause.kind) == ("n1 stopped", "stopped")
+
+
+async def test_every_node_tells_a_failback_from_a_crash(etcd_server, tmp_path):
+    placement = Placement(prefer=("n3",), fail_back_seconds=0.5)
+    async with standing(tmp_path, etcd_server.url, "n1", "n2", "n3", placement=placement) as nodes:
+        await until(lambda: nodes["n3"].leads() and nodes["n2"].now["api"] == Following(leader="n3"))
+        assert [nodes[name].now["api"].cause.kind for name in ("n2", "n3")] == ["preferred"] * 2
+        await until(lambda: not nodes["n1"].election._table.move_keys)
+        await nodes["n3"].election.revoke()  # as the keeper does
+        await until(lambda: nodes["n1"].leads() or nodes["n2"].leads())
+        assert next(node for node in nodes.all[:2] if node.leads()).now["api"].cause.kind == "lost"
 
 
 async def test_node_is_moved_to_whom_somebody_names(etcd_server: Member, tmp_path: Path) -> None:

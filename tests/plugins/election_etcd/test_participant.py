@@ -193,7 +193,12 @@ async def test_next_holder_reads_the_cause_from_the_last_key(fitness, is_drained
     assert read_value(value) == ("n1", fitness)
     participant.queue.by_key[b"1"] = Candidate.of(SimpleNamespace(key=b"1", value=value, created=1))
     participant.queue.by_key[b"2"] = Candidate(key=b"2", node="n2", fitness=100, created=2)
-    reporter = Reporter(SimpleNamespace(group="web", shares_lease=True, report=reports.append), participant, {})
+    reporter = Reporter(
+        SimpleNamespace(group="web", shares_lease=True, report=reports.append),
+        participant,
+        {},
+        lambda group: participant.queue.first,
+    )
     lease = Lease(math.inf)
     reporter.report_leadership(lease)
     del participant.queue.by_key[b"1"]

@@ -140,7 +140,8 @@ class EtcdElection:
         """Be a candidate for a group until cancelled, then leave its queue within the grace period."""
         group = candidacy.group
         participant = self._table[group]
-        reporter = self._groups.reporters[group] = Reporter(candidacy, participant, self._last_terms)
+        reporter = Reporter(candidacy, participant, self._last_terms, self._table.find_first)
+        self._groups.reporters[group] = reporter
         participant.become_candidate(candidacy.placement, candidacy.fitness.value, clock.now())
         self._is_wanted.set()
 

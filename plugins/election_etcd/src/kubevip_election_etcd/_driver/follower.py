@@ -62,6 +62,7 @@ class Follower:
 
     def _apply_changes(self, changes: Sequence[Change]) -> None:
         groups: dict[str, None] = {}
+        disputed = self._table.addresses.list_disputed_groups()
         for change in changes:
             self._writer.settle(change.key)
             if isinstance(change, KeyValue):
@@ -71,8 +72,9 @@ class Follower:
             group = self._table.change(change)
             if group is not None:
                 groups[group] = None
-        # Any change may free an address for which a group waits.
-        self._groups.review_groups(groups | dict.fromkeys(self._table.addresses.rivals))
+        # Any change may free an address for which a group waits, or give it to another group.
+        disputed |= self._table.addresses.list_disputed_groups()
+        self._groups.review_groups(groups | dict.fromkeys(disputed))
 
     def _apply_listing(self, listing: Listing) -> None:
         has_lost_data = self._cluster not in (0, listing.cluster) or listing.revision < self._revision

@@ -88,13 +88,14 @@ class Groups:
         if reporter is not None:
             is_waiting = clock.now() < self.store_quiet_until
             addresses = self._table.addresses
-            rival = next(iter(addresses.rivals.get(group, {}).values()), None)
-            reporter.permit(addresses.list_permitted(group), rival.node if rival is not None else None)
+            rival = addresses.find_server(group, reporter.addresses, reporter.last_holder)
+            reporter.permit(addresses.list_permitted(group), rival)
             reporter.report_leadership(self._renewer.lease, is_waiting_for_store=is_waiting)
 
     def _execute_next_step(self, group: str) -> None:
         participant = self._table[group]
         lease = self._renewer.id
+        self._sync_move_request(group, lease)  # first, because a goodbye must not follow the deletion of the key
         match participant.decide(clock.now()):
             case Stay(until=until):
                 self.review_at(until)
@@ -112,7 +113,6 @@ class Groups:
                 reporter = self.reporters.get(group)
                 if reporter is not None:
                     reporter.hand_over(why)
-        self._sync_move_request(group, lease)
         self._sync_addresses(group)
 
     def _sync_addresses(self, group: str) -> None:
@@ -123,9 +123,11 @@ class Groups:
             self._writer.ask(write)
 
     def _sync_move_request(self, group: str, lease: int) -> None:
-        """Write the key that requests a move of `group`, or delete this node's request once the move is over."""
+        """Write the key that requests a move of `group` or says goodbye, or delete this node's once that is over."""
         key = self._table.move_keys.get(group)
         to = self.moving.get(group)
+        if to is None and (key is None or key.lease == lease):
+            to = self._table[group].goodbye or None
         if to is not None and self._table[group].move_to != to:
             self._writer.ask(Put(key=self._table.keys.move(group), value=to.encode(), lease=lease))
         elif to is None and key is not None and key.lease == lease:

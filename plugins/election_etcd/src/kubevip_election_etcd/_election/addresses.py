@@ -121,6 +121,26 @@ class AddressKeys:
         puts = [Put(key=self._key(group, address), value=b"", lease=self._lease) for address in missing - rivals.keys()]
         return [*puts, *[Delete(key=self._key(group, address), created=own[address]) for address in deleting]]
 
+    def list_disputed_groups(self) -> set[str]:
+        """Return the groups that share an address with another group, or wait for one."""
+        return {*self.rivals, *(group for address in self._disputed for group in self._created[address])}
+
+    def find_server(self, group: str, addresses: Collection[str], last_holder: str | None) -> Rival | None:
+        """Return the node that serves all these addresses of `group` in another group, if there is one.
+
+        If the first candidate of `group` has an active key too, the node that held the addresses last keeps them.
+        """
+        if not addresses or not all(self._created.get(address, {}).keys() - {group} for address in addresses):
+            return None
+        rivals = self._find_rivals(group, addresses)
+        if len(rivals) < len(addresses):
+            return None
+        address = min(rivals)
+        first = self._find_first(group)
+        others = self._created[address].get(group, {}).keys() - {self._lease}
+        is_active = first is not None and any(first.key == self._keys.candidate(group, lease) for lease in others)
+        return None if is_active and rivals[address].node != last_holder else rivals[address]
+
     def _find_rivals(self, group: str, addresses: Collection[str]) -> dict[str, Rival]:
         """Return the active keys that other nodes have for these addresses in other groups."""
         rivals = dict[str, Rival]()

@@ -4,7 +4,8 @@ PREFIX/GROUP/LEASE is a node's candidacy for a group of virtual IPs, where LEASE
 value is the node name, followed by a space and the node's fitness unless the fitness is
 100. A drained node writes its fitness as 00. The candidate with the oldest key holds the group.
 
-PREFIX/GROUP:move names the target node of a requested move.
+PREFIX/GROUP:move names the target node of a requested move. A holder that leaves of its own accord writes a *goodbye*
+there instead, such as ":stopped:17", because the deletion of its key looks the same as after a crash.
 
 PREFIX/:address:ADDRESS:GROUP:LEASE says that a node has an address in that group. It has no value.
 
@@ -103,6 +104,11 @@ def write_value(node: str, fitness: int, *, is_drained: bool = False) -> bytes:
     if is_drained and fitness <= FitnessScale.LAST_CHOICE:
         return node.encode() + DRAINED_SUFFIXES[fitness]
     return (node if fitness >= FitnessScale.MAX else f"{node} {fitness}").encode()
+
+
+def write_goodbye(kind: str, created: int) -> str:
+    """Return the goodbye of the candidate key with this create revision. It cannot be the name of a node."""
+    return f":{kind}:{created}"
 
 
 def read_value(value: bytes) -> tuple[str, int]:

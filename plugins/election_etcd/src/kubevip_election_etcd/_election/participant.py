@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING
 from attrs import frozen
 
 from kubevip import FitnessScale
+from kubevip_election_etcd._election.keys import write_goodbye
 from kubevip_election_etcd._election.queue import Candidate, CandidateQueue
 
 if TYPE_CHECKING:
@@ -89,6 +90,7 @@ class Participant:
         self._next_since = math.inf
         self._held_revision: int = 0  # the create revision of the key with which this node holds the group
         self._released_revision: int = 0  # the create revision of the key that must be deleted
+        self._last_held_revision: int = 0  # the create revision of the key with which this node last held the group
         self._handing_over: HandOver | None = None
 
     @property
@@ -107,6 +109,14 @@ class Participant:
         mine = self.mine
         return self._held_revision if mine is not None and mine.created == self._held_revision else 0
 
+    @property
+    def goodbye(self) -> str:
+        """The value for the move key while this node leaves the queue as the holder, else ""."""
+        mine = self.mine
+        if mine is None or mine.created != self._last_held_revision:
+            return ""
+        return write_goodbye("stopped" if self._placement is None else "yielded", mine.created)
+
     def become_candidate(self, placement: Placement, fitness: int, now: float) -> None:
         """Be a candidate for the group from now on."""
         self._placement = placement
@@ -123,6 +133,7 @@ class Participant:
         mine = self.mine
         if mine is not None:
             self._released_revision = mine.created
+        self._last_held_revision = self._held_revision or self._last_held_revision
         self._held_revision = 0
         self._handing_over = None
 

@@ -25,7 +25,7 @@ class GroupTable:
         self.lease = 0
         self.keys = keys
         self.move_keys: dict[str, KeyValue] = {}
-        self.addresses = AddressKeys(keys, self._find_first)
+        self.addresses = AddressKeys(keys, self.find_first)
         self._node = node
         self._participants: dict[str, Participant] = {}
 
@@ -40,7 +40,8 @@ class GroupTable:
             found.key = self.keys.candidate(group, self.lease)
         return found
 
-    def _find_first(self, group: str) -> Candidate | None:
+    def find_first(self, group: str) -> Candidate | None:
+        """Return the first candidate in the queue of a group."""
         participant = self._participants.get(group)
         return participant.queue.first if participant is not None else None
 
