@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import asynccontextmanager
 from copy import copy
+from types import SimpleNamespace
 
 import pytest
 from anyio import sleep
@@ -13,6 +14,7 @@ from tests.core.runtime.node_rig import API, WEB, Rig
 from kubevip import Kind, Place, Places
 from kubevip._runtime.leadership.stalls import STALL_SECONDS
 from kubevip._runtime.reconciler import REGROUP_SECONDS
+from kubevip._runtime.reports.moves import HolderChanged
 
 pytestmark = pytest.mark.anyio
 
@@ -116,3 +118,15 @@ async def test_first_tenure_in_another_election_needs_probes(rig):
         await rig.change(with_election("other"))
         assert "the edit gives the group api another election" in rig.reconciler.interruptions[-1]
         assert [await needs_probes(), await needs_probes()] == [True, False]
+
+
+async def test_renamed_group_does_not_start_without_its_address(rig):
+    """Raft lets a group start as soon as it has no address that another group serves."""
+    events = []
+    async with rig.running(rig.resolved(API)):
+        rig.observers.move_observers = [SimpleNamespace(notify=events.append)]
+        rig.election.follow("api", "n2")
+        await sleep(1)
+        rig.election.candidacies["api"].addresses.follow(lambda listed: listed or rig.election.lead("api", 100))
+        await rig.change(rig.resolved(RENAMED))
+    assert {event.holder for event in events if isinstance(event, HolderChanged)} == {None, "n2"}

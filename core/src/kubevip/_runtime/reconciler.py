@@ -144,6 +144,10 @@ class Reconciler:
         regrouped = find_regrouped(wanted, running)
         self._warn_of_split_brain(regrouped)
         held = {("group", before.group) for before, _ in regrouped if self._leads(before.group)}
+        # An election keeps a group from starting while another group serves its addresses. Without this step, the group
+        # would start when it loses them, and run its hooks and record a move, although it serves nothing.
+        for key in {("group", before.group) for before, _ in regrouped}.intersection(todo.stop) - held:
+            self._running[key].retire()
         for key in todo.stop:
             if key in held:
                 self._running[key].retire()
