@@ -433,3 +433,21 @@ async def test_weights_of_checks_add_up_and_go_with_them() -> None:
         fitness.report_weight(part, weight)
     fitness.forget("three")
     assert (fitness.weights.value, fitness.value.value) == (-20, 100)
+
+
+async def test_reason_says_that_only_a_delay_keeps_a_fault():
+    """A BGP session that has failed repeatedly is back, long before the node may hold the address again."""
+    fitness = Fitness()
+    fitness.expect("vip api")
+    reasons = []
+    async with create_task_group() as tg:
+        tg.start_soon(fitness.run)
+        for _ in range(3):
+            fitness.report("vip api", FAILED)
+            assert fitness.reason == "vip api: failed"
+            fitness.report("vip api", Health())
+            await sleep(RISE_SECONDS + 0.1)
+            reasons.append(fitness.reason)
+            await fitness.value.wait_until(bool)
+        tg.cancel_scope.cancel()
+    assert reasons == ["", *["vip api: waits after repeated failures; the last was: failed"] * 2]

@@ -68,6 +68,17 @@ class DelayedCondition:
     _retry_seconds: float | None = None
     """How long an address that has failed, and is not up, must be healthy before its recovery applies."""
 
+    @property
+    def explained(self) -> Condition:
+        """`counted`, with a reason that says so if its fault is over, and only a long delay keeps it."""
+        if self._better and self._is_retrying and self._retry_seconds != RISE_SECONDS:
+            return self.counted._replace(reason=f"waits after repeated failures; the last was: {self.counted.reason}")
+        return self.counted
+
+    @property
+    def _is_retrying(self) -> bool:
+        return self._retry_seconds is not None and not self.is_up and self.counted.level <= Level.FAILED
+
     def report(self, condition: Condition, now: float, settle_seconds: float = 0.0) -> None:
         """Record the part's newest condition."""
         due = min(now + settle_seconds, math.inf if self._worse is None else self._worse.time)
@@ -115,7 +126,7 @@ class DelayedCondition:
         return math.inf
 
     def _rise_seconds(self, role: Role) -> float:
-        if self._retry_seconds is not None and not self.is_up and self.counted.level <= Level.FAILED:
+        if self._retry_seconds is not None and self._is_retrying:
             return self._retry_seconds
         return 0.0 if role.is_holder and not role.has_many_holders else RISE_SECONDS
 

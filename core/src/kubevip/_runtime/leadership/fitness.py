@@ -246,8 +246,8 @@ class Fitness:
         if due < math.inf:
             heapq.heappush(self._timers, (due, part))
             self.delays.set(self.delays.value + 1)
-        if delayed.counted != self._facts.condition_of(part):  # thousands report the same again in a failover
-            self._facts.set_condition(part, delayed.counted, delayed.address)
+        if delayed.explained != self._facts.condition_of(part):  # thousands report the same again in a failover
+            self._facts.set_condition(part, delayed.explained, delayed.address)
             self._publish()
 
     def _publish(self) -> None:
