@@ -381,9 +381,10 @@ class SupportsRequests(Protocol):
     """A service that answers requests from the control socket, such as those of `kubevip raft add ...`.
 
     One request comes from the core itself. After `kubevip move`, the core wants to know whether the new holder answers
-    for the group's addresses. It therefore sends the verb "look", with the arguments `{"group": NAME}`, to each
-    announcer that has this protocol. If your announcer can see this on the network, return a mapping from the name of
-    each virtual IP to True (another node answers for the address) or False.
+    for the group's addresses. It therefore sends the verb "look", with the arguments `{"group": NAME, "since": TIME}`,
+    to each announcer that has this protocol. `since` is when the move began, on the clock of `anyio.current_time()`,
+    or None if the node had the group already. If your announcer can see this on the network, return a mapping from the
+    name of each virtual IP to True (another node answers for the address) or False.
 
     The core logs each request of a client, with the client's user and the arguments. It does not log the verbs "list"
     and "look", because they change nothing.

@@ -281,6 +281,30 @@ async def test_status_names_what_the_holder_does_not_hold(wire: Wire, tmp_path: 
             assert announcer.status()["unheard"] == ("10.9.0.101",)
 
 
+async def test_status_keeps_a_holder_that_has_renamed_the_group(wire, tmp_path):
+    async with ADDRESS.open(AddressConfig(), host_of(tmp_path, "n1", "n2")) as announcer, announcer.prepare(VIP4):
+        for group in ("api", "renamed"):
+            wire.send(announced(wire, VIP4, mark_of("test", group), mark_of("test", group, "n2"))[-1])
+            await sleep(0.2)
+        assert await announcer.request("look", {"group": "api"}) == {"api4": True}
+        assert announcer.status()["unheard"] == ()
+
+
+async def test_standby_hears_an_interface_that_was_created_again(wire, shell, tmp_path):
+    vip = evolve(VIP4, interface="e0")
+    async with ADDRESS.open(AddressConfig(), host_of(tmp_path, "n1", "n2")) as announcer:
+        async with announcer.prepare(vip) as health:
+            await run_sync(shell, "ip link delete e0")
+            await until(lambda: health.value.reason)
+            for command in ("add e0 type veth peer name e1", "set e1 up", "set e0 up"):
+                await run_sync(shell, f"ip link {command}")
+            await until(lambda: not health.value.reason)
+            new_wire = type(wire)()
+            new_wire.send(announced(wire, vip, mark_of("test", "api"), mark_of("test", "api", "n2"))[-1])
+            new_wire.close()
+            await until(lambda: read_announced(tmp_path), seconds=5)
+
+
 @BOTH
 async def test_standby_asks_the_holder_to_announce(wire: Wire, tmp_path: Path, vip: VirtualIP) -> None:
     frames = announced(wire, vip, mark_of("test", "api"), mark_of("test", "api", "n2"))

@@ -187,7 +187,9 @@ async def test_holder_on_a_dead_link_becomes_unfit_alone(open_switch, nodes, has
         began = current_time()
         await assert_stays(MOVE_SECONDS, lambda: not any(node.health.shortfall for node in others))
         assert holder.is_unfit
-        assert "no neighbour replies" in holder.health.reason
+        assert (
+            "no other node" if fault == "island" and nodes + has_gateway > 2 else "no neighbour replies"
+        ) in holder.health.reason
         assert all(node.health.down_reason for node in others)
         assert others[0].watch.end_outage(VIP, current_time()) == pytest.approx(began, abs=0.55)
 
@@ -207,6 +209,32 @@ async def test_client_tells_which_node_of_a_pair_is_cut_off(open_switch):
         switch.cut(holder)
         await sleep(MOVE_SECONDS)
         assert (holder.is_unfit, standby.is_unfit) == (True, False)
+
+
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("has_client", [False, True])
+async def test_client_tells_the_only_node_whose_link_works(open_switch, has_client, seed):
+    async with open_switch() as switch:
+        client = Neighbour(switch, 50)
+        *dead, _ = nodes = await switch.start(3, seed=seed)
+        if has_client:
+            client.send(frames.arp_request(VIP, client.mac, client.address))
+        await sleep(2)
+        switch.passes = lambda sender, receiver: sender not in dead and receiver not in dead
+        await sleep(MOVE_SECONDS)
+        expected = [(Level.DEGRADED, 1.0)] * 2 + [(Level.DEGRADED, 0.5 if has_client else 1.0)]
+        await assert_stays(20, lambda: [(node.health.level, node.health.shortfall) for node in nodes] == expected)
+
+
+async def test_nodes_that_reach_only_a_client_stay_equally_fit(open_switch):
+    async with open_switch() as switch:
+        client = Neighbour(switch, 50)
+        nodes = await switch.start(3)
+        client.send(frames.arp_request(VIP, client.mac, client.address))
+        await sleep(2)
+        switch.passes = lambda sender, receiver: client in (sender, receiver)
+        await assert_stays(20, lambda: all(node.health.shortfall <= 0.5 for node in nodes))
+        assert [node.health.shortfall for node in nodes] == [0.5] * 3
 
 
 @pytest.mark.parametrize("seed", range(6))
@@ -302,6 +330,49 @@ async def test_standby_tells_a_stranger_from_a_holder(open_switch, marks, level)
         assert standby.health.down_reason.startswith("02:00:00:00:00:32 answers")
         switch.hold(elected, [VIP])
         assert standby.health == Health()
+
+
+async def test_member_that_has_renamed_the_group_is_no_stranger(open_switch):
+    """It probes and takes the address, and the others do not recognize its announcement."""
+    async with open_switch() as switch:
+        holder, edited, standby = await switch.start(3)
+        holder.addresses.remove(VIP)
+        edited.send(frames.probe(VIP, edited.mac))
+        edited.addresses.add(VIP)
+        await assert_stays(10, lambda: standby.health == Health())
+
+
+async def test_holder_that_has_left_the_election_is_a_stranger(open_switch):
+    async with open_switch() as switch:
+        holder, elected, standby = await switch.start(3)
+        standby.watch.note_other_announcement(VIP, holder.mac)
+        since = current_time()
+        for _ in range(6):
+            elected.send(frames.probe(VIP, elected.mac))
+            await sleep(0.8)
+        assert (standby.health.is_in_use, standby.watch.has_answered(VIP, since)) == (True, False)
+
+
+async def test_move_is_confirmed_without_further_requests(open_switch):
+    async with open_switch() as switch:
+        vips = [ip_address("10.0.1.0") + number for number in range(1000)]
+        old, new, standby = await switch.start(3, vips)
+        since = current_time()
+        sent = standby.sent
+        assert set(standby.watch.list_answers("web", None).values()) == {True}
+        assert set(standby.watch.list_answers("web", since).values()) == {False}
+        old.addresses.difference_update(vips)
+        switch.hold(new, vips[1:])
+        for node in (old, standby):
+            assert node.watch.list_answers("web", since) == {str(vip): vip != vips[0] for vip in vips}
+        assert (standby.sent, standby.watch.list_answers("db", since)) == (sent, {})
+
+
+async def test_isolated_node_cannot_confirm_a_move(open_switch):
+    async with open_switch() as switch:
+        switch.passes = lambda sender, receiver: False
+        _, standby = await switch.start(2)
+        assert standby.watch.list_answers("web", current_time()) == {}
 
 
 async def test_replies_correct_an_early_estimate_of_an_outage(open_switch):

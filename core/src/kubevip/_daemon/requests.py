@@ -167,8 +167,9 @@ class Requests:
             raise ControlError(f"group {group!r}: election {found.election!r} cannot move a group")
         if to == self._store.node and self._reconciler.is_drained:
             raise ControlError(f"group {group!r}: {to} is drained and would give it away; first kubevip drain --undo")
+        since = None if found.leader == to else current_time()
         await election.move(group, to)
-        return await _confirm_move(group, to, self._store, self._reconciler)
+        return await _confirm_move(group, to, since, self._store, self._reconciler)
 
     def _drain(self, *, undo: bool) -> str:
         self._reconciler.drain(undo=undo)
@@ -191,11 +192,12 @@ async def _list_resolved(store: StatusStore) -> list[Backend]:
     return [row.backend async for listener in listeners for row in listener.health.backends if row.backend.host]
 
 
-async def _confirm_move(group: str, to: str, store: StatusStore, reconciler: Reconciler) -> str:
+async def _confirm_move(group: str, to: str, since: float | None, store: StatusStore, reconciler: Reconciler) -> str:
     """Wait until all addresses of `group` answer on the node `to`; return a line for the user.
 
     The election has given the group to that node, but its announcers may still be at work, or fail.
 
+    :param since: when the move began; None if `to` had the group already.
     :raises ControlError: when the group leaves that node again, or an address does not answer in time.
     """
     names = {vip.name for vip in store.vips.now.values() if vip.group == group}
@@ -206,7 +208,7 @@ async def _confirm_move(group: str, to: str, store: StatusStore, reconciler: Rec
         if to == store.node:
             seen = _read_local_addresses(names, group, store)
         else:
-            seen = await _ask_announcers(group, reconciler)
+            seen = await _ask_announcers(group, since, reconciler)
         answering |= {name for name, answers in seen.items() if answers}
         if names <= answering:
             return f"{group} is held by {to}"
@@ -233,13 +235,13 @@ def _read_local_addresses(names: set[str], group: str, store: StatusStore) -> di
     return {vip.name: vip.is_held for vip in vips}
 
 
-async def _ask_announcers(group: str, reconciler: Reconciler) -> dict[str, bool]:
+async def _ask_announcers(group: str, since: float | None, reconciler: Reconciler) -> dict[str, bool]:
     """Return whether another node answers, for each address that an announcer can see."""
     seen: dict[str, bool] = {}
     for kind, _, task in tuple(reconciler.services()):
         if kind is Kind.ANNOUNCER and isinstance(task.service, SupportsRequests):
             with suppress(KubevipError):  # this announcer cannot see other nodes
-                answer = await task.service.request(LOOK, {"group": group})
+                answer = await task.service.request(LOOK, {"group": group, "since": since})
                 found = cast("Mapping[str, object]", answer if isinstance(answer, Mapping) else {})
                 for name, answers in found.items():
                     if isinstance(answers, bool):

@@ -22,6 +22,7 @@ from attrs import define
 
 from kubevip import Backoff, Handover, Health, Level, Notes
 from kubevip.errors import AddressInUse, AnnounceError
+from kubevip.status import number, text
 from kubevip_announce_arp._address.clients import ClientList
 from kubevip_announce_arp._address.local_conflicts import LocalConflicts
 from kubevip_announce_arp._address.lost import LostAddresses
@@ -103,7 +104,7 @@ class AddressAnnouncer:
         self._local_conflicts = LocalConflicts(devices, self._owned_addresses, find_instances)
         self._parked = ParkedAddresses(devices, self._reconciler.fence_members, self._owned_addresses.owns)
         self._parked.check_addresses(silenced)
-        self._standby = StandbyWatch(devices)
+        self._standby = StandbyWatch(devices, self._listen_on)
         self._order = AddressOrder(self.owns, self._reconciler.is_holding_on, self._reconciler.move_to_end)
         self._conflict_probe = conflict_probe
         self._watch = watch
@@ -160,11 +161,15 @@ class AddressAnnouncer:
     async def request(self, verb: str, args: Mapping[str, object]) -> object:
         """Answer "look", which asks after a `kubevip move` whether the new holder answers for a group's addresses.
 
-        See `kubevip.abc.SupportsRequests` and `ConflictProbe.poll_holders`.
+        See `kubevip.abc.SupportsRequests`.
         """
-        if verb != "look" or self._conflict_probe is None:
+        if verb != "look" or self._watch is None:
             raise AnnounceError(f"unknown request {verb!r}")
-        return await self._conflict_probe.poll_holders(self._standby.working(str(args.get("group"))))
+        return self._watch.list_answers(text(args, "group"), number(args, "since"))
+
+    def _listen_on(self, vip: VirtualIP, device: Device) -> None:
+        if self._conflict_probe is not None and not device.unfit_for_arp:
+            self._conflict_probe.listen_on(vip, device)
 
     def end_outage(self, vip: VirtualIP, presumed_start: float | None) -> float | None:
         """Return when an address that has just come up had stopped answering; see `kubevip.abc.SupportsOutages`."""

@@ -25,11 +25,11 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING
 
-from anyio import Event, Lock, create_task_group, move_on_after, sleep
+from anyio import Event, Lock, create_task_group, sleep
 
 from kubevip import in_turns
 from kubevip_announce_arp._address.in_use import AddressesInUse
@@ -63,8 +63,6 @@ _UNHEARD_SECONDS = 0.2
 #: The probes for an address that a member has most likely announced. Its holder answers within a millisecond.
 _QUICK_PROBES = 2
 _QUICK_SECONDS = 0.04
-#: How long `poll_holders` waits for the answers.
-_POLL_SECONDS = 0.2
 
 
 class ConflictProbe:
@@ -81,6 +79,7 @@ class ConflictProbe:
         self._marks = Marks(host)
         self._known = KnownAddresses(host.state_dir, recorded)
         self._certain: set[IPAddress] = set()  # last announced by a member; empty at startup
+        self._heard: set[IPAddress] = set()  # announced by a member at some time since the start
         self._last_group: dict[IPAddress, str] = {}  # the group in which each address was followed last
         self._segments = Segments(
             tasks, lambda device: Segment(device, _RATE_HZ, self._on_claim, host.keep_open, with_marked=True)
@@ -91,11 +90,12 @@ class ConflictProbe:
         self._to_ask: dict[IPAddress, tuple[str, Device]] = {}  # queued standby probes: group and interface
         self._asked: dict[IPAddress, Probe] = {}  # the probes that `ask` is running now
         self._announced_by: dict[IPAddress, bytes] = {}  # the MAC address of the other member that announced it last
-        self._listeners: list[Callable[[Claim], None]] = []
         self._has_probes = Event()
         self._sending = Lock(fast_acquire=True)
         self.on_announcement: Callable[[IPAddress, bytes], None] = lambda address, hardware_address: None
         """Called when another member announces an address that this node stands by for."""
+        self.on_other_announcement: Callable[[IPAddress, bytes], None] = lambda address, hardware_address: None
+        """Called when kubevip announces such an address for another cluster, or under another name of the group."""
         self.in_use = AddressesInUse(self.ask)
         tasks.start_soon(self.in_use.run)
 
@@ -120,11 +120,7 @@ class ConflictProbe:
         groups = self._followed.setdefault(vip.address, Counter())
         groups[vip.group] += 1
         if not device.unfit_for_arp:
-            try:
-                self._segments.opened(device)
-            except OSError as error:  # `ask` reports the error if a probe is needed
-                _logger.debug("device=%s: no raw socket: %s", device.name, error)
-            self._standing_by.setdefault(vip.group, {})[vip.address] = device
+            self.listen_on(vip, device)
             # Ask for a sample of a group, and for the rest when the group is known to have a holder.
             if vip.group in self._holders or len(self._standing_by[vip.group]) <= CHUNK_SIZE:
                 self._queue_probes(vip.group, (vip.address,))
@@ -141,15 +137,24 @@ class ConflictProbe:
                 self._followed.pop(vip.address, None)
                 self._announced_by.pop(vip.address, None)
 
+    def listen_on(self, vip: VirtualIP, device: Device) -> None:
+        """Listen for the announcements of a followed address on its interface, also when that was created again."""
+        try:
+            self._segments.opened(device)
+        except OSError as error:  # `ask` reports the error if a probe is needed
+            _logger.debug("device=%s: no raw socket: %s", device.name, error)
+        self._standing_by.setdefault(vip.group, {})[vip.address] = device
+
     def unheard(self) -> tuple[str, ...]:
         """Return the addresses that no member has announced, although a member holds other addresses of their group.
 
-        This happens to an address that is in this node's configuration, but not yet in the holder's.
+        This happens to an address that is in this node's configuration, but not yet in the holder's. A holder
+        that has renamed the group announces like a stranger, so a later announcement of a stranger does not count.
         """
         return tuple(
             str(address)
             for address, groups in self._followed.items()
-            if address not in self._certain and Sender.MEMBER in map(self._holders.get, groups)
+            if address not in self._heard and Sender.MEMBER in map(self._holders.get, groups)
         )
 
     def needs_probe(self, vip: VirtualIP, tenure: Tenure, device: Device) -> bool:
@@ -195,47 +200,6 @@ class ConflictProbe:
             _logger.log(level, "free %s: no machine answered", _named(free))
         return {address: each.refusal for address, each in asked.items() if each.refusal is not None}
 
-    async def poll_holders(self, wanted: Sequence[tuple[VirtualIP, Device]]) -> dict[str, bool]:
-        """Ask the network once for each address; return, by name, whether a member answered for it.
-
-        A member is the machine whose marked announcement was heard last. Without the announcer `arp` there are no
-        marks, so any answer counts. An address that cannot be asked for is left out.
-        """
-        asked: dict[IPAddress, VirtualIP] = {}
-        answered: set[IPAddress] = set()
-        has_all = Event()
-
-        def hear(claim: Claim) -> None:
-            vip = asked.get(claim.address)
-            if claim.is_probe or vip is None:
-                return
-            if "arp" not in vip.announcers or self._announced_by.get(claim.address) == claim.hardware_address:
-                answered.add(claim.address)
-                if len(answered) == len(wanted):
-                    has_all.set()
-
-        with ExitStack() as stack:
-            self._listeners.append(hear)
-            stack.callback(self._listeners.remove, hear)
-            for number, (vip, device) in enumerate(wanted, start=1):
-                if device.unfit_for_arp:
-                    continue
-                with suppress(OSError):
-                    segment = self._segments.opened(device)
-                    if len(wanted) <= ASKED_AT_ONCE or "arp" not in vip.announcers:
-                        segment.watch(vip.address)  # a kernel answers at once; a new announcement may take a second
-                        stack.callback(segment.unwatch, vip.address)
-                    mark = self._marks.own(vip.group)[-1]
-                    segment.send(vip.address, probe(vip.address, device.hardware_address, mark=mark))
-                    asked[vip.address] = vip
-                if number % ASKED_AT_ONCE == 0:
-                    await sleep(_STANDBY_PAUSE_SECONDS)
-            with move_on_after(_POLL_SECONDS if asked else 0):
-                await has_all.wait()
-            for segment in tuple(self._segments.values()):
-                await segment.catch_up()
-        return {vip.name: address in answered for address, vip in asked.items()}
-
     async def run(self) -> None:
         """Store the announced addresses on disk, and send the probes of a standby node, until cancelled."""
         async with create_task_group() as tg:
@@ -271,8 +235,8 @@ class ConflictProbe:
         if any(sender is not Sender.STRANGER for sender in senders.values()):
             self._announced_by[claim.address] = claim.hardware_address
             self.on_announcement(claim.address, claim.hardware_address)
-        for hear in self._listeners:
-            hear(claim)
+        elif senders:
+            self.on_other_announcement(claim.address, claim.hardware_address)
         asked = self._asked.get(claim.address)
         # This node holds the group, so no other member has the address. A member's claim must be a delayed frame.
         if asked is not None and Sender.MEMBER not in senders.values():
@@ -301,6 +265,7 @@ class ConflictProbe:
             self._known.add(str(address))
         if is_certain:
             self._certain.add(address)
+            self._heard.add(address)
         else:
             self._certain.discard(address)
 

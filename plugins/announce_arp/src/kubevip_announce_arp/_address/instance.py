@@ -113,6 +113,7 @@ async def open_instance(config: AddressConfig, host: Host) -> AsyncGenerator[Add
                     if conflict_probe is not None:
                         watch = NetworkWatch(host, devices, tg, reconciler.holds)
                         conflict_probe.on_announcement = watch.note_announcement
+                        conflict_probe.on_other_announcement = watch.note_other_announcement
                     announcer = AddressAnnouncer(
                         host=host,
                         devices=devices,

@@ -22,7 +22,7 @@ from kubevip_announce_arp._sizes import CHUNK_SIZE
 from kubevip_netfilter.devices import AddressEvent
 
 if TYPE_CHECKING:
-    from collections.abc import Generator
+    from collections.abc import Callable, Generator
 
     from kubevip import VirtualIP
     from kubevip_announce_arp._netlink.devices import Devices
@@ -38,10 +38,14 @@ REST_SECONDS = 0.45
 
 
 class StandbyWatch:
-    """Watches the interfaces of the prepared addresses. In the event-loop thread only."""
+    """Watches the interfaces of the prepared addresses. In the event-loop thread only.
 
-    def __init__(self, devices: Devices) -> None:
+    :param on_new_device: called with an address and its interface, when that interface was created again.
+    """
+
+    def __init__(self, devices: Devices, on_new_device: Callable[[VirtualIP, Device], None]) -> None:
         self._devices = devices
+        self._on_new_device = on_new_device
         self._watched: dict[Latest[Health], tuple[VirtualIP, Device]] = {}  # each with the interface that it last had
         self._restarts: dict[Latest[Health], CancelScope] = {}  # cancels the body of `watching`
         self._indexes: set[int] = set()  # of the interfaces whose events matter
@@ -71,14 +75,6 @@ class StandbyWatch:
             raise AnnounceError(
                 f"virtual IP {vip.name}: it leaves {device.name} for the device that has its subnet now"
             )
-
-    def working(self, group: str) -> list[tuple[VirtualIP, Device]]:
-        """Return the addresses of a group whose interfaces work, each with its interface."""
-        return [
-            (vip, device)
-            for standby_health, (vip, device) in self._watched.items()
-            if vip.group == group and not standby_health.value.reason
-        ]
 
     def on_event(self, event: AddressEvent | Device | None) -> None:
         """Schedule a check if an event may matter. Most do not: a Kubernetes node adds and removes many interfaces."""
@@ -141,6 +137,8 @@ class StandbyWatch:
         if standby_health in self._watched:
             if has_moved and self._devices.device(before.ifindex) is not None:
                 self._restarts[standby_health].cancel()
+            if device.ifindex != before.ifindex:
+                self._on_new_device(vip, device)
             self._watched[standby_health] = vip, device
             self._indexes.add(device.ifindex)
         return device.trouble

@@ -3,7 +3,7 @@
 The election only says which node may hold an address. So a standby node asks for the addresses itself, as a client
 would. Each round asks for at most two, however many there are: the next in turn, and one that was not answered.
 
-A reply counts as the holder's unless a node keeps probing for the address, which it does while another machine has it.
+A reply counts as the holder's unless another node keeps probing for the address, which it does while a stranger has it.
 A holder cannot be recognized by its marks alone, because keepalived and kube-vip take part in some elections.
 """
 
@@ -43,11 +43,18 @@ class Observed:
     stranger: bytes = b""
     """The MAC address of the machine that replied to the last request instead of the holder."""
     probed_at: float = -math.inf
+    prober: bytes = b""
+    """The MAC address of the node that probed last."""
 
     @property
     def is_down(self) -> bool:
         """Whether no holder answers for the address."""
         return self.misses >= _MAX_MISSES
+
+    @property
+    def is_answered(self) -> bool:
+        """Whether a holder has answered or announced the address, and has not missed a request since."""
+        return bool(self.replier) and not self.misses
 
 
 class HolderCheck:
@@ -82,7 +89,8 @@ class HolderCheck:
         """Note that a holder has replied for an address, or has announced it."""
         before = self.observed[address]
         since = before.replier_since if before.replier == replier else at
-        self.reset(address, Observed(replier, is_member, since, answered_at=at, probed_at=before.probed_at))
+        answered = Observed(replier, is_member, since, answered_at=at, probed_at=before.probed_at, prober=before.prober)
+        self.reset(address, answered)
 
     def has_new_holder(self, address: IPAddress, since: float) -> bool:
         """Return whether the holder that was elected at the time `since` has answered for an address."""
@@ -109,6 +117,7 @@ class HolderCheck:
             observed = self.observed.get(claim.address) if claim.is_probe and not claim.marks else None
             if observed is not None:
                 observed.probed_at = asked_at
+                observed.prober = claim.hardware_address
                 if not observed.is_down and not observed.is_member and not self._suspects:
                     self._suspects[claim.address] = None
         for address, observed in asked:
@@ -116,7 +125,8 @@ class HolderCheck:
                 continue
             repliers = [reply.hardware_address for reply in received.replies if reply.address.packed == address.packed]
             is_member = observed.is_member and observed.replier in repliers
-            if is_member or (repliers and asked_at > observed.probed_at + _PROBED_SECONDS):
+            is_contested = asked_at <= observed.probed_at + _PROBED_SECONDS and repliers != [observed.prober]
+            if is_member or (repliers and not is_contested):
                 replier = observed.replier if is_member else repliers[0]
                 self.note_answer(address, replier, asked_at, is_member=is_member)
                 continue

@@ -7,6 +7,9 @@ The neighbours that count are the gateway and the *peers*, the other machines th
 machine proves little, because that machine may be cut off together with this node, on the same hypervisor. But if there
 is only one peer and no gateway, its silence may just mean that it is switched off. Other machines then decide.
 
+A node whose link has failed is still better off if another machine replies. If the links of all its peers are dead, it
+is the only node that can serve.
+
 The check begins when a peer has replied. So a network that never lets nodes hear each other moves nothing. The
 check also begins on a link that has a gateway, and on which this node has never heard any machine.
 """
@@ -41,6 +44,8 @@ class LinkCheck:
 
     def __init__(self, vips: Container[IPAddress]) -> None:
         self.rounds = Rounds(_MAX_MISSES)
+        self.rounds_of_anybody = Rounds(_MAX_MISSES)
+        """Like `rounds`, but the reply of any machine counts."""
         self.has_begun = False
         self.gateway: IPAddress | None = None
         self.peers: dict[bytes, IPAddress | None] = {}
@@ -69,10 +74,7 @@ class LinkCheck:
         self._owes_greeting = False
 
         known = self.peers | (self._others if self._needs_others else {})
-        asks = {
-            mac: requests.ping(mac) if address is None else requests.ask_for(address, mac)
-            for mac, address in known.items()
-        }
+        asks = {mac: _ask(requests, mac, address) for mac, address in known.items()}
         if self.gateway is not None:
             asks[self._gateway_mac] = requests.ask_for(self.gateway)  # a broadcast, because its MAC address may change
         if not self.has_begun:
@@ -83,8 +85,16 @@ class LinkCheck:
             further = [*asks.values()]
             start = (self.rounds.misses - 1) * _ASKED_AT_ONCE % max(len(further), 1)
             yield from (further[start:] + further[:start])[:_ASKED_AT_ONCE]
+            if self._others and not self._needs_others and not self.rounds.misses % 2:  # a round without a greeting
+                yield _ask(requests, *self._choose_other())
         elif is_searching or turn < _SEARCH_ROUNDS:
             yield from (frame for mac, frame in asks.items() if not mac or (mac in self.peers and not self.peers[mac]))
+
+    def _choose_other(self) -> tuple[bytes, IPAddress | None]:
+        """Return the other machine that was heard last. While no machine replies, return each in turn."""
+        newest_first = [*reversed(self._others.items())]
+        unanswered = max(self.rounds_of_anybody.misses // 2 - 1, 0)
+        return newest_first[unanswered % len(newest_first)]
 
     def record(self, received: Received) -> None:
         """Record the frames that a round has received."""
@@ -98,6 +108,7 @@ class LinkCheck:
         is_cut_off = self.gateway is not None and not (self._gateway_mac or self.peers or self._others)
         self.has_begun |= bool(peers) or (is_cut_off and self._turn >= _SEARCH_ROUNDS)
         self._turn += 1
+        self.rounds_of_anybody.record(is_answered=bool(repliers))
         if not self._needs_others:
             repliers = [mac for mac in repliers if mac in self.peers or mac == self._gateway_mac]
         best = peers or repliers
@@ -127,3 +138,7 @@ class LinkCheck:
         known[sender] = address
         if len(known) > _MAX_KNOWN:
             del known[min((mac for mac in known if mac != self._last_replier), key=lambda mac: bool(known[mac]))]
+
+
+def _ask(requests: Requests, mac: bytes, address: IPAddress | None) -> bytes:
+    return requests.ping(mac) if address is None else requests.ask_for(address, mac)

@@ -40,6 +40,8 @@ _logger = logging.getLogger("kubevip.address")
 #: Other nodes notice a common fault up to one interval later, and then have to tell their election.
 _SETTLE_SECONDS = INTERVAL_SECONDS + 0.3
 _HEALTHY = Health()
+#: The share of clients that a node is presumed to miss if only machines other than its peers and its gateway reply.
+_PARTIAL_SHORTFALL = 0.5
 
 
 @define(eq=False)
@@ -51,6 +53,11 @@ class _Watched:
     local: Latest[Health]
     health: Latest[Health]
 
+    @property
+    def is_checked(self) -> bool:
+        """Whether this node would notice that the address is down."""
+        return self.link.check.has_begun and self.link.health == _HEALTHY and self.local.value == _HEALTHY
+
 
 @define(eq=False)
 class _Link:
@@ -59,7 +66,7 @@ class _Link:
     name: str
     check: LinkCheck
     holders: HolderCheck
-    problem: str = ""
+    health: Health = _HEALTHY
 
 
 class NetworkWatch:
@@ -108,15 +115,31 @@ class NetworkWatch:
         if watched is not None:
             watched.link.holders.note_answer(address, hardware_address, current_time(), is_member=True)
 
+    def note_other_announcement(self, address: IPAddress, hardware_address: bytes) -> None:
+        """Note that a machine has announced an address, but not as a member of its group's election."""
+        watched = self._watched.get(address)
+        if watched is not None and (observed := watched.link.holders.observed[address]).replier == hardware_address:
+            observed.is_member = False
+
+    def list_answers(self, group: str, since: float | None) -> dict[str, bool]:
+        """Return, by name, whether the holder that was elected at `since` answers for each address of a group.
+
+        Without `since`, any holder counts. An address is left out if this node cannot tell.
+        """
+        answers: dict[str, bool] = {}
+        for address, watched in self._watched.items():
+            if watched.vip.group == group:
+                holders = watched.link.holders
+                is_new = since is None or holders.has_new_holder(address, since)
+                is_answered = is_new and holders.observed[address].is_answered
+                if is_answered or watched.is_checked:  # an announcement is heard even without the check
+                    answers[watched.vip.name] = is_answered
+        return answers
+
     def has_answered(self, address: IPAddress, since: float) -> bool | None:
         """Return whether another node has answered for an address after `since`; None if this node cannot tell."""
         watched = self._watched.get(address)
-        if (
-            watched is None
-            or not watched.link.check.has_begun
-            or watched.link.problem
-            or watched.local.value != _HEALTHY
-        ):
+        if watched is None or not watched.is_checked:
             return None
         return watched.link.holders.has_new_holder(address, since)
 
@@ -151,7 +174,7 @@ class NetworkWatch:
                 await sleep(REPLY_SECONDS)
             else:
                 await self._run_round(link, device, sockets)
-            await self._update_problem(link)
+            await self._update_health(link)
             await sleep(0.0 if link.holders.has_suspects else link.check.rounds.pause_seconds)
 
     async def _run_round(self, link: _Link, device: Device, sockets: NeighbourSockets) -> None:
@@ -178,16 +201,15 @@ class NetworkWatch:
             link.holders.record([pair for pair in asked if not self._is_held(pair[0])], received, asked_at)
             self._record.save(link.name, link.check.peers)
 
-    async def _update_problem(self, link: _Link) -> None:
+    async def _update_health(self, link: _Link) -> None:
         """Log and publish the result of the link's check, if it has changed."""
-        has_failed = link.check.rounds.has_failed
-        if has_failed == bool(link.problem):
+        health = _evaluate_link(link)
+        if health == link.health:
             return
-        if has_failed:
-            link.problem = f"link {link.name} has carrier, but no neighbour replies; check its VLAN and its switch port"
-            _logger.warning("%s", link.problem)
+        link.health = health
+        if health.reason:
+            _logger.warning("%s", health.reason)
         else:
-            link.problem = ""
             _logger.info("link %s is no longer considered dead", link.name)
         async for address in in_turns(tuple(link.holders.observed), CHUNK_SIZE):
             self._publish(address)
@@ -202,8 +224,8 @@ class NetworkWatch:
         observed = link.holders.observed[watched.vip.address]
         if watched.local.value != _HEALTHY:
             return watched.local.value
-        if link.problem:
-            return Health(level=Level.DEGRADED, reason=link.problem, shortfall=1.0, settle_seconds=_SETTLE_SECONDS)
+        if link.health != _HEALTHY:
+            return link.health
         if not observed.is_down:
             return _HEALTHY
         if not observed.stranger:
@@ -214,3 +236,15 @@ class NetworkWatch:
         # Without member marks, the elected node cannot tell that machine from a second holder, and becomes unfit.
         # This node must not look any fitter, or the group would be passed around.
         return Health(level=Level.FAILED, reason=reason, down_reason=reason, is_in_use=True)
+
+
+def _evaluate_link(link: _Link) -> Health:
+    """Return the health of the addresses on a link, as far as the link's check decides it."""
+    if not link.check.rounds.has_failed:
+        return _HEALTHY
+    failure = partial(Health, level=Level.DEGRADED, settle_seconds=_SETTLE_SECONDS)
+    if link.check.rounds_of_anybody.has_failed:
+        reason = f"link {link.name} has carrier, but no neighbour replies; check its VLAN and its switch port"
+        return failure(reason=reason, shortfall=1.0)
+    reason = f"link {link.name} reaches some machines, but no other node; check the VLANs and the switch ports"
+    return failure(reason=reason, shortfall=_PARTIAL_SHORTFALL)
