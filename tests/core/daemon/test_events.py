@@ -79,17 +79,17 @@ async def test_offline_command_is_logged_once_by_the_next_daemon(tmp_path):
 
 
 @pytest.mark.anyio
-async def test_long_pause_of_the_process_is_one_event(monkeypatch):
-    times = iter((0.0, 1.5, 1.5, 14.5, 14.5))
+async def test_long_pause_of_the_process_is_one_event():
+    delays = [0.5, 12.0, 0.0]
     events = []
 
-    async def sleep(seconds):
-        if events:
+    async def measure_delay():
+        if not delays:
             scope.cancel()
         await anyio.lowlevel.checkpoint()
+        return delays.pop(0)
 
-    monkeypatch.setattr(pauses, "current_time", lambda: next(times))
-    monkeypatch.setattr(pauses, "sleep", sleep)
     with anyio.CancelScope() as scope:
-        await pauses.watch_pauses(SimpleNamespace(notify=lambda name, message: events.append(message)))
+        observers = SimpleNamespace(notify=lambda name, message: events.append(message))
+        await pauses.watch_pauses(SimpleNamespace(measure_delay=measure_delay), observers)
     assert [it.partition(":")[0] for it in events] == ["kubevip did not run for about 12 s"]

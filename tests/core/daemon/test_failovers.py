@@ -86,6 +86,19 @@ async def test_previous_holder_adds_its_own_fault(caplog):
     ]
 
 
+async def test_faults_of_a_thousand_groups_share_a_line(caplog):
+    groups = [f"g{number}" for number in range(1000)]
+    async with log_of_n2(caplog, ()) as (log, _):
+        for group in groups:
+            log.note_holder(group, "n2", Cause(why="upgraded", kind="upgraded"))
+            log.notify(LeadershipEnded(group, f"vip of-{group}: no link"))
+            log.note_holder(group, "n3", Cause(why="n2 is unfit", kind="unfit"))
+    assert lines(caplog) == [
+        "INFO failover: groups g0, g1, g2 and 997 more moved from n2 to n3, because n2 is unfit "
+        "(vip of-g0: no link; and 999 more)"
+    ]
+
+
 async def test_node_that_refuses_a_withdrawing_group_is_no_holder(caplog, tmp_path):
     caplog.set_level(logging.INFO, "kubevip.failover")
     election = ManualElection()

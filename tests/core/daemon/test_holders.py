@@ -4,12 +4,13 @@ from contextlib import asynccontextmanager
 from types import SimpleNamespace
 
 import pytest
-from anyio import current_time, sleep
+from anyio import create_task_group, current_time, sleep
 from attrs import evolve
 from tests.core.runtime.node_rig import API
 from tests.core.testing.test_running_app import providing
 
 from kubevip import Cause, Desired, Following, Group, Health, Instance, Kind, Latest, Leading, Section
+from kubevip._runtime.reports import pauses
 from kubevip.errors import AddressInUse
 from kubevip.testing import FakeAnnouncer, ManualElection, Recorder, running_app
 
@@ -169,3 +170,28 @@ async def test_previous_holder_records_its_transfer_as_a_move(tmp_path):
         node.announcer.answered_at = current_time()
         await sleep(5)
         assert node.moves() == [("failover", "n1"), ("move", "n3")]
+
+
+@pytest.mark.parametrize(("kind", "is_known"), [("lost", False), ("returned", True)])
+async def test_node_states_no_outage_that_began_in_its_freeze(tmp_path, monkeypatch, kind, is_known):
+    """The messages that have waited during the freeze make the last sign of life look new."""
+    monkeypatch.setattr(pauses.Pauses, "covers", lambda self, moment: True)
+    async with standby_of_n2(tmp_path) as node:
+        node.lead(Cause(why="", kind=kind, silent_since=current_time() - 0.2))
+        await sleep(1)
+        (failover,) = [event for event in node.events if event.name == "failover"]
+        assert (bool(failover.fields["outage_ms"]), bool(node.status().vips[0].last_outage)) == (is_known, is_known)
+        assert failover.message.endswith("unknown, because n1 was frozen") != is_known
+
+
+@pytest.mark.parametrize(("late_seconds", "is_pause"), [(0.4, False), (0.6, True), (20, True)])
+async def test_pause_covers_the_time_until_the_node_catches_up(monkeypatch, late_seconds, is_pause):
+    monkeypatch.setattr(pauses, "sleep", lambda seconds: sleep(seconds + late_seconds))
+    seen = pauses.Pauses()
+    began = current_time()
+    async with create_task_group() as tg:
+        tg.start_soon(seen.measure_delay)
+        await sleep(pauses.POLL_SECONDS + late_seconds - 0.01)
+        assert seen.covers(current_time()) == is_pause  # before the timer's task has run
+    moments = (began - 0.1, began + 0.1, current_time() + 1, current_time() + 2)
+    assert [seen.covers(moment) for moment in moments] == [False, is_pause, is_pause, False]

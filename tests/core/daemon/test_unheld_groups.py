@@ -116,3 +116,15 @@ async def test_thousand_groups_share_one_line(caplog: pytest.LogCaptureFixture) 
             "now, after 10 s",
         ]
         tg.cancel_scope.cancel()
+
+
+async def test_groups_with_different_reasons_share_a_line(caplog):
+    log = log_of({})
+    async with create_task_group() as tg:
+        tg.start_soon(log.run)
+        for number in range(1000):
+            log.follow(f"g{number}", None, well, is_lost=True, cause=f"vip v{number}: no link")
+        await sleep(1)
+        (line,) = told(caplog)
+        assert line.endswith(": vip v0: no link; vip v1: no link; vip v2: no link; and 997 more")
+        tg.cancel_scope.cancel()

@@ -52,6 +52,17 @@ async def test_fault_of_a_thousand_groups_is_one_record(tmp_path):
 
 
 @pytest.mark.anyio
+async def test_reasons_that_name_their_address_share_a_record(tmp_path):
+    async with open_history(make_host(tmp_path)) as history:
+        for number in range(1000):
+            fields = {"group": f"g{number}", "fitness": 46, "reason": f"vip v{number}: dead"}
+            history.notify(Event(name="fitness", message="", fields=fields))
+    assert [record.message for record in read_records(tmp_path / FILE_NAME) if record.kind == "health"] == [
+        "n1 is less fit for groups g0, g1, g2 and 997 more: vip v0: dead; vip v1: dead; vip v2: dead; and 997 more"
+    ]
+
+
+@pytest.mark.anyio
 async def test_records_are_saved_when_a_full_disk_has_room(tmp_path, monkeypatch, caplog):
     def fail(descriptor):
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))

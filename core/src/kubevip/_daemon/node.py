@@ -224,7 +224,7 @@ class _Node:
             tg.start_soon(self._watch_start)
             tg.start_soon(commands.log_offline_commands, self._options.state_dir, self._started)
             tg.start_soon(self._watch_certificates)
-            tg.start_soon(watch_pauses, core.observers)
+            tg.start_soon(watch_pauses, core.context.pauses, core.observers)
             tg.start_soon(watch_backends, core.store.listeners, core.observers.notify)
             tg.start_soon(watch_members, core.reconciler, core.observers)
             tg.start_soon(self._report_unread_sources)

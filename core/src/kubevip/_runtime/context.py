@@ -16,6 +16,7 @@ from kubevip._contract.calls.events import Event
 from kubevip._runtime.leadership.stalls import StallWatch
 from kubevip._runtime.reports.holders import Holders
 from kubevip._runtime.reports.interruptions import Interruptions
+from kubevip._runtime.reports.pauses import Pauses
 from kubevip._runtime.work_queue import WorkQueue
 from kubevip.abc import SupportsHistory
 
@@ -87,4 +88,5 @@ class Context:
     """The open announcers that took over addresses in an upgrade."""
     interruptions: Interruptions = field(factory=Interruptions)  # the restarts that the last edit has caused
     stalls: StallWatch = field(factory=StallWatch)  # detects addresses that hang while they start
+    pauses: Pauses = field(factory=Pauses)
     holders: Holders = Factory(lambda self: Holders(self.store.node, self.observers.report_move), takes_self=True)

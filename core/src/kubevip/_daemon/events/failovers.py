@@ -22,7 +22,7 @@ from kubevip.status import list_some
 from kubevip.status._words import millis
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable
 
 logger = logging.getLogger("kubevip.failover")
 
@@ -43,15 +43,11 @@ _REASONS = {
 
 
 class Failover(NamedTuple):
-    """A change of the holder. `previous` and `cause` are None if this node does not know them.
-
-    `own_fault` is the reason why this node was less fit, if it is the previous holder.
-    """
+    """A change of the holder. `previous` and `cause` are None if this node does not know them."""
 
     previous: str | None
     holder: str
     cause: Cause | None
-    own_fault: str = ""
 
     @property
     def is_planned(self) -> bool:
@@ -66,8 +62,11 @@ class _Batch:
     time: float
     began_at: float
     due_at: float
-    groups: dict[str, None]
+    groups: dict[str, str]
+    """For each group, why this node was less fit, if it is the previous holder. The reasons may all differ."""
     outage_ms: tuple[float, ...] = ()
+    was_frozen: bool = False
+    """Whether one of the outages began while this node was frozen, so that the longest is unknown."""
 
 
 class FailoverLog:
@@ -97,7 +96,7 @@ class FailoverLog:
             case LeadershipEnded():
                 self._losses[event.group] = event
             case AddressAnnounced():
-                self.note_address(event.group, event.outage_ms)
+                self.note_address(event.group, event.outage_ms, was_frozen=event.was_frozen)
             case CandidacyEnded():
                 self._retract(event.group)
                 self._holders.pop(event.group, None)
@@ -128,22 +127,23 @@ class FailoverLog:
             return
 
         # Without its times, the cause is the same for all groups that move together.
-        failover = Failover(previous, holder, cause and evolve(cause, silent_since=None, stood_at=None), loss.own_fault)
+        failover = Failover(previous, holder, cause and evolve(cause, silent_since=None, stood_at=None))
         if failover not in self._batches:
             now = current_time()
             wall_time = time.time()  # noqa: TID251 -- shown to people, decides nothing
             self._batches[failover] = _Batch(time=wall_time, began_at=now, due_at=now, groups={})
             self._changed.set()
-        self._batches[failover].groups[group] = None
+        self._batches[failover].groups[group] = loss.own_fault
         self._unlogged[group] = failover
         self._wait_until_quiet(self._batches[failover])
 
-    def note_address(self, group: str, outage_ms: tuple[float, ...]) -> None:
+    def note_address(self, group: str, outage_ms: tuple[float, ...], *, was_frozen: bool = False) -> None:
         """Note that an address of `group` is up on this node, after an outage whose phases took these times."""
         failover = self._unlogged.get(group)
         if failover is not None and failover.holder == self._node:
             batch = self._batches[failover]
             batch.outage_ms = max(batch.outage_ms, outage_ms, key=sum)
+            batch.was_frozen |= was_frozen
             self._wait_until_quiet(batch)
 
     async def run(self) -> None:
@@ -201,7 +201,7 @@ class FailoverLog:
             return
         for group in groups:
             del self._unlogged[group]
-        message = describe(failover, groups, batch.outage_ms)
+        message = _describe(failover, batch)
         is_warning = failover.holder == self._node and not failover.is_planned
         label = "planned move" if failover.is_planned else "failover"
         logger.log(logging.WARNING if is_warning else logging.INFO, "%s: %s", label, message)
@@ -214,13 +214,15 @@ class FailoverLog:
             holder=failover.holder,
             cause=failover.cause and failover.cause.kind,
             why=failover.cause and failover.cause.why,
-            outage_ms=tuple(round(part, 1) for part in batch.outage_ms),
+            outage_ms=() if batch.was_frozen else tuple(round(part, 1) for part in batch.outage_ms),
         )
 
 
-def describe(failover: Failover, groups: Sequence[str], outage_ms: Sequence[float]) -> str:
+def _describe(failover: Failover, batch: _Batch) -> str:
     """Return the line for a failover: "group web moved from n1 to n3, because n1 is silent; outage 190 ms"."""
-    previous, holder, cause, own_fault = failover
+    previous, holder, cause = failover
+    groups = [*batch.groups]
+    own_faults = [*dict.fromkeys(filter(None, batch.groups.values()))]
     line = f"group {groups[0]}" if len(groups) == 1 else f"groups {list_some(groups)}"
     if previous is None:
         line += f" went to {holder}"
@@ -231,8 +233,10 @@ def describe(failover: Failover, groups: Sequence[str], outage_ms: Sequence[floa
     if cause is not None and cause.why:
         is_only_kind = cause.kind in _REASONS and cause.why == cause.kind
         line += f", because {_REASONS[cause.kind].format(holder=holder) if is_only_kind else cause.why}"
-    if own_fault:
-        line += f" ({own_fault})"
-    if outage_ms:
-        line += f"; outage {millis(sum(outage_ms))}"
+    if own_faults:
+        line += f" ({list_some(own_faults, 1, separator='; ')})"
+    if batch.was_frozen:
+        line += f"; the length of the outage is unknown, because {holder} was frozen"
+    elif batch.outage_ms:
+        line += f"; outage {millis(sum(batch.outage_ms))}"
     return line

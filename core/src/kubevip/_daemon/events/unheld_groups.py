@@ -12,7 +12,7 @@ from collections import defaultdict
 from typing import TYPE_CHECKING
 
 from anyio import Event, current_time, move_on_at, sleep
-from attrs import define, frozen
+from attrs import define, evolve, frozen
 
 from kubevip._contract.calls.events import ignore_event
 from kubevip._runtime.reports.moves import CandidacyEnded, HolderChanged, MoveEvent
@@ -143,18 +143,20 @@ class UnheldGroupsLog:
 
     def _take_due(self, now: float) -> Iterator[tuple[Outcome, Sequence[str]]]:
         """Yield the outcomes that are due for the log, each with its groups."""
-        found: defaultdict[Outcome, list[str]] = defaultdict(list)
+        found: defaultdict[Outcome, dict[str, str]] = defaultdict(dict)  # the reason of each group
         for group, unheld in tuple(self._unheld.items()):
             if not unheld.is_logged and unheld.due_at <= now:
                 unheld.is_logged = True
                 reason = unheld.cause or unheld.explain() or (LAPSED if unheld.is_lost else "")
-                found[Outcome(is_lost=unheld.is_lost, holder=unheld.holder, reason=reason)].append(group)
+                found[Outcome(is_lost=unheld.is_lost, holder=unheld.holder)][group] = reason
                 if unheld.holder is not None:
                     del self._unheld[group]
         recovered = self._recovered
         self._recovered = defaultdict(list)
         yield from recovered.items()
-        yield from found.items()
+        for outcome, reasons in found.items():  # each reason may name an address of its group
+            different = [*dict.fromkeys(filter(None, reasons.values()))]
+            yield evolve(outcome, reason=list_some(different, MAX_LISTED, separator="; ")), [*reasons]
 
 
 def describe(outcome: Outcome, groups: Sequence[str], addresses: Mapping[str, Collection[str]], node: str = "") -> str:

@@ -303,11 +303,6 @@ class GroupTask:
                 candidacy.cancel()
                 return
 
-    @property
-    def _own_fault(self) -> str:
-        """Why this node is less fit. Without the group's own name, groups with the same fault share one record."""
-        return self._state.fitness.reason.removeprefix(f"vip {self._group.name}: ")
-
     def _report_fitness(self, fitness: int) -> None:
         if self.is_stopping:
             return
@@ -383,7 +378,7 @@ class GroupTask:
     def _report_end(self, *, is_planned: bool) -> None:
         """Report why this node has stopped leading, because most elections tell the cause only to the next holder."""
         fitness = self._state.fitness
-        own_fault = "" if fitness.is_drained.value else self._own_fault
+        own_fault = "" if fitness.is_drained.value else fitness.reason
         cause = None
         if is_planned and fitness.is_drained.value:
             cause = Cause(why=f"{self._store.node} was drained", kind="drained")

@@ -54,6 +54,7 @@ class AddressReports:
         self._store = context.store
         self._observers = context.observers
         self._holders = context.holders
+        self._pauses = context.pauses
         self._is_held = False
         self._configured_at = current_time()
         self._last_announced_in: Tenure | None = None
@@ -96,7 +97,8 @@ class AddressReports:
             start = watcher.end_outage(vip, start)
         # An address that was added or restarted during the tenure was not part of the failover.
         ends_outage = self._configured_at <= tenure.began_at and self._last_announced_in is not tenure
-        outage = _measure_outage(tenure, start, announced_at) if ends_outage else None
+        was_frozen = ends_outage and self._has_missed_start(tenure, start)
+        outage = _measure_outage(tenure, start, announced_at) if ends_outage and not was_frozen else None
         outage_ms = outage.parts if outage is not None else ()
         if not self.is_retired:
             why = cause.why if (cause := record.cause or tenure.cause) else ""
@@ -104,11 +106,16 @@ class AddressReports:
             self._store.vips[vip.name] = evolve(row, why=why, last_outage=outage if ends_outage else row.last_outage)
             self._fitness.note_up(self.part)
         self._last_announced_in = tenure
-        self._observers.report_move(AddressAnnounced(tenure.group, outage_ms))
+        self._observers.report_move(AddressAnnounced(tenure.group, outage_ms, was_frozen))
         self._log("announced vip=%s address=%s group=%s term=%d", vip.name, vip.address, tenure.group, tenure.term)
         message = f"{vip.address} announced"
         self._observers.notify("announced", message, vip=vip.name, group=tenure.group, outage_ms=outage_ms)
         self._update_status(is_held=True)
+
+    def _has_missed_start(self, tenure: Tenure, start: float | None) -> bool:
+        """Return whether this node was frozen when the outage seems to have begun, so that it may be longer."""
+        is_end_of_own_lease = tenure.cause is not None and tenure.cause.kind == "returned"
+        return start is not None and not is_end_of_own_lease and self._pauses.covers(start)
 
     def report_withdrawn(self) -> None:
         """Report that the address is down, whether it has been up or not."""

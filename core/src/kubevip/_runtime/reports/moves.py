@@ -51,6 +51,8 @@ class AddressAnnounced(NamedTuple):
 
     group: str
     outage_ms: tuple[float, ...]
+    was_frozen: bool = False
+    """Whether the outage began while this node was frozen, so that its length is unknown."""
 
 
 class GroupQueued(NamedTuple):

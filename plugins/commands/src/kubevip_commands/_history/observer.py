@@ -64,8 +64,8 @@ class History:
         self._file = file
         self._records = deque[HistoryRow](maxlen=MAX_RECORDS)
         self._unsaved = deque[HistoryRow](maxlen=MAX_RECORDS)
-        # Health changes that have no record yet: (state, reason) -> (time of the first change, affected groups).
-        self._health: dict[tuple[str, str], tuple[float, list[str]]] = {}
+        # Health changes that have no record yet, by state: the time of the first change, and the reason of each group.
+        self._health: dict[str, tuple[float, dict[str, str]]] = {}
         self._degraded_groups: set[str] = set()
         self._changed = anyio.Event()
         self._thread = CapacityLimiter(1)
@@ -93,21 +93,25 @@ class History:
     def _note_fitness(self, event: Event) -> None:
         """Note a change of this node's health for one group.
 
-        Groups with the same change share one record, because a single fault can affect thousands of groups.
+        Groups with the same change share one record, because a single fault can affect thousands of groups. Their
+        reasons may still differ, because a reason names an address.
         """
         group = text(event.fields, "group")
         fitness = number(event.fields, "fitness") or 0
-        if fitness < FitnessScale.SERVES_ALL:
+        reason = ""
+        if fitness >= FitnessScale.SERVES_ALL:
+            if group not in self._degraded_groups:
+                return
+            self._degraded_groups.remove(group)
+            state = "can again hold"
+        elif event.fields.get("is_drained"):
+            self._degraded_groups.add(group)
+            state = "is drained, and avoids"
+        else:
             self._degraded_groups.add(group)
             state = "is less fit for" if fitness else "is unfit for"
-            reason = f": {event.fields['reason']}" if event.fields.get("reason") else ""
-            change = ("is drained, and avoids", "") if event.fields.get("is_drained") else (state, reason)
-        elif group in self._degraded_groups:
-            self._degraded_groups.remove(group)
-            change = ("can again hold", "")
-        else:
-            return
-        self._health.setdefault(change, (_now(), []))[1].append(group)
+            reason = text(event.fields, "reason")
+        self._health.setdefault(state, (_now(), {}))[1][group] = reason
         self._changed.set()
 
     async def run(self) -> None:
@@ -126,9 +130,12 @@ class History:
 
     async def save(self) -> None:
         """Write the unsaved records. If the write fails, keep the records in memory for the next attempt."""
-        for (state, reason), (since, groups) in self._health.items():
-            names = f"group{'s' if len(groups) > 1 else ''} {list_some(groups)}"
-            self.add("health", f"{self._node} {state} {names}{reason}", time=since, groups=groups)
+        for state, (since, reasons) in self._health.items():
+            groups = [*reasons]
+            message = f"{self._node} {state} group{'s' if len(groups) > 1 else ''} {list_some(groups)}"
+            if different := [*dict.fromkeys(filter(None, reasons.values()))]:
+                message += f": {list_some(different, separator='; ')}"
+            self.add("health", message, time=since, groups=groups)
         self._health.clear()
         records = tuple(self._unsaved)
         if not records:
