@@ -29,3 +29,11 @@ def test_audit_compares_records_with_an_outage_of_ten_seconds(records, untruth):
     stretches = [Stretch(address="a", host="n1", start=1, end=20), Stretch(address="a", host="n2", start=30, end=40)]
     outages = [*find_outages(stretches, {"a": "web"})]
     assert find_untruth("n2", [STARTED, *records], outages, {("n1", "web"), ("n2", "web")}, since=0.0) == untruth
+
+
+@pytest.mark.parametrize(("outage_ms", "is_true"), [((), True), ((9500.0,), True), ((300.0,), False)])
+def test_audit_lets_a_frozen_node_state_no_wrong_length(outage_ms, is_true):
+    stretches = [Stretch(address="a", host="n1", start=1, end=20), Stretch(address="a", host="n2", start=30, end=40)]
+    outages = [*find_outages(stretches, {"a": "web"})]
+    records = [STARTED, HistoryRow(time=29.7, kind="daemon"), failover(outage_ms)]
+    assert is_true != bool(find_untruth("n2", records, outages, {("n2", "web")}, since=0.0, thawed_at=[29.6]))

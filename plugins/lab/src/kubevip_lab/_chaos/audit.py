@@ -56,37 +56,41 @@ def find_untruth(
     outages: Collection[Outage],
     held: Collection[tuple[str, str]],
     since: float,
-    thawed_at: Iterable[float] = (),
+    thawed_at: Collection[float] = (),
 ) -> str:
     """Return how a node's records after `since` differ from the client's observations; "" if they agree.
 
     :param held: each (node, group) of which the node has answered for an address at some time.
-    :param thawed_at: when each freeze of the node ended. The node records only long ones.
+    :param thawed_at: when each freeze of the node ended.
     """
     moves = [record for record in records if record.kind in ("failover", "move") and record.time >= since]
     for record in moves:
         if any((record.holder, group) not in held for group in record.groups):
             return f"{node} recorded `{record.message}`, but {record.holder} never answered"
 
-    # A node cannot know the length of an outage that began before its start, or while it was frozen.
-    absences = [record.time for record in records if record.kind == "daemon"]
-    absences += thawed_at
+    # A node cannot know the length of an outage that began before its start. It also records the end of a long freeze.
+    changes = [record.time for record in records if record.kind == "daemon"]
+    starts = [at for at in changes if all(abs(at - thawed) > TOLERANCE_SECONDS for thawed in thawed_at)]
     own = [outage for outage in outages if outage.holder == node and outage.end >= since]
     for outage in own:
-        is_witness = not any(outage.start - NOTICE_SECONDS <= at <= outage.end + _WRITE_SECONDS for at in absences)
-        if not (absences and absences[0] < outage.start and is_witness):
+        if not starts or starts[0] >= outage.start or _is_near(starts, outage):
             continue
         near = [record for record in moves if record.holder == node and _is_about(record, outage)]
         for record in near:
             # Groups that move together share a record, which has their longest outage.
             seen = max(other.seconds for other in own if _is_about(record, other))
             recorded = sum(record.outage_ms) / 1000
-            if abs(recorded - seen) > TOLERANCE_SECONDS:
+            is_unknown = not record.outage_ms and _is_near(thawed_at, outage)  # but a stated length has to be right
+            if abs(recorded - seen) > TOLERANCE_SECONDS and not is_unknown:
                 return f"{node} recorded `{record.message}`, but the client saw an outage of {seen:.1f} s"
         is_durable = outage.held_until > outage.end + _WRITE_SECONDS
         if not near and is_durable and outage.seconds > NOTICE_SECONDS and not _mentions(records, outage):
             return f"{node} has no record of an outage of {outage.seconds:.1f} s of group {outage.group}"
     return ""
+
+
+def _is_near(times: Iterable[float], outage: Outage) -> bool:
+    return any(outage.start - NOTICE_SECONDS <= at <= outage.end + _WRITE_SECONDS for at in times)
 
 
 def _is_about(record: HistoryRow, outage: Outage) -> bool:

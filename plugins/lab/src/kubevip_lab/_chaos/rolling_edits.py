@@ -59,7 +59,14 @@ def _apply(cluster: Cluster, node: str, edit: Edit) -> None:
 
 def _lose_holder(cluster: Cluster, planned: Round) -> None:
     holders = cluster.monitor.find_holders(cluster.monitor.vips[planned.address])
+    # The lab cuts the link before it clears the kernel. Meanwhile a node of a separate election, which has only its
+    # probes, rightly takes the address. With raft, no edit separates the election.
+    hidden = [] if cluster.setup.election == "raft" else holders
+    for node in hidden:
+        cluster.lab.network.connect_spy(node, is_connected=False)
     cluster.power_off(holders)
+    for node in hidden:
+        cluster.lab.network.connect_spy(node, is_connected=True)
     cluster.wait_until_served(without=holders)
     cluster.power_on(holders)
     cluster.watch(_PAUSE_SECONDS)

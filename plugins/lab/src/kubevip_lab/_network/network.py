@@ -136,6 +136,11 @@ class Network:
         """
         self._add_device(name, "spy")
 
+    def connect_spy(self, name: str, *, is_connected: bool) -> None:
+        """Let the host's spy interface pass frames, or not."""
+        with _translate_errors(f"switch the spy interface of {name}"):
+            self._route.link("set", index=self._port(f"spy-{name}"), state="up" if is_connected else "down")
+
     def add_second_device(self, name: str) -> None:
         """Connect the host to the second switch, which no election uses. The interface has no address."""
         self._add_device(name, SECOND_DEVICE, address=_second_mac(self.hosts[name]))
