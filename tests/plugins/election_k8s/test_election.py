@@ -130,7 +130,7 @@ async def test_outage_counts_from_the_end_of_the_lease(server: Leases, tmp_path:
         assert again.cause.stood_at == pytest.approx(current_time(), abs=0.1)
 
 
-async def test_later_group_reports_no_outage(server: Leases, tmp_path: Path) -> None:
+async def test_later_group_reports_no_failover(server: Leases, tmp_path: Path) -> None:
     async with AsyncExitStack() as stack:
         first, second = await held_and_followed(stack, server, tmp_path)
         await first.stop()
@@ -138,7 +138,7 @@ async def test_later_group_reports_no_outage(server: Leases, tmp_path: Path) -> 
         await sleep(100)
         later = (await second.node.stand("later").leads()).cause
         assert held.cause is not None
-        assert later == Cause(why=held.cause.why, kind=held.cause.kind)
+        assert later == Cause(why="first", kind="first")
         assert held.cause.silent_since is not None
 
 

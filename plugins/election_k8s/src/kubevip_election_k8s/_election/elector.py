@@ -18,7 +18,7 @@ from random import Random
 from anyio import CancelScope, fail_after, get_cancelled_exc_class, move_on_after
 from attrs import evolve
 
-from kubevip import Candidacy, Latest
+from kubevip import Candidacy, Cause, Latest
 from kubevip.errors import ElectionError
 from kubevip_election_k8s._election.cause import CauseTracker
 from kubevip_election_k8s._election.client import LeaseClient
@@ -115,8 +115,8 @@ class Elector:
         time.
         """
         report = GroupReport(candidacy)
-        cause = self._cause.latest  # a group that is added later did not suffer the outage
-        self._candidacies.add(report, evolve(cause, silent_since=None, stood_at=None) if cause is not None else None)
+        # A group that is added to a held Lease had no part in the failover that brought the Lease here.
+        self._candidacies.add(report, Cause(why="first", kind="first"))
         self._is_inactive.set(False)
         self._group_count.set(len(self._candidacies))
         fitness = candidacy.fitness.value
