@@ -160,6 +160,16 @@ async def test_standby_skips_a_holder_that_never_answered(tmp_path):
     ]
 
 
+async def test_fault_stays_the_cause_if_its_successor_is_skipped(tmp_path):
+    async with standby_of_n2(tmp_path) as node:
+        node.report(Following(leader="n3", cause=silent()))
+        await sleep(0.1)
+        node.lead(Cause(why="n3 was drained", kind="drained"))
+        await sleep(1)
+    (event,) = [event for event in node.events if "previous" in event.fields]
+    assert (event.name, event.fields["previous"], event.fields["why"]) == ("failover", "n2", "n2 is silent")
+
+
 async def test_previous_holder_records_its_transfer_as_a_move(tmp_path):
     async with standby_of_n2(tmp_path) as node:
         node.lead(silent())

@@ -80,7 +80,7 @@ class FailoverLog:
         self._node = node
         self._notify_plugins = notify
         self._holders: dict[str, str] = {}
-        self._unseen: dict[str, str] = {}  # by group: the last elected node, if this node has not seen it answer
+        self._unseen: dict[str, Failover] = {}  # by group: the last failover, if this node has not seen it answer
         self._losses: dict[str, LeadershipEnded] = {}
         self._batches: dict[Failover, _Batch] = {}
         self._unlogged: dict[str, Failover] = {}  # by group
@@ -111,9 +111,12 @@ class FailoverLog:
             self._retract(group)
         self._settle(group)
         previous = self._holders.get(group)
-        unseen = self._unseen.pop(group, previous)
-        if holder == self._node and cause is not None and cause.kind == "lost":  # the cause names that node
-            previous = unseen
+        unseen = self._unseen.pop(group, None)
+        if unseen is not None and cause is not None:
+            if holder == self._node and cause.kind == "lost":  # the cause names that node
+                previous = unseen.holder
+            elif cause.is_planned and unseen.cause is not None and not unseen.is_planned:  # the fault began the outage
+                cause = unseen.cause
         self._holders[group] = holder
         loss = self._losses.pop(group, None)
         if previous != self._node or loss is None:
@@ -191,7 +194,7 @@ class FailoverLog:
         if failover is not None and failover.holder != self._node and failover.previous is not None:
             del self._unlogged[group], self._batches[failover].groups[group]
             self._holders[group] = failover.previous
-            self._unseen[group] = failover.holder
+            self._unseen[group] = failover
 
     def _write(self, failover: Failover) -> None:
         """Log a failover, and send its event."""
