@@ -315,6 +315,23 @@ async def test_number_of_frames_does_not_depend_on_addresses(open_switch, first)
         assert starts == pytest.approx([began] * 1000, abs=0.55)
 
 
+@pytest.mark.parametrize("delay", range(6))
+async def test_outage_of_a_holder_of_few_addresses_is_exact(open_switch, delay):
+    async with open_switch() as switch:
+        vips = [ip_address("10.0.1.0") + number for number in range(9)]
+        first, second, standby = await switch.start(3, vips)
+        first.addresses.difference_update(vips[:3])
+        switch.hold(second, vips[:1])
+        switch.hold(standby, vips[1:3])
+        sent = standby.sent
+        await sleep(10 + delay)
+        assert standby.sent - sent <= (10 + delay) * 7  # its requests, and the replies to those of two peers
+        switch.cut(second)
+        began = current_time()
+        await sleep(3)
+        assert standby.watch.end_outage(vips[0], current_time()) == pytest.approx(began, abs=0.55)
+
+
 @pytest.mark.parametrize(("marks", "level"), [(("n",), Level.GOOD), ((), Level.FAILED)], ids=["raft", "vrrp"])
 async def test_standby_tells_a_stranger_from_a_holder(open_switch, marks, level):
     async with open_switch() as switch:

@@ -1,7 +1,8 @@
 """Decides whether the virtual IPs that other nodes hold answer on one link, and since when they do not. No I/O.
 
 The election only says which node may hold an address. So a standby node asks for the addresses itself, as a client
-would. Each round asks for at most two, however many there are: the next in turn, and one that was not answered.
+would. Each round asks for the next in turn, however many there are, and for one that was not answered. A quiet round
+also asks two other holders for one address each, so that the start of an outage is known to within a second.
 
 A reply counts as the holder's unless another node keeps probing for the address, which it does while a stranger has it.
 A holder cannot be recognized by its marks alone, because keepalived and kube-vip take part in some elections.
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
     from kubevip_netfilter.neighbours import Received
 
 _MAX_MISSES = 3  # an address is down after this many requests without its holder's reply
+_OTHER_HOLDERS = 2  # in one round
 _PROBED_SECONDS = 3.0  # longer than any pause between the probes of a node that waits for an address
 
 
@@ -65,6 +67,9 @@ class HolderCheck:
         self._changed = changed
         self._suspects: dict[IPAddress, None] = {}  # missed or probed for, but not down yet
         self._down: dict[IPAddress, None] = {}
+        self._samples: dict[bytes, IPAddress] = {}  # by MAC address: the last answered address; the oldest answer first
+        self._asked_at = -math.inf
+        self._is_hurried = False  # whether rounds follow each other without a pause, which leaves no room for samples
         self._silent_since: dict[bytes, float] = {}  # by MAC address: the first request that a holder has missed
 
     @property
@@ -91,6 +96,8 @@ class HolderCheck:
         since = before.replier_since if before.replier == replier else at
         answered = Observed(replier, is_member, since, answered_at=at, probed_at=before.probed_at, prober=before.prober)
         self.reset(address, answered)
+        self._samples.pop(replier, None)
+        self._samples[replier] = address
 
     def has_new_holder(self, address: IPAddress, since: float) -> bool:
         """Return whether the holder that was elected at the time `since` has answered for an address."""
@@ -106,13 +113,25 @@ class HolderCheck:
         """Yield the addresses to ask for in the next round."""
         in_turn = next(iter(self.observed), None)
         doubtful = next(iter(self._suspects or self._down), None)
-        for address in {in_turn, doubtful}:
+        samples = self._list_samples(in_turn) if in_turn and not self._is_hurried and not self._suspects else ()
+        for address in {in_turn, doubtful, *samples}:
             if address is not None:
                 observed = self.observed[address] = self.observed.pop(address)
                 yield address, observed
 
+    def _list_samples(self, in_turn: IPAddress) -> list[IPAddress]:
+        """Return an address of each of the holders that have not answered for longest, except the holder in turn."""
+        for holder, address in tuple(self._samples.items()):
+            observed = self.observed.get(address, Observed())
+            if observed.replier != holder or not observed.is_answered:
+                del self._samples[holder]
+        asked_anyway = self.observed[in_turn].replier
+        return [address for holder, address in self._samples.items() if holder != asked_anyway][:_OTHER_HOLDERS]
+
     def record(self, asked: Collection[tuple[IPAddress, Observed]], received: Received, asked_at: float) -> None:
         """Record the frames of the round that has asked for these addresses."""
+        self._is_hurried = asked_at < self._asked_at + INTERVAL_SECONDS / 2
+        self._asked_at = asked_at
         for claim in received.others:
             observed = self.observed.get(claim.address) if claim.is_probe and not claim.marks else None
             if observed is not None:
