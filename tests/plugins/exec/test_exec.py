@@ -16,11 +16,11 @@ from tests.waiting import until
 from kubevip import Machine, Outlook, Section, Severity, VirtualIP, structure
 from kubevip.errors import AnnounceError, ConfigError
 from kubevip.testing import Wire, check_announcer, check_health_check, make_host, make_tenure
-from kubevip_exec._commands import run_command
 from kubevip_exec._hooks import Hooks
-from kubevip_exec._programs import CommandError, UnsafeProgramError, find_program
 from kubevip_exec.plugin import ANNOUNCER, CHECK, OBSERVER
 from kubevip_observing.changes import Change, DeliveryError, GroupState
+from kubevip_observing.commands.programs import CommandError, UnsafeProgramError, find_program
+from kubevip_observing.commands.running import run_command
 
 pytestmark = pytest.mark.anyio
 

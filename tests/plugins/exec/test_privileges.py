@@ -15,11 +15,11 @@ from tests.plugins.exec.test_exec import config
 from tests.users import needs_other_users
 
 from kubevip import Machine, Outlook, Severity
-from kubevip_exec._commands import run_command
-from kubevip_exec._needs import find_obstacles
-from kubevip_exec._programs import PATH, CommandError
 from kubevip_exec.plugin import ANNOUNCER, CHECK, OBSERVER
 from kubevip_netfilter.unit import SAMPLE, Unit
+from kubevip_observing.commands.needs import find_obstacles
+from kubevip_observing.commands.programs import PATH, CommandError
+from kubevip_observing.commands.running import run_command
 
 OUTLOOK = Outlook(node_name="n1", instance="test", machine=Machine())
 SECTIONS = [(CHECK, "command"), (OBSERVER, "onGained"), (ANNOUNCER, "before")]
@@ -93,7 +93,7 @@ def test_ping_works_and_gets_one_capability(tmp_path, is_in_script):
     ping = "ping -c1 -W5 127.0.0.1"
     script = write_script(tmp_path, f"{ping} && grep -q '^CapPrm:.0*2000$' /proc/self/status")
     words = [script] if is_in_script else ping.split()
-    code = f"import anyio, kubevip_exec._commands as it; anyio.run(it.run_command, {words}, {{'PATH': {PATH!r}}}, 30)"
+    code = f"import anyio, kubevip_observing.commands.running as it; anyio.run(it.run_command, {words}, {{'PATH': {PATH!r}}}, 30)"
     command = ["unshare", "--net", "sh", "-ec", 'ip link set lo up; exec "$@"', "sh", sys.executable, "-c", code]
     subprocess.run(command, check=True, timeout=60)
 
@@ -101,7 +101,7 @@ def test_ping_works_and_gets_one_capability(tmp_path, is_in_script):
 def start_outside(words, environment):
     """Start what systemd would start."""
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
-    runner = subprocess.Popen([sys.executable, "-I", "-m", "kubevip_exec._outside"], text=True, **pipes)
+    runner = subprocess.Popen([sys.executable, "-I", "-m", "kubevip_observing.commands._outside"], text=True, **pipes)
     print(json.dumps([words, environment]), file=runner.stdin, flush=True)
     return runner
 

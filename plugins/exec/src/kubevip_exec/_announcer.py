@@ -18,9 +18,9 @@ from attrs import define, field
 
 from kubevip import Handover
 from kubevip.errors import AnnounceError
-from kubevip_exec._commands import make_environment, run_command
-from kubevip_exec._programs import CommandError
 from kubevip_observing.changes import UPGRADE_SECONDS
+from kubevip_observing.commands.programs import CommandError
+from kubevip_observing.commands.running import make_environment, run_command
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable

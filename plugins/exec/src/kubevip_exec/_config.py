@@ -15,31 +15,9 @@ from typing import Literal
 from attrs import field, frozen
 
 from kubevip import CommandLine, Duration, GroupName, Secret
+from kubevip_observing.commands.options import check_command, check_environment, check_timeout
 
 Words = CommandLine
-
-
-def _check_command(_: object, __: object, words: Words) -> None:
-    if any("\0" in word for word in words):
-        raise ValueError("a word contains a NUL character")
-    if words and not words[0].startswith("/") and (not words[0] or "/" in words[0] or " " in words[0]):
-        raise ValueError(
-            f"expected a program's name or absolute path first, got {words[0][:80]!r}; write each argument as a word "
-            "of its own: [systemctl, start, nginx]"
-        )
-
-
-def _check_timeout(_: object, __: object, seconds: float) -> None:
-    if not 0.1 <= seconds <= 3600:
-        raise ValueError(f"expected 100ms-1h, got {seconds:g} s")
-
-
-def _check_environment(_: object, __: object, variables: Mapping[str, str]) -> None:
-    for name, value in variables.items():
-        if not name.isidentifier():  # the name is not shown: it may be "NAME=secret"
-            raise ValueError("expected names of variables with letters, digits and _, like {PGUSER: postgres}")
-        if "\0" in value:
-            raise ValueError(f"the value of {name[:80]} contains a NUL character")
 
 
 @frozen(kw_only=True)
@@ -50,12 +28,12 @@ class CheckConfig:
     types, because each run first starts a small Python process.
     """
 
-    command: Words = field(validator=_check_command)
+    command: Words = field(validator=check_command)
     """The program and its arguments, as a list such as `[pg_isready, -q]`. No shell reads the command; for a pipe,
     write `[sh, -c, "a | b"]`. If the command fails, kubevip shows the last line of its output as the reason. Error
     messages may repeat a command's arguments, so put a password into `environment` instead.
     """
-    environment: Mapping[str, Secret] = field(factory=dict[str, str], validator=_check_environment, repr=False)
+    environment: Mapping[str, Secret] = field(factory=dict[str, str], validator=check_environment, repr=False)
     """Environment variables for the command, such as `{PGUSER: postgres}`. The command inherits no variables from
     kubevip, and gets only the variables in this key, `PATH`, and some variables that begin with `KUBEVIP_`.
     """
@@ -86,34 +64,34 @@ class HookConfig:
     Error messages may repeat a command's arguments, so put a password into `environment` instead.
     """
 
-    command: Words = field(default=(), validator=_check_command)
+    command: Words = field(default=(), validator=check_command)
     """A command that runs for every event, after the event's own command such as `onGained`. The variable
     `KUBEVIP_EVENT` tells the command which event has occurred. If you set `arguments` to use a keepalived script, the
     command runs only when the node changes between keepalived's states `MASTER`, `BACKUP`, `FAULT` and `STOP`.
     """
-    on_started: Words = field(default=(), validator=_check_command)
+    on_started: Words = field(default=(), validator=check_command)
     """The command to run once for each group when kubevip starts or the group is added. The command runs only if this
     node does not hold the group at that time.
     """
-    on_gained: Words = field(default=(), validator=_check_command)
+    on_gained: Words = field(default=(), validator=check_command)
     """The command to run when this node has become the holder of a group, and has announced its addresses."""
-    on_lost: Words = field(default=(), validator=_check_command)
+    on_lost: Words = field(default=(), validator=check_command)
     """The command to run when this node has withdrawn the addresses of a group."""
-    on_unfit: Words = field(default=(), validator=_check_command)
+    on_unfit: Words = field(default=(), validator=check_command)
     """The command to run when this node can no longer hold any address of a group, for example because a check fails, a
     link is down, or the node is drained.
     """
-    on_fit: Words = field(default=(), validator=_check_command)
+    on_fit: Words = field(default=(), validator=check_command)
     """The command to run when this node can hold the addresses of a group again."""
-    on_stopped: Words = field(default=(), validator=_check_command)
+    on_stopped: Words = field(default=(), validator=check_command)
     """The command to run when kubevip stops, or when a group is removed from the configuration."""
-    on_master: Words = field(default=(), validator=_check_command)
+    on_master: Words = field(default=(), validator=check_command)
     """The command to run when this node enters the state that keepalived calls `MASTER`: the node holds the group."""
-    on_backup: Words = field(default=(), validator=_check_command)
+    on_backup: Words = field(default=(), validator=check_command)
     """The command to run when this node enters the state that keepalived calls `BACKUP`: the node could hold the group,
     but does not.
     """
-    on_fault: Words = field(default=(), validator=_check_command)
+    on_fault: Words = field(default=(), validator=check_command)
     """The command to run when this node enters the state that keepalived calls `FAULT`: the node is unfit, and does not
     hold the group.
     """
@@ -128,7 +106,7 @@ class HookConfig:
     """
     groups: tuple[GroupName, ...] = ()
     """The names of the groups whose events run the commands. The default is all groups."""
-    timeout: Duration = field(default=Duration(10.0), validator=_check_timeout)
+    timeout: Duration = field(default=Duration(10.0), validator=check_timeout)
     """How long a command may run before the next command starts, from `100ms` to `1h`. `whenLate` says what happens to
     a command that runs longer.
     """
@@ -137,7 +115,7 @@ class HookConfig:
     and its process group. With `continue`, kubevip lets the command keep running, and starts the next command. When
     kubevip itself stops, it gives such a command 3 more seconds and then kills it.
     """
-    environment: Mapping[str, Secret] = field(factory=dict[str, str], validator=_check_environment, repr=False)
+    environment: Mapping[str, Secret] = field(factory=dict[str, str], validator=check_environment, repr=False)
     """Environment variables for the commands. The commands inherit no variables from kubevip, and get only the
     variables in this key, `PATH`, and variables that begin with `KUBEVIP_` and describe the event.
     """
@@ -150,7 +128,7 @@ class HookConfig:
     def __attrs_post_init__(self) -> None:
         if not self.commands:
             raise ValueError("expected command, or one of onStarted, onGained, onLost, onUnfit, onFit, onStopped")
-        _check_command(None, None, ("true", self.called_as))
+        check_command(None, None, ("true", self.called_as))
         if self.arguments != "none" and not self.command:
             raise ValueError("arguments: also set command, which gets them")
 
@@ -182,23 +160,23 @@ class AnnouncerConfig:
     Error messages may repeat a command's arguments, so put a password into `environment` instead.
     """
 
-    before: Words = field(default=(), validator=_check_command)
+    before: Words = field(default=(), validator=check_command)
     """The command that has to succeed before this node announces the group's addresses. If the command fails, another
     node tries to take the group.
     """
-    after: Words = field(default=(), validator=_check_command)
+    after: Words = field(default=(), validator=check_command)
     """The command that runs when this node has withdrawn the group's addresses. The next holder waits for this command
     to finish. The command must be safe to run twice, because kubevip also runs it once at startup, and whenever
     `before` has failed.
     """
-    timeout: Duration = field(default=Duration(30.0), validator=_check_timeout)
+    timeout: Duration = field(default=Duration(30.0), validator=check_timeout)
     """How long each command may run before kubevip kills it, from `100ms` to `1h`."""
     reserve: Duration = field(default=Duration(5.0))
     """How long the next holder waits at most for the command `after` to finish on the old holder, up to `1m`. This key
     applies only with the election `raft`. A machine that has died cannot report that `after` has finished, so all
     groups on that machine wait this long before they fail over.
     """
-    environment: Mapping[str, Secret] = field(factory=dict[str, str], validator=_check_environment, repr=False)
+    environment: Mapping[str, Secret] = field(factory=dict[str, str], validator=check_environment, repr=False)
     """Environment variables for the commands. The commands inherit no variables from kubevip, and get only the
     variables in this key, `PATH`, and variables that begin with `KUBEVIP_` and describe the group.
     """

@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING
 
 from anyio import CancelScope, Event, Semaphore, create_task_group, current_time, move_on_after
 
-from kubevip_exec._commands import make_environment, run_command
-from kubevip_exec._programs import CommandError
 from kubevip_observing.changes import DeliveryError
+from kubevip_observing.commands.programs import CommandError
+from kubevip_observing.commands.running import make_environment, run_command
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Iterator, Mapping

@@ -13,20 +13,20 @@ from __future__ import annotations
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
-from kubevip import Description, Place, Problem, Provider, hookimpl
+from kubevip import Provider, hookimpl
 from kubevip_exec._config import AnnouncerConfig, CheckConfig, HookConfig
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Iterable
 
-    from kubevip import AnnouncerProvider, CheckProvider, Host, ObserverProvider, Outlook
+    from kubevip import AnnouncerProvider, CheckProvider, Description, Host, ObserverProvider, Outlook
     from kubevip.abc import Announcer, Check, Observer
 
 
 @asynccontextmanager
 async def open_check(config: CheckConfig, host: Host) -> AsyncGenerator[Check]:
     """Open the check."""
-    from kubevip_exec._commands import CommandCheck
+    from kubevip_exec._check import CommandCheck
 
     yield CommandCheck(config, host)
 
@@ -54,19 +54,10 @@ async def open_announcer(config: AnnouncerConfig, host: Host) -> AsyncGenerator[
 
 
 def describe_commands(config: CheckConfig | HookConfig | AnnouncerConfig, outlook: Outlook) -> Description:
-    """List the programs, and predict which will fail. Arguments are omitted, because they may be secret."""
-    from kubevip_exec._validation import find_problems
+    """List the programs, and predict which will fail."""
+    from kubevip_observing.commands.validation import describe
 
-    problems = [
-        Problem(place=Place(file="", path=(key,)), message=message, severity=severity)
-        for key, words in config.commands.items()
-        for severity, message in find_problems(words, config, outlook)
-    ]
-    lines = (
-        f"{key} {program}{' ... (arguments are not shown: they may be secret)' if arguments else ''}"
-        for key, (program, *arguments) in config.commands.items()
-    )
-    return Description(lines=tuple(lines), problems=tuple(problems))
+    return describe(config, outlook)
 
 
 CHECK = Provider(

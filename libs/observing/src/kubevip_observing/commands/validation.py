@@ -6,25 +6,55 @@ here. A command's "words" are its program and arguments, and the `Outlook` says 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
-from kubevip import Severity
+from kubevip import Description, Place, Problem, Severity
 from kubevip.status import list_some
-from kubevip_exec._commands import is_under_systemd
-from kubevip_exec._needs import REMEDY, find_obstacles
-from kubevip_exec._programs import CommandError, UnsafeProgramError, find_program
 from kubevip_netfilter.unit import find_unit
+from kubevip_observing.commands.needs import REMEDY, find_obstacles
+from kubevip_observing.commands.programs import CommandError, UnsafeProgramError, find_program
+from kubevip_observing.commands.running import is_under_systemd
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterator, Mapping, Sequence
 
     from kubevip import Outlook
-    from kubevip_exec._config import AnnouncerConfig, CheckConfig, HookConfig
 
 
-def find_problems(
-    words: Sequence[str], config: CheckConfig | HookConfig | AnnouncerConfig, outlook: Outlook
-) -> Iterator[tuple[Severity, str]]:
+class CommandsConfig(Protocol):
+    """A section of the configuration that has commands."""
+
+    @property
+    def commands(self) -> Mapping[str, Sequence[str]]:
+        """The commands that are set, by their keys."""
+        ...
+
+    @property
+    def environment(self) -> Mapping[str, str]:
+        """The variables that the user has set for the commands."""
+        ...
+
+    @property
+    def privileged(self) -> bool:
+        """Whether the commands run with privileges."""
+        ...
+
+
+def describe(config: CommandsConfig, outlook: Outlook) -> Description:
+    """List the programs, and predict which will fail. Arguments are omitted, because they may be secret."""
+    problems = [
+        Problem(place=Place(file="", path=(key,)), message=message, severity=severity)
+        for key, words in config.commands.items()
+        for severity, message in _find_problems(words, config, outlook)
+    ]
+    lines = (
+        f"{key} {program}{' ... (arguments are not shown: they may be secret)' if arguments else ''}"
+        for key, (program, *arguments) in config.commands.items()
+    )
+    return Description(lines=tuple(lines), problems=tuple(problems))
+
+
+def _find_problems(words: Sequence[str], config: CommandsConfig, outlook: Outlook) -> Iterator[tuple[Severity, str]]:
     """Yield an error for an unsafe program, and warnings for a missing program or missing privileges."""
     try:
         find_program(words, config.environment)

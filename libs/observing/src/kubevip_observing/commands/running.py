@@ -1,4 +1,4 @@
-"""Runs a user's command as a health check or a hook: without a shell, and without blocking the event loop.
+"""Runs a user's command without a shell, and without blocking the event loop.
 
 A command is given as its "words": the program and its arguments. The key `privileged` decides how it runs:
 
@@ -23,15 +23,13 @@ from typing import TYPE_CHECKING
 
 from anyio import move_on_after, sleep, to_thread
 
-from kubevip import CheckResult
-from kubevip_exec._needs import REMEDY, sends_pings
-from kubevip_exec._programs import PATH, CommandError, find_program
+from kubevip_observing.commands.needs import REMEDY, sends_pings
+from kubevip_observing.commands.programs import PATH, CommandError, find_program
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Iterable, Mapping, Sequence
 
-    from kubevip import Host, Target
-    from kubevip_exec._config import CheckConfig
+    from kubevip import Host, Outlook
 
 _LAUNCHER = (sys.executable, "-I", "-S", str(Path(__file__).with_name("_launcher.py")))
 
@@ -40,7 +38,7 @@ _LAUNCHER = (sys.executable, "-I", "-S", str(Path(__file__).with_name("_launcher
 _SYSTEMD_RUN = (
     *("systemd-run", "--quiet", "--pipe", "--wait", "--collect", "--description=A command of kubevip"),
     *(f"--property={it}" for it in ("KillMode=process", "DefaultDependencies=no", "LogLevelMax=warning")),
-    *(sys.executable, "-I", "-m", "kubevip_exec._outside"),
+    *(sys.executable, "-I", "-m", "kubevip_observing.commands._outside"),
 )
 _CAP_NET_RAW = 1 << 13
 #: Error messages which suggest that a command lacks a privilege.
@@ -59,24 +57,15 @@ LINE_CHARACTERS = 200
 KILL_SECONDS = 1.0
 
 
-class CommandCheck:
-    """Passes while a command exits with status 0."""
+class ExitError(CommandError):
+    """A command has ended with a non-zero `status`."""
 
-    def __init__(self, config: CheckConfig, host: Host) -> None:
-        self._words = config.command
-        self._environment = make_environment(host, config.environment)
-        self._is_privileged = config.privileged
-
-    async def probe(self, target: Target) -> CheckResult:
-        """Run the command. The core cancels this call when the check times out."""
-        try:
-            await run_command(self._words, self._environment, None, is_privileged=self._is_privileged)
-        except CommandError as error:
-            return CheckResult(is_good=False, reason=str(error))
-        return CheckResult(is_good=True)
+    def __init__(self, message: str, status: int) -> None:
+        super().__init__(message)
+        self.status = status
 
 
-def make_environment(host: Host, configured: Mapping[str, str], **facts: str) -> dict[str, str]:
+def make_environment(host: Host | Outlook, configured: Mapping[str, str], **facts: str) -> dict[str, str]:
     """Return a command's full environment. A keyword argument such as `group` becomes KUBEVIP_GROUP."""
     facts |= {"node": host.node_name, "instance": host.instance, "state_dir": str(host.state_dir)}
     described = {f"KUBEVIP_{name.upper()}": value.replace("\0", "") for name, value in facts.items()}
@@ -89,11 +78,18 @@ def is_under_systemd() -> bool:
 
 
 async def run_command(
-    words: Sequence[str], environment: Mapping[str, str], timeout_seconds: float | None, *, is_privileged: bool = False
+    words: Sequence[str],
+    environment: Mapping[str, str],
+    timeout_seconds: float | None,
+    *,
+    is_privileged: bool = False,
+    secrets: Iterable[str] = (),
 ) -> None:
     """Run a command to completion. A timeout or a cancellation kills its whole process group.
 
-    :raises CommandError: the command cannot be started, exits with a non-zero status, or times out.
+    :param secrets: texts that the error must not repeat from the command's output.
+    :raises ExitError: the command exits with a non-zero status.
+    :raises CommandError: the command cannot be started, or times out.
     """
     with move_on_after(timeout_seconds):
         if is_privileged and is_under_systemd():
@@ -109,8 +105,8 @@ async def run_command(
         if status:
             how = f"exited with status {status}" if status > 0 else f"was ended by signal {-status}"
             hint = f"; {REMEDY}" if not is_privileged and any(it in output for it in _DENIALS) else ""
-            line = _last_line(output)
-            raise CommandError(f"{words[0]} {how}: {line}{hint}" if line else f"{words[0]} {how}")
+            line = _last_line(output, secrets)
+            raise ExitError(f"{words[0]} {how}: {line}{hint}" if line else f"{words[0]} {how}", status)
         return
     raise CommandError(f"{words[0]} did not end within {timeout_seconds:g} s, and was killed")
 
@@ -163,7 +159,9 @@ async def _wait(process: subprocess.Popen[bytes]) -> str:
     return output.decode(errors="replace")
 
 
-def _last_line(output: str) -> str:
+def _last_line(output: str, secrets: Iterable[str]) -> str:
+    for secret in sorted(filter(None, secrets), key=len, reverse=True):  # one secret may contain another
+        output = output.replace(secret, "***")
     line = output.strip().rpartition("\n")[2][-LINE_CHARACTERS:]
     return "".join(character if character.isprintable() else " " for character in line)
 

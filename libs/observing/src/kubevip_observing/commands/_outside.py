@@ -15,7 +15,7 @@ import subprocess
 import sys
 from contextlib import suppress
 
-from kubevip_exec._programs import CommandError, find_program
+from kubevip_observing.commands.programs import CommandError, find_program
 
 CANNOT_RUN = 126  # as in a shell
 _POLL_SECONDS = 0.02

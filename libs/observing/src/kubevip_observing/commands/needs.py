@@ -18,8 +18,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from kubevip_exec._programs import PATH, find_script
 from kubevip_netfilter.unit import Obstacle
+from kubevip_observing.commands.programs import PATH, find_script
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
