@@ -22,6 +22,7 @@ from kubevip.errors import KubevipError
 from kubevip_observing._sockets import accept, listen
 
 if TYPE_CHECKING:
+    import socket
     from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Generator, Mapping
 
     from kubevip_observing._sockets import Connection
@@ -83,23 +84,34 @@ async def serving(
     :param name: the observer's name, for error messages and the log.
     :raises ServingError: when the port is taken, or this machine does not have the address.
     """
+    with open_listener(host, port, name=name) as listener:
+        async with create_task_group() as tasks:
+            tasks.start_soon(serve, answer, listener, name, methods)
+            yield
+            tasks.cancel_scope.cancel()
+
+
+def open_listener(host: str, port: int, *, name: str, key: str = "listen") -> socket.socket:
+    """Return a listening socket for `serve`. `key` is the configuration key that sets the port.
+
+    :raises ServingError: when the port is taken, or this machine does not have the address.
+    """
     try:
         listener = listen(host, port)
     except OSError as error:
-        raise ServingError(f"{name}: {_explain(host, port, error)}; change listen") from error
-    logger = logging.getLogger(f"kubevip.{name}")
-    clients = _Clients(answer, methods, logger)
+        raise ServingError(f"{name}: {_explain(host, port, error)}; change {key}") from error
+    logging.getLogger(f"kubevip.{name}").info("listening on=%s port=%d", host, port)
+    return listener
 
-    async def keep_accepting() -> None:
+
+async def serve(
+    answer: Callable[[Request], Awaitable[Answer]], listener: socket.socket, name: str, methods: Collection[str]
+) -> None:
+    """Answer the clients of a listening socket until cancelled; see `serving`."""
+    clients = _Clients(answer, methods, logging.getLogger(f"kubevip.{name}"))
+    async with create_task_group() as tasks:
         while True:
             tasks.start_soon(clients.serve, await accept(listener))
-
-    with listener:
-        async with create_task_group() as tasks:
-            tasks.start_soon(keep_accepting)
-            logger.info("listening on=%s port=%d", host, port)
-            yield
-            tasks.cancel_scope.cancel()
 
 
 async def examine_port(host: str, port: int) -> Finding:
