@@ -96,7 +96,7 @@ class Announcer(Protocol):
         The announcer has these duties:
         1. Entering the context returns when the announcer has sent the first announcement. Leaving the context
            withdraws the address, even if the task is cancelled. The announcer itself limits the withdrawal to a short
-           time.
+           time. An announcer with `Provider.is_routed` may withdraw nothing, because the fence silences the address.
         2. If another program removes the address, the announcer restores it. The announcer passes the health of the
            address to `report`.
         3. Right before the announcer sends a frame, or renews an address or a fence (the firewall rules that silence an
@@ -180,7 +180,8 @@ class SupportsPreparation(Protocol):
     def prepare(self, vip: VirtualIP) -> AbstractAsyncContextManager[Latest[Health] | None]:
         """Return a context manager that keeps the announcer ready to announce `vip`.
 
-        The preparation must not send anything for the address, or set the address up in the kernel.
+        The preparation must not draw the address's traffic to this node, or assign the address. It may ask others
+        about the address.
 
         If the announcer could not announce the address on this node, raise `AnnounceError`. The election then prefers
         another node that is ready.
@@ -615,6 +616,12 @@ class Provider(Generic[ConfigT, ServiceT_co]):
     """For an announcer: whether two nodes that announce the same address would disturb each other.
 
     If this is true, the core refuses the announcer in a group whose election has `has_many_holders`.
+    """
+    is_routed: bool = False
+    """For an announcer: whether it steers packets in a network where ARP moves no address, as a cloud's API does.
+
+    The core sets `VirtualIP.is_routed` for the addresses of such an announcer. A failover counts as complete when
+    `announce` has been entered, even if `raise_all` has returned earlier.
     """
     default: Callable[[Mapping[str, str]], Section | None] | None = None
     """For a source: builds the source's settings from environment variables, for a node without a configuration file.

@@ -305,8 +305,10 @@ class _Resolver:
         """Look up the announcers of `vip` and structure its options."""
         options: dict[str, object] = {}
         is_complete = True
+        is_routed = False
         for index, name in enumerate(vip.announcers):
             instance = self.instance(Kind.ANNOUNCER, name, vip.places, "announce", index)
+            is_routed |= instance is not None and instance.provider.is_routed
             if instance is None:
                 why = f"it needs announcer {name!r}"
                 self._leave_out("virtual IP", vip.name, why, vip.places, "announce", index, is_consequence=True)
@@ -328,7 +330,7 @@ class _Resolver:
                     is_complete = False
         if not is_complete:
             return None
-        return evolve(vip, options=options) if vip.options else vip
+        return evolve(vip, options=options, is_routed=is_routed) if vip.options or is_routed else vip
 
     # Load balancers
 

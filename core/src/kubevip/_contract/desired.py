@@ -179,6 +179,8 @@ class VirtualIP:
     """
     options: Mapping[str, object] = field(factory=dict[str, object])
     """The settings that apply only to this address, by the name of the announcer that they are for."""
+    is_routed: bool = False
+    """Whether ARP and NDP say nothing about who has the address. The core copies the value from its announcers."""
     places: Places = field(factory=Places, eq=False)
 
     @property

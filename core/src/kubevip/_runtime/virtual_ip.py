@@ -303,7 +303,8 @@ class VirtualIPTask:
                                 report(index, Health())
                         if not is_over:
                             if ready.assigned_in is tenure:  # a batch assigned the address before this task ran
-                                entered[:] = ready.assigned_at
+                                confirmed_at = entered[-1:] if self._vip.is_routed else []  # no batch waits for a cloud
+                                entered[:] = [*ready.assigned_at, *confirmed_at]
                             self._bound.relay()
                             self._reports.report_announced(tenure, entered)
                             self.settled.set()

@@ -73,6 +73,10 @@ def describe_arp(config: ArpConfig, outlook: Outlook) -> Description:
         for vip in outlook.vips
         if (device := outlook.devices.get(vip.name)) and (why := misplaced(outlook.machine, vip, device))
     ]
+    needless = "ARP cannot move this address, because another announcer routes it: remove `arp` from this list"
+    problems += (
+        vip.places.problem(needless, "announce", severity=Severity.WARNING) for vip in outlook.vips if vip.is_routed
+    )
     what = "+".join(name for version, name in ((4, "GARP"), (6, "NA")) if version in versions)
     times = ["at once", *(f"+{number * config.interval:.4g} s" for number in range(1, config.count))]
     if config.refresh:

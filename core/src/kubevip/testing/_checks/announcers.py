@@ -67,7 +67,10 @@ class _Setup:
     repair_within_seconds: float
 
     async def require_unreachable(self, when: str) -> None:
-        require(not await self.wire.is_reachable(), IN_AND_OUT, f"{self.vip.name} still answers {when}")
+        if not self.vip.is_routed:
+            require(not await self.wire.is_reachable(), IN_AND_OUT, f"{self.vip.name} still answers {when}")
+        elif self.wire.disturb is not None:
+            await self.wire.disturb()  # as the next holder would
 
     async def require_no_frames(self, when: str) -> None:
         if self.wire.count_sent is None:
@@ -150,6 +153,10 @@ async def check_announcer(
       The announcer must stop sending frames and stop renewing the address.
     - The check calls `announce` with a tenure that has already ended. The announcer must either raise `AnnounceError`
       or do nothing.
+
+    If your announcer only steers packets and withdraws nothing (`Provider.is_routed`), set `vip.is_routed`, and provide
+    a `wire.disturb` that points the address elsewhere. After each cancellation, the check then calls that function
+    instead of requiring a withdrawal.
 
     After each cancellation, the check waits without a time limit until the announcer has exited the context manager.
     Give your test a timeout, in case the announcer hangs.

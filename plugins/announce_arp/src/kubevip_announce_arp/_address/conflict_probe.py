@@ -119,7 +119,7 @@ class ConflictProbe:
         self._last_group[vip.address] = vip.group
         groups = self._followed.setdefault(vip.address, Counter())
         groups[vip.group] += 1
-        if not device.unfit_for_arp:
+        if _can_probe(vip, device):
             self.listen_on(vip, device)
             # Ask for a sample of a group, and for the rest when the group is known to have a holder.
             if vip.group in self._holders or len(self._standing_by[vip.group]) <= CHUNK_SIZE:
@@ -163,7 +163,7 @@ class ConflictProbe:
             is_certain = vip.address in self._announced_by and tenure.is_vacant
         else:
             is_certain = vip.address in self._certain
-        return not (self._count == 0 or is_certain or device.trouble or device.unfit_for_arp)
+        return not (self._count == 0 or is_certain or device.trouble) and _can_probe(vip, device)
 
     async def ask(self, wanted: Iterable[tuple[VirtualIP, Tenure, Device]]) -> Mapping[IPAddress, AnnounceError]:
         """Probe for these addresses, unless a member announced them last. Return an error for each refused address.
@@ -268,6 +268,11 @@ class ConflictProbe:
             self._heard.add(address)
         else:
             self._certain.discard(address)
+
+
+def _can_probe(vip: VirtualIP, device: Device) -> bool:
+    """Return whether a probe would show who has the address. A cloud's network answers every probe, or none."""
+    return not (vip.is_routed or device.unfit_for_arp)
 
 
 def _named(vips: Sequence[VirtualIP]) -> str:
