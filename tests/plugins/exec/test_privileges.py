@@ -93,7 +93,8 @@ def test_ping_works_and_gets_one_capability(tmp_path, is_in_script):
     ping = "ping -c1 -W5 127.0.0.1"
     script = write_script(tmp_path, f"{ping} && grep -q '^CapPrm:.0*2000$' /proc/self/status")
     words = [script] if is_in_script else ping.split()
-    code = f"import anyio, kubevip_observing.commands.running as it; anyio.run(it.run_command, {words}, {{'PATH': {PATH!r}}}, 30)"
+    code = "import anyio, kubevip_observing.commands.running as it\n"
+    code += f"anyio.run(it.run_command, {words}, {{'PATH': {PATH!r}}}, 30)"
     command = ["unshare", "--net", "sh", "-ec", 'ip link set lo up; exec "$@"', "sh", sys.executable, "-c", code]
     subprocess.run(command, check=True, timeout=60)
 

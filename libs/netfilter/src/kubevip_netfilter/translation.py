@@ -55,6 +55,7 @@ _PORT_UNREACHABLE = b"\1"
 # offsets in the IP header
 _IPV4_TTL = 8
 _IPV4_CHECKSUM = 10
+_ICMP_CHECKSUM = 2
 _IPV6_HOP_LIMIT = 7
 _LENGTH = struct.Struct("=H")
 _COUNTER = struct.Struct("!4xQ4xQ")  # both attributes with their headers: bytes, then packets
@@ -329,6 +330,21 @@ def put_hops(version: int, hops: bytes) -> bytes:
         number(uapi.NFTA_PAYLOAD_CSUM_OFFSET, _IPV4_CHECKSUM),
     )
     return load_payload(0, NETWORK, _IPV4_TTL, 2) + changed + written
+
+
+def put_address(base: int, offset: int, address: bytes) -> bytes:
+    """Overwrite an IPv4 address without connection tracking: in the IP header (NETWORK), or in an ICMP message."""
+    is_in_header = base == NETWORK
+    return _put(0, address) + expression(
+        "payload",
+        number(uapi.NFTA_PAYLOAD_SREG, _WORD_0),
+        number(uapi.NFTA_PAYLOAD_BASE, base),
+        number(uapi.NFTA_PAYLOAD_OFFSET, offset),
+        number(uapi.NFTA_PAYLOAD_LEN, len(address)),
+        number(uapi.NFTA_PAYLOAD_CSUM_TYPE, uapi.NFT_PAYLOAD_CSUM_INET),
+        number(uapi.NFTA_PAYLOAD_CSUM_OFFSET, _IPV4_CHECKSUM if is_in_header else _ICMP_CHECKSUM),
+        number(uapi.NFTA_PAYLOAD_CSUM_FLAGS, uapi.NFT_PAYLOAD_L4CSUM_PSEUDOHDR if is_in_header else 0),
+    )
 
 
 def _put(word: int, value: bytes) -> bytes:

@@ -1,0 +1,1 @@
+"""Moves virtual IPs in a cloud, where ARP cannot."""

@@ -1,0 +1,1 @@
+"""The drivers: for Hetzner Cloud, for AWS, and for the commands of any other hoster."""

@@ -1,0 +1,54 @@
+"""Tests for `kubevip doctor` whether this node could move its addresses. It moves none."""
+
+from __future__ import annotations
+
+from ipaddress import ip_address
+from typing import TYPE_CHECKING
+
+from kubevip import Finding
+from kubevip.status import items, read_status
+from kubevip_announce_cloud._driver import CloudError
+from kubevip_announce_cloud._drivers.opening import open_driver
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from kubevip import IPAddress, Outlook
+    from kubevip_announce_cloud._config import DriverConfig
+    from kubevip_announce_cloud._driver import Location
+
+#: The most addresses to examine, because each may cost a command or a request.
+MAX_EXAMINED = 20
+
+
+async def examine_driver(provider: str, config: DriverConfig, outlook: Outlook) -> Sequence[Finding]:
+    """Read the locations of the addresses, and test the permission to change them."""
+    addresses = _list_addresses(provider, outlook)[:MAX_EXAMINED]
+    findings: list[Finding] = []
+    async with open_driver(config, outlook) as driver:
+        try:
+            locations = await driver.read(addresses)
+            findings += (_describe(address, locations[address]) for address in addresses)
+            findings += await driver.examine(addresses)
+        except CloudError as error:
+            findings.append(Finding(fact=str(error), consequence="a failover to this node would move no address"))
+    if not addresses:
+        findings.append(Finding(fact="no address uses this announcer yet, so none was examined"))
+    return findings
+
+
+def _list_addresses(provider: str, outlook: Outlook) -> list[IPAddress]:
+    """Return the addresses in the file, and those that only the daemon knows, such as the addresses of Services."""
+    addresses = [vip.address for vip in outlook.vips]
+    running = [service for service in read_status(outlook.status).services if service.provider == provider]
+    if len(running) == 1:  # of several instances, this one cannot tell which it is
+        addresses += (ip_address(str(address)) for address in items(running[0].detail, "addresses"))
+    return list(dict.fromkeys(addresses))
+
+
+def _describe(address: IPAddress, location: Location) -> Finding:
+    if location.problem:
+        return Finding(fact=f"{address}: {location.problem}", consequence="this node cannot serve the address")
+    where = "points at this node" if location.is_here else "does not point at this node"
+    anchor = "" if location.anchor is None else f"; its anchor here is {location.anchor.address}"
+    return Finding(fact=f"{address} {where}{anchor}")
