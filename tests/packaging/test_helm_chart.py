@@ -39,6 +39,13 @@ ROWS = [
     [
         ({"bgp": {"asn": 65001, "peers": [PEER], "communities": ["65000:1"]}}, f"{BGP} --bgp-community 65000:1"),
         ({"bgp": {"asn": 65001, "peers": [PEER], "secret": "router"}}, f"{BGP} --bgp-secret router"),
+        ({"cloud": {"provider": "hetzner", "secret": "hcloud"}}, "--cloud hetzner --cloud-secret hcloud"),
+        ({"cloud": {"provider": "aws", "region": "eu-west-1"}}, "--cloud aws --cloud-region eu-west-1"),
+        (
+            {"cloud": {"provider": "aws", "region": "eu-west-1", "secret": "keys"}},
+            "--cloud aws --cloud-region eu-west-1 --cloud-secret keys",
+        ),
+        ({"cloud": {"provider": "probe"}}, "--cloud probe"),
     ],
     [({"metrics": True}, "--metrics")],
     [({"interface": "eth1.7"}, "--interface eth1.7")],

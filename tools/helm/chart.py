@@ -16,6 +16,7 @@ from project import URL, VERSION
 
 from helm.templating import Overridable, Templating, Variants, Verbatim, join_branches
 from kubevip_control_plane._manifest import command, objects
+from kubevip_control_plane._manifest.cloud import CREDENTIALS_DIRECTORY
 from kubevip_control_plane._manifest.configuration import configuration
 from kubevip_control_plane._manifest.pod import DIGEST
 from kubevip_control_plane._manifest.pools import CONFIG_MAP as POOLS
@@ -38,6 +39,8 @@ OPTIONS = {
     "metallb": "--metallb marked-metallb",
     "bgp": "--bgp-as 64512 --bgp-peer 192.0.2.1=64513",
     "bgpSecret": "--bgp-secret marked-secret",
+    "cloud": "--cloud probe",
+    "cloudSecret": "--cloud hetzner --cloud-secret marked-credentials",
     "metrics": "--metrics",
     "interface": "--interface marked-device",
     "lastResort": "--last-resort",
@@ -48,7 +51,7 @@ OPTIONS = {
 CHOICES = (
     ("", "vip", "vip otherInstaller"),
     ("", "pools", "existingPools"),
-    ("", "bgp", "bgp bgpSecret"),
+    ("", "bgp", "bgp bgpSecret", "cloud", "cloud cloudSecret"),
     *(("", it) for it in ("metallb", "metrics", "interface", "lastResort", "onlyServicePorts", "kubeSystem")),
 )
 #: The expression for each marker.
@@ -59,6 +62,7 @@ MARKERS = {
     "192.0.2.75": ".Values.vip",
     "marked-metallb": '(include "kubevip.metallb" .)',
     "marked-secret": ".Values.bgp.secret",
+    "marked-credentials": ".Values.cloud.secret",
     "marked-device": ".Values.interface",
 }
 #: For each option that the command may refuse, the refusal in the chart's words.
@@ -67,10 +71,13 @@ REFUSALS = {
     "--metallb": "metallb: use it without bgp; MetalLB's BGPPeers name the routers",
     "--only-service-ports": "onlyServicePorts: with vip, use it together with pools, existingPools or metallb",
 }
-#: `spread` is no row of `CHOICES`, because each row doubles the time that the chart takes to make.
-SPREAD_REFUSAL = (
+#: `spread` and `cloud` are no rows of `CHOICES`, because each row doubles the time that the chart takes to make.
+OTHER_REFUSALS = (
     "{{- if and $on.spread (or $on.vip $on.bgp) }}",
     '{{- fail "spread: use it without vip and bgp" }}',
+    "{{- end }}",
+    "{{- if and $on.cloud $on.bgp }}",
+    '{{- fail "cloud: use it without bgp" }}',
     "{{- end }}",
 )
 
@@ -81,7 +88,11 @@ _SWITCHES = '{{- $on := include "kubevip.switches" . | fromYaml }}'
 
 def chart_files() -> dict[str, str]:
     """Return the text of each file of the chart, by its path."""
-    facts = {"@REPOSITORY@": DEFAULT_IMAGE.rpartition(":")[0], "@PASSWORD_FILE@": PASSWORD_FILE}
+    facts = {
+        "@REPOSITORY@": DEFAULT_IMAGE.rpartition(":")[0],
+        "@PASSWORD_FILE@": PASSWORD_FILE,
+        "@CREDENTIALS_DIRECTORY@": CREDENTIALS_DIRECTORY,
+    }
     files = {name: re.sub("|".join(facts), lambda it: facts[it[0]], (HERE / name).read_text()) for name in STATIC_FILES}
     about = {
         "apiVersion": "v2",
@@ -113,7 +124,7 @@ def _templates() -> dict[str, str]:
     files = {"refusals": [*_HEAD, _SWITCHES]}
     for why, some in refused.items():
         files["refusals"] += templating.only_in(some, some | valid, [f'{{{{- fail "{why}" }}}}'])
-    files["refusals"] += SPREAD_REFUSAL
+    files["refusals"] += OTHER_REFUSALS
     files |= {name: list(_template(name, some, valid, templating)) for name, some in by_name.items()}
     return {f"templates/{name}.yaml": join_branches(lines) for name, lines in files.items()}
 
@@ -172,8 +183,8 @@ def _let_override(part: dict[str, object], key: str, value: str) -> None:
 
 def _unmark(value: Any, key: str = "") -> Any:  # Any: YAML
     """Return a value with expressions in the place of the markers."""
-    if key == "bgp":
-        return Verbatim('{{ include "kubevip.bgp" . }}')
+    if key in ("bgp", "cloud"):
+        return Verbatim(f'{{{{ include "kubevip.{key}" . }}}}')
     if isinstance(value, dict):
         return {name: _unmark(it, name) for name, it in value.items()}
     if isinstance(value, list):

@@ -51,6 +51,13 @@ interface: auto
 #   bgp: {asn: 65001, peers: [{address: 192.168.0.1, asn: 65000}]}
 bgp: {}
 
+# Move the addresses in a cloud, instead of announcing them by ARP. `provider` is hetzner, aws, or probe for a managed
+# load balancer. `secret` names a Secret: for hetzner with the API token under the key `token`, and for aws with a
+# credentials file under the key `credentials`. Without `secret`, aws uses the role of the instance. aws also needs
+# `region`. You cannot combine this value with `bgp`.
+#   cloud: {provider: hetzner, secret: hcloud}
+cloud: {}
+
 # Serve Prometheus metrics on every node, without authentication, and annotate the Pods for scraping. The port is 2114,
 # or 2112 if you set `vip`.
 metrics: false

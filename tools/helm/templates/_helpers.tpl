@@ -7,6 +7,8 @@ existingPools: {{ and (not (empty .Values.existingPools)) (empty .Values.pools) 
 metallb: {{ not (empty .Values.metallb) }}
 bgp: {{ not (empty .Values.bgp) }}
 bgpSecret: {{ not (empty (.Values.bgp).secret) }}
+cloud: {{ not (empty (.Values.cloud).provider) }}
+cloudSecret: {{ not (empty (.Values.cloud).secret) }}
 metrics: {{ not (empty .Values.metrics) }}
 interface: {{ ne (.Values.interface | default "auto") "auto" }}
 lastResort: {{ not (empty .Values.lastResort) }}
@@ -33,6 +35,18 @@ kubeSystem: {{ eq .Release.Namespace "kube-system" }}
 {{- $section := omit (deepCopy .Values.bgp) "secret" }}
 {{- if .Values.bgp.secret }}
 {{- range $section.peers }}{{ $_ := set . "passwordFile" "@PASSWORD_FILE@" }}{{ end }}
+{{- end }}
+{{- toJson $section }}
+{{- end }}
+
+{{/* The section of the announcer for a cloud, as JSON. */}}
+{{- define "kubevip.cloud" -}}
+{{- $section := dict "type" .Values.cloud.provider }}
+{{- with .Values.cloud.region }}{{ $_ := set $section "region" . }}{{ end }}
+{{- if eq .Values.cloud.provider "hetzner" }}
+{{- $_ := set $section "tokenFile" "@CREDENTIALS_DIRECTORY@/token" }}
+{{- else if .Values.cloud.secret }}
+{{- $_ := set $section "credentialsFile" "@CREDENTIALS_DIRECTORY@/credentials" }}
 {{- end }}
 {{- toJson $section }}
 {{- end }}

@@ -15,6 +15,7 @@ from ipaddress import ip_address, ip_interface, ip_network
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from kubevip_control_plane._installers import INSTALLERS, TALOS
+from kubevip_control_plane._manifest.cloud import add_cloud_options, read_cloud
 from kubevip_control_plane._manifest.parts import NAMESPACE_LEASE
 from kubevip_control_plane._manifest.pools import Network, read_pool
 from kubevip_control_plane._manifest.routing import add_options, read_routing
@@ -74,6 +75,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
             _add_metrics(kind_parser)
             _add_cluster(kind_parser)
             add_options(kind_parser, is_static=kind == "pod")
+            add_cloud_options(kind_parser, is_static=kind == "pod")
             kind_parser.epilog = _KUBE_VIP_HELP
         if kind == "pod":
             _add_static_pod(kind_parser)
@@ -410,6 +412,7 @@ def read_options(args: argparse.Namespace) -> ManifestOptions:
         load_balancer_class=getattr(args, "load_balancer_class", None),
         metrics=metrics,
         routing=routing,
+        cloud=read_cloud(args),
     )
 
 

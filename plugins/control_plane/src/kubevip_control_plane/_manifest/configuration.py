@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from itertools import zip_longest
 
+from kubevip_control_plane._manifest.cloud import CLOUD
 from kubevip_control_plane._manifest.pod import OWN_KEYS, STATE_DIRECTORY, Json
 from kubevip_control_plane._manifest.wanted import API_PORT, ElectionKind, ManifestOptions
 
@@ -27,8 +28,6 @@ PROVIDER_LEASE = "kubevip-cloud-provider"
 
 #: The load balancer class that `--metallb` serves instead of kube-vip's class.
 OWN_CLASS = "kubevip.io/kubevip"
-
-_BY_BGP = ("address", "bgp")
 
 #: The Secret with the shared key of the raft cluster for Services, and that cluster's port. The port is not the
 #: default, because another kubevip uses the default port on control-plane nodes.
@@ -45,6 +44,8 @@ def configuration(options: ManifestOptions) -> Json:
         config["elections"] = {"anycast": {}}
     if options.vips and options.routing is not None:
         config["announcers"] = {"bgp": options.routing.section()}
+    if options.cloud is not None:
+        config["announcers"] = {CLOUD: options.cloud.section()}
     if options.finds_nodes:
         file = f"{STATE_DIRECTORY}/group.json"
         config["elections"] = {"raft": {"groupFile": file, "port": SERVICES_PORT, **_timing(options)}}
@@ -69,7 +70,7 @@ def _control_plane(options: ManifestOptions) -> Json:
         str(vip) if length is None else f"{vip}/{length}" for vip, length in zip_longest(options.vips, options.prefixes)
     ]
     names = [f"api{index or ''}" for index in range(len(options.vips))]
-    announce = {} if options.routing is None else {"announce": list(_BY_BGP)}
+    announce = _announce(options)
     return {
         "elections": _control_plane_election(options),
         "groups": {"api": {"election": options.election.value, "healthCheck": check}},
@@ -100,6 +101,13 @@ def _control_plane_election(options: ManifestOptions) -> Json:
     if options.api_port != API_PORT:
         election |= _own_server(options)
     return {"k8s": election}
+
+
+def _announce(options: ManifestOptions) -> Json:
+    """Return the key `announce`, unless the addresses are announced by ARP."""
+    if options.routing is not None:
+        return {"announce": ["address", "bgp"]}
+    return {} if options.cloud is None else {"announce": ["address", CLOUD]}
 
 
 def _timing(options: ManifestOptions) -> Json:
@@ -170,7 +178,8 @@ def _services(options: ManifestOptions) -> Json:
         source["share"] = {"addresses": [str(it) for it in options.shared], "reservedPorts": [options.api_port]}
     if options.interface != "auto":
         source["interface"] = options.interface
-    return source | _election_of_services(options) | _routes_of_services(options) | _own_server(options)
+    source |= _election_of_services(options) | _announce(options)
+    return source | _routes_of_services(options) | _own_server(options)
 
 
 def _election_of_services(options: ManifestOptions) -> Json:
@@ -207,7 +216,7 @@ def _routes_of_services(options: ManifestOptions) -> Json:
     """Return the source's BGP keys. With virtual IPs, the announcer is top-level, so that it works without the API."""
     if options.routing is None:
         return {}
-    keys: Json = {"announce": list(_BY_BGP), "drainWhen": _drain_conditions(options)}
+    keys: Json = {"drainWhen": _drain_conditions(options)}
     if options.election is ElectionKind.ANYCAST or not (options.vips or options.is_last_resort):
         keys["lastResort"] = False
     if not options.vips:

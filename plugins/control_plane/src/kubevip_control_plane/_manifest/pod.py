@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from kubevip_control_plane._installers import CLIENT_DIRECTORY
+from kubevip_control_plane._manifest.cloud import CLOUD, CREDENTIALS_DIRECTORY
 from kubevip_control_plane._manifest.parts import CONFIG_MAP, CONTROL_PLANE, SERVICES, STATIC_POD, Installation
 from kubevip_control_plane._manifest.routing import PASSWORD_DIRECTORY, PASSWORD_FILE
 from kubevip_control_plane._manifest.wanted import ElectionKind, ManifestOptions
@@ -159,7 +160,7 @@ def _spec(
     environment: dict[str, str] | None = None,
 ) -> Json:
     """Return the part of the Pod spec that all kinds of manifest share."""
-    volumes = [*volumes, *_bgp_password(options)]
+    volumes = [*volumes, *_bgp_password(options), *_cloud_credentials(options)]
     container: Json = {
         "name": "kubevip",
         **_image(options.image),
@@ -259,6 +260,16 @@ def _bgp_password(options: ManifestOptions) -> list[Volume]:
         return [({"name": "bgp", "secret": secret}, _mount("bgp", PASSWORD_DIRECTORY))]
     if options.routing is not None and options.routing.password_file is not None:
         return [_host("bgp", options.routing.password_file, "File", at=PASSWORD_FILE)]
+    return []
+
+
+def _cloud_credentials(options: ManifestOptions) -> list[Volume]:
+    """Return the volume with the credentials for the cloud's API, if there are any."""
+    cloud = options.cloud
+    if cloud is not None and cloud.secret is not None:
+        return [({"name": CLOUD, "secret": {"secretName": cloud.secret}}, _mount(CLOUD, CREDENTIALS_DIRECTORY))]
+    if cloud is not None and cloud.file is not None:
+        return [_host(CLOUD, cloud.file, "File", at=cloud.mounted_file)]
     return []
 
 

@@ -15,6 +15,7 @@ from attrs import frozen
 
 from kubevip import IMAGE_REGISTRY, IPAddress, __version__
 from kubevip_control_plane._installers import INSTALLERS, TALOS, Installer
+from kubevip_control_plane._manifest.cloud import Cloud
 from kubevip_control_plane._manifest.parts import INSTANCES
 from kubevip_control_plane._manifest.pools import Network, Pool
 from kubevip_control_plane._manifest.routing import Routing
@@ -105,6 +106,8 @@ class ManifestOptions:
     """The address and port at which each Pod serves metrics."""
     routing: Routing | None = None
     """The addresses are announced by BGP, and not by ARP."""
+    cloud: Cloud | None = None
+    """A cloud moves the addresses, and not ARP."""
 
     def __attrs_post_init__(self) -> None:
         """Check that the options fit together.
@@ -125,6 +128,7 @@ class ManifestOptions:
             )
 
         self._check_routing()
+        self._check_cloud()
         if self.is_first and not self.finds_members:
             raise ValueError("--first: use it together with --vip and --election raft")
         if self.is_static and not self.vips and self.interface != "auto":
@@ -189,6 +193,16 @@ class ManifestOptions:
             raise ValueError(
                 "--vip: its peers cannot depend on labels or annotations, which need the API; choose them by node=NAME"
             )
+
+    def _check_cloud(self) -> None:
+        """Check the option `--cloud` against the others.
+
+        :raises ValueError: naming the option and the remedy.
+        """
+        if self.cloud is not None and not self.has_configuration:
+            raise ValueError("--cloud: use it together with --vip or --services")
+        if self.cloud is not None and (self.routing is not None or self.uses_dhcp):
+            raise ValueError("--cloud: use it without --bgp-as and --dhcp")
 
     def _check_cluster(self) -> None:
         """Check the options that describe the control plane.
