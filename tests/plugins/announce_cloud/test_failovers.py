@@ -1,0 +1,201 @@
+"""Real daemons in a simulated cloud, judged by a client."""
+
+import os
+import signal
+import socket
+import time
+
+import pytest
+from tests.integration.test_upgrade import install, use
+from tests.plugins.announce_cloud.cloud_site import NODES, PROVIDER_SECONDS, open_site
+from tests.plugins.announce_cloud.isolation import AWS_SECRET, AWS_SESSION, TOKEN, isolated, run
+from tests.stages import long_except
+
+from kubevip_announce_cloud._reconciling.rules import CONTESTED
+
+pytestmark = pytest.mark.slow
+
+KINDS = ("floating", "alias", "route", "elastic", "hoster")
+ELECTION_SECONDS = 1.2  # of the timing "relaxed"
+
+
+def pause(seconds):
+    time.sleep(seconds)  # noqa: TID251 -- the client has to see that nothing happens
+
+
+def move(site):
+    _, other = site.wait_until_calm()
+    began = time.monotonic()
+    done = site.command(other, "move", "web", "--to", other)
+    assert done.returncode == 0, done.stdout + done.stderr
+    site.wait_until(site.holder, other)
+    return site.outage(began)
+
+
+def cut(site):
+    holder, _ = site.wait_until_calm()
+    began = time.monotonic()
+    site.network.cut(holder)
+    site.wait_until(lambda: site.holder() not in (holder, None))
+    site.network.restore(holder)
+    return site.outage(began)
+
+
+def send_late_request(site):
+    holder, other = site.wait_until_calm()
+    began = time.monotonic()
+    writes = site.writes()
+    site.point(other)
+    site.wait_until(lambda: site.writes() > writes)
+    pause(2 * PROVIDER_SECONDS)
+    site.wait_until(site.holder, holder)
+    return site.outage(began)
+
+
+@pytest.mark.parametrize("kind", long_except(KINDS, "floating"))
+@isolated
+def test_client_is_served_through_each_fault(kind, tmp_path):
+    with open_site(kind, tmp_path) as site:
+        site.start_all()
+        move(site)
+        cut(site)
+        send_late_request(site)
+
+        holder, other = site.wait_until_calm()
+        report = site.command(other, "doctor").stdout
+        assert f"ok  announcer cloud: {site.vip} does not point at this node" in report, report
+        assert "!!  announcer cloud" not in report, report
+
+        began = time.monotonic()
+        site.refuse_api(*NODES)
+        site.wait_until(lambda: [site.status(name).groups[0].fitness < 50 for name in NODES].count(True), 2)
+        pause(1)  # until the leader knows it
+        assert site.command(other, "move", "web", "--to", other).returncode != 0
+        assert {node for at, node in site.answers if at > began} == {holder}
+        assert site.holder() == holder
+
+        site.restart(holder)
+        site.wait_until(site.holder, holder)
+        shown = site.logs() + report + repr([site.status(name) for name in NODES])
+        assert [secret for secret in (TOKEN, AWS_SECRET, AWS_SESSION, "Traceback") if secret in shown] == []
+
+
+@pytest.mark.long
+@pytest.mark.timed
+@pytest.mark.parametrize("kind", KINDS)
+@isolated
+def test_failover_takes_the_election_and_the_provider(kind, tmp_path):
+    with open_site(kind, tmp_path) as site:
+        site.start_all()
+        outages = [move(site), cut(site), send_late_request(site)]
+        print(kind, "move, cut, late request:", *(f"{seconds:.2f} s" for seconds in outages))
+        limits = [PROVIDER_SECONDS + 0.2, ELECTION_SECONDS + PROVIDER_SECONDS + 0.2, 3]
+        assert all(outage <= limit for outage, limit in zip(outages, limits, strict=True)), outages
+
+
+@pytest.mark.long
+@isolated
+def test_group_leaves_a_new_holder_without_the_api(tmp_path):
+    with open_site("floating", tmp_path) as site:
+        site.start_all(polls={})  # so that the standby does not know in advance
+        holder, other = site.wait_until_calm()
+        (third,) = NODES.keys() - {holder, other}
+        site.refuse_api(other)
+        site.command(other, "move", "web", "--to", other)
+        site.wait_until(lambda: site.status(other).groups[0].fitness < 50)
+        assert site.wait_until(site.holder) in (holder, third)
+        site.wait_until(lambda: site.status(site.holder()).vips[0].is_held)
+        assert site.status(site.holder()).vips[0].health.level == "good"
+
+
+@pytest.mark.long
+@isolated
+def test_history_includes_the_time_of_the_cloud(tmp_path):
+    with open_site("floating", tmp_path) as site:
+        site.start_all()
+        move(site)
+        holder, _ = site.wait_until_calm()
+        assert site.status(holder).vips[0].last_outage.milliseconds >= 1000 * PROVIDER_SECONDS
+
+
+@pytest.mark.long
+@isolated
+def test_partitioned_vrrp_nodes_stop_fighting(tmp_path):
+    with open_site("floating", tmp_path) as site:
+        site.start_all({"vrrp": {"id": 51, "interface": "e0", "interval": "300ms"}})
+        holder = site.wait_until(site.holder)
+        others = NODES.keys() - {holder}
+        site.network.partition(holder, others)
+        site.wait_until(lambda: any(vip.health.reason == CONTESTED for it in NODES for vip in site.status(it).vips))
+        pause(5)
+        writes = site.writes()
+        pause(30)
+        assert site.writes() - writes <= 5
+
+
+@pytest.mark.long
+@isolated
+def test_frozen_holder_behind_an_anchor_answers_nothing(tmp_path):
+    with open_site("elastic", tmp_path) as site:
+        site.start_all()
+        holder, _ = site.wait_until_calm()
+        site.refuse_api(*NODES)  # so the cloud keeps sending the packets to the frozen node
+        site.signal(holder, signal.SIGSTOP)
+        pause(ELECTION_SECONDS + 0.1)
+        answers = len(site.answers)
+        pause(2)
+        with site.network.hosts[holder].entered():
+            assert site.vip in run("ip address")
+        assert len(site.answers) == answers
+
+
+def ask_probe(node):
+    try:
+        with socket.create_connection((NODES[node], 62500), timeout=5) as connection:
+            connection.sendall(b"GET / HTTP/1.0\r\n\r\n")
+            return int(connection.recv(99).split()[1])
+    except OSError as error:
+        return type(error).__name__
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("kind", ["elastic", "hoster", "probe"])
+@isolated
+def test_upgrade_sends_no_write_and_loses_no_packet(kind, tmp_path):
+    from concurrent.futures import ThreadPoolExecutor
+
+    install(tmp_path / "old", "1.0.0")
+    install(tmp_path / "new", "1.1.0")
+    use(tmp_path / "current", tmp_path / "old")
+    os.environ["PYTHONPATH"] = str(tmp_path / "current")
+    with open_site(kind, tmp_path) as site, ThreadPoolExecutor() as threads:
+        site.start_all()
+        if kind == "probe":
+            holder = site.wait_until(lambda: next((name for name in NODES if ask_probe(name) == 200), None))
+            site.point(holder)
+        holder, _ = site.wait_until_calm()
+        writes = site.writes()
+        use(tmp_path / "current", tmp_path / "new")
+        began = time.monotonic()
+        upgrade = threads.submit(site.command, holder, "reload", "--upgrade")
+        probes = set()
+        while not upgrade.done():
+            probes.add(ask_probe(holder) if kind == "probe" else 200)
+            pause(0.1)
+        pause(3)
+        assert (site.status(holder).version, site.writes(), probes) == ("1.1.0", writes, {200}), site.logs()
+        assert site.outage(began) < 0.5
+
+
+@pytest.mark.long
+@isolated
+def test_only_the_holder_passes_the_probe(tmp_path):
+    with open_site("probe", tmp_path) as site:
+        site.start_all()
+        site.wait_until(lambda: sorted(map(str, map(ask_probe, NODES))), ["200", "503", "503"])
+        (holder,) = (name for name in NODES if ask_probe(name) == 200)
+        site.point(holder)
+        site.wait_until(site.holder, holder)
+        site.signal(holder, signal.SIGSTOP)
+        site.wait_until(lambda: sorted(ask_probe(name) for name in NODES if name != holder), [200, 503])
+        assert (ask_probe(holder), site.holder()) == ("TimeoutError", None)

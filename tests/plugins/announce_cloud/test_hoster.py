@@ -1,0 +1,123 @@
+"""The announcer "hoster", with real commands; and what `kubevip check` says about all announcers."""
+
+import json
+
+import pytest
+from tests.event_loops import on_asyncio
+from tests.plugins.announce_cloud.isolation import OWN, isolated, run
+from tests.plugins.announce_cloud.nodes import find_faults, make_outlook, make_vip, open_node, read_keys
+from tests.waiting import until
+
+from kubevip._cli.main import main
+from kubevip.errors import ConfigError
+from kubevip.testing import Wire, check_announcer, make_host
+from kubevip_announce_cloud.plugin import AWS, HETZNER, HOSTER
+
+VIP = "203.0.113.5"
+
+
+def commands(folder):
+    """Return the keys for a hoster that keeps the holder of each address in a file."""
+    file = f"{folder}/$KUBEVIP_ADDRESS"
+    return {
+        "isHere": ["sh", "-c", f'grep -qsx "$KUBEVIP_NODE" {file} || exit 10'],
+        "moveHere": ["sh", "-c", f'echo "$KUBEVIP_NODE" > {file}'],
+        "poll": "1s",
+    }
+
+
+@pytest.mark.process
+@pytest.mark.anyio
+@on_asyncio
+async def test_hoster_keeps_the_duties_of_an_announcer(tmp_path):
+    async def is_here():
+        return (tmp_path / VIP).read_text() == "n1\n"
+
+    async def take_away():
+        (tmp_path / VIP).write_text("n2\n")
+
+    config = read_keys(HOSTER, commands(tmp_path))
+    wire = Wire(is_reachable=is_here, disturb=take_away)
+    patient = {"enter_within_seconds": 30, "repair_within_seconds": 30, "quiet_seconds": 0.2, "cuts": 0}
+    await check_announcer(lambda: HOSTER.open(config, make_host(tmp_path)), make_vip(VIP), wire, **patient)
+
+
+@pytest.mark.process
+@pytest.mark.anyio
+@on_asyncio
+@pytest.mark.parametrize(
+    ("key", "script", "reason"),
+    [
+        ("isHere", 'echo "bad token $TOKEN"; exit 1', "isHere: sh exited with status 1: bad token ***"),
+        ("moveHere", "exit 10", "moveHere: sh exited with status 10"),
+        ("moveHere", "sleep 100", "moveHere: sh did not end within 2 s, and was killed"),
+    ],
+)
+async def test_failed_command_shows_without_its_secret(tmp_path, key, script, reason):
+    keys = commands(tmp_path) | {key: ["sh", "-c", script], "environment": {"TOKEN": "s3cret"}, "timeout": "2s"}
+    async with open_node(HOSTER, keys, tmp_path, VIP) as node:
+        await node.take()
+        await until(node.reason, reason)
+        assert node.health().shortfall == 1
+
+
+@isolated
+async def test_hoster_finds_its_anchor_on_the_machine(tmp_path):
+    keys = commands(tmp_path) | {"anchors": ["10.19.0.0/16"]}
+    (fault,) = await find_faults(HOSTER, keys, VIP)
+    assert "no address in the networks of `anchors`" in fault
+    run("ip address add 10.19.0.5/16 dev e0")
+    async with open_node(HOSTER, keys, tmp_path, VIP):
+        await until(lambda: f'oifname "e0" ip saddr {VIP} ip saddr set 10.19.0.5' in run("nft list ruleset"))
+        assert OWN not in run("nft list ruleset")
+    assert not (tmp_path / VIP).exists()
+
+
+@pytest.mark.process
+@pytest.mark.anyio
+@on_asyncio
+async def test_doctor_examines_the_addresses_of_the_daemon(tmp_path):
+    status = {"services": [{"kind": "announcer", "provider": "hoster", "detail": {"addresses": [VIP]}}]}
+    findings = await HOSTER.examine(read_keys(HOSTER, commands(tmp_path)), make_outlook(status=status))
+    assert findings[0].fact == f"{VIP} does not point at this node"
+
+
+@pytest.mark.parametrize(
+    ("provider", "keys", "message"),
+    [
+        (HOSTER, {"isHere": ["true"], "moveHere": []}, "moveHere: expected a program"),
+        (HOSTER, {"isHere": ["true"], "moveHere": ["true"], "poll": "10ms"}, "expected 1s-24h"),
+        (HETZNER, {"tokenFile": "/t", "endpoint": "https://user:s3cret@api.example"}, "without a user"),
+        (HETZNER, {"tokenFile": "/t", "endpoint": "https://api.example:99999"}, "endpoint"),
+        (AWS, {"region": "eu-central-1a"}, "expected a region"),
+        (AWS, {"region": "eu-central-1", "routeTables": ["main"]}, "expected IDs"),
+    ],
+)
+def test_wrong_key_is_refused(provider, keys, message):
+    with pytest.raises(ConfigError, match=message) as refusal:
+        read_keys(provider, keys)
+    assert "s3cret" not in str(refusal.value)
+
+
+@pytest.mark.parametrize(
+    ("token", "announce", "message"),
+    [
+        ("s3cret", ["address", "arp", "hetzner"], "remove `arp` from this list"),
+        ("s3cret", ["hetzner"], "list `address` before it"),
+        ("TOKEN = s3cret", ["address", "hetzner"], "has to contain the API token"),
+        ("", ["address"], "has to contain the API token"),  # a source could still use the announcer
+    ],
+)
+def test_check_explains_a_mistake(tmp_path, capsys, token, announce, message):
+    (tmp_path / "token").write_text(token)
+    config = {
+        "apiVersion": "kubevip/v1",
+        "elections": {"single": {}},
+        "announcers": {"hetzner": {"tokenFile": str(tmp_path / "token"), "endpoint": "http://127.0.0.1:1"}},
+        "virtualIPs": [{"name": "web", "address": VIP, "interface": "lo", "announce": announce}],
+    }
+    (tmp_path / "config.yaml").write_text(json.dumps(config))
+    main(["check", "--config", str(tmp_path / "config.yaml")])
+    printed = " ".join("".join(capsys.readouterr()).split())
+    assert message in printed
+    assert "s3cret" not in printed

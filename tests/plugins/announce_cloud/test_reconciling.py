@@ -1,0 +1,302 @@
+"""The rules of the reconciler, on virtual time, with a cloud in memory."""
+
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
+from ipaddress import IPv4Address, ip_address
+from itertools import pairwise
+
+import pytest
+from anyio import create_task_group, current_time, sleep
+from attrs import evolve
+from tests.plugins.announce_cloud.nodes import make_vip, prepared
+from tests.waiting import until, until_thread_is_done
+
+from kubevip import Health
+from kubevip.testing import Wire, check_announcer
+from kubevip_announce_cloud._driver import Anchor, CloudError, Intervals, Location, require_tenure
+from kubevip_announce_cloud._reconciling.announcer import CloudAnnouncer
+from kubevip_announce_cloud._reconciling.locations import UNUSED_SECONDS, Locations, load
+from kubevip_announce_cloud._reconciling.rules import CONTESTED
+
+pytestmark = pytest.mark.anyio
+
+VIP = "203.0.113.5"
+ADDRESS = ip_address(VIP)
+READ_SECONDS = 0.1
+MOVE_SECONDS = 1.0
+
+
+@pytest.fixture
+def anyio_backend(virtual_time):
+    return virtual_time
+
+
+class Cloud:
+    def __init__(self):
+        self.holders = {}
+        self.reads = []  # (time, node)
+        self.writes = []
+        self.without_api = set()
+        self.read_only = set()
+        self.slow = set()  # the addresses whose moves take a minute
+        self.problem = ""
+
+    def writers(self):
+        return [node for _, node in self.writes]
+
+
+class Driver:
+    intervals = Intervals(15.0, 30.0)
+    max_seconds = 20.0
+
+    def __init__(self, cloud, node, reads_all_at_once):
+        self.reads_all_at_once = reads_all_at_once
+        self._cloud = cloud
+        self._node = node
+
+    async def read(self, addresses):
+        cloud = self._cloud
+        cloud.reads.append((current_time(), self._node))
+        found = {it: Location(is_here=cloud.holders.get(it) == self._node, problem=cloud.problem) for it in addresses}
+        await sleep(READ_SECONDS)
+        if self._node in cloud.without_api:
+            raise CloudError("no API")
+        return found
+
+    async def move_here(self, address, still_holds):
+        require_tenure(still_holds)
+        self._cloud.writes.append((current_time(), self._node))
+        if self._node in self._cloud.read_only:
+            raise CloudError("read only")
+        await sleep(60 if address in self._cloud.slow else MOVE_SECONDS)
+        self._cloud.holders[address] = self._node
+
+
+@asynccontextmanager
+async def running(cloud, name, addresses=(VIP,), *, saved=None, reads_all_at_once=True):
+    announcer = CloudAnnouncer(Driver(cloud, name, reads_all_at_once), Locations(saved or {}), 15.0)
+    async with create_task_group() as tasks:
+        tasks.start_soon(announcer.run)
+        async with prepared(announcer, addresses) as node:
+            await sleep(1)
+            yield node
+        tasks.cancel_scope.cancel()
+
+
+@pytest.fixture
+def cloud():
+    return Cloud()
+
+
+both_kinds = pytest.mark.parametrize("reads_all_at_once", [True, False])
+
+
+@both_kinds
+async def test_failover_takes_one_read_and_one_move(cloud, reads_all_at_once):
+    async with running(cloud, "n1", reads_all_at_once=reads_all_at_once) as n1:
+        began = current_time()
+        await n1.take()
+        assert current_time() == began
+        await n1.wait_until_announced(VIP)
+        assert current_time() - began == pytest.approx(READ_SECONDS + MOVE_SECONDS, abs=0.025)
+        await sleep(600)
+    assert (cloud.holders, cloud.writers()) == ({ADDRESS: "n1"}, ["n1"])
+
+
+async def test_holder_writes_nothing_if_the_cloud_is_right(cloud):
+    cloud.holders[ADDRESS] = "n1"
+    async with running(cloud, "n1") as n1:
+        await n1.take()
+        await sleep(600)
+        await n1.give_up()
+        await sleep(600)
+    assert cloud.writes == []
+
+
+@pytest.mark.parametrize("is_silenced", [True, False])
+async def test_node_never_writes_after_its_tenure(cloud, is_silenced):
+    async with running(cloud, "n1") as n1:
+        await n1.take()
+        await sleep(READ_SECONDS / 2)
+        if is_silenced:
+            await n1.announcer.silence_all([n1.tenure])
+        else:  # as after a freeze
+            n1.tenure.end()
+        await sleep(100)
+        assert (cloud.writes, n1.health()) == ([], Health())
+
+
+@pytest.mark.parametrize(("after_seconds", "within_seconds"), [(2, 3), (17.3, 3), (59, 3), (100, 17)])
+async def test_holder_corrects_a_late_request(cloud, after_seconds, within_seconds):
+    async with running(cloud, "n1") as n1:
+        await n1.take()
+        await sleep(after_seconds)
+        cloud.holders[ADDRESS] = "n2"
+        await until(lambda: cloud.holders[ADDRESS], "n1", seconds=within_seconds)
+        assert n1.health() == Health()
+
+
+async def test_only_the_last_target_stays_fit_without_the_api(cloud):
+    async with running(cloud, "n1") as n1, running(cloud, "n2") as n2:
+        await n1.take()
+        await sleep(5)
+        await n1.give_up()
+        await n2.take()
+        await sleep(5)  # the former holder has to learn that the address has left
+        cloud.without_api = {"n1", "n2"}
+        await sleep(31)
+        assert [(it.reason(), it.health().shortfall) for it in (n1, n2)] == [("no API", 1), ("no API", 0)]
+        cloud.without_api = set()
+        await sleep(31)
+        assert (n1.health(), n2.health()) == (Health(), Health())
+
+
+async def test_restarted_holder_serves_without_the_api(cloud):
+    cloud.without_api = {"n1"}
+    async with running(cloud, "n1", saved={ADDRESS: Location(is_here=True)}) as n1:
+        began = current_time()
+        await n1.take()
+        await n1.wait_until_announced(VIP)
+        assert (current_time() - began < 0.2, n1.health().shortfall) == (True, 0)
+
+
+async def test_failed_move_lowers_the_fitness_ever_longer(cloud):
+    cloud.read_only = {"n1"}
+    unfit_seconds = []
+    async with running(cloud, "n1") as n1:
+        for _ in range(3):
+            await n1.take()
+            await sleep(1)
+            healths = []
+            stop = n1.healths[VIP].follow(healths.append)
+            await sleep(5)
+            stop()
+            assert (healths, n1.reason(), n1.health().shortfall) == ([], "read only", 1)  # a good read changes nothing
+            await n1.give_up()
+            began = current_time()
+            await until(n1.is_healthy, seconds=200)
+            unfit_seconds.append(round(current_time() - began))
+    assert unfit_seconds == pytest.approx([30, 60, 120], abs=2)
+
+
+async def test_missing_address_does_not_move_its_group(cloud):
+    cloud.problem = "no such address"
+    async with running(cloud, "n1") as n1:
+        await n1.take()
+        await sleep(10)
+        assert (n1.reason(), n1.health().shortfall, cloud.writes) == ("no such address", 0, [])
+        cloud.problem = ""
+        await until(cloud.writers, ["n1"], seconds=16)
+
+
+async def test_two_holders_stop_fighting(cloud):
+    """Two clusters claim one address, or a VRRP pair is partitioned."""
+    async with running(cloud, "n1") as n1, running(cloud, "n2") as n2:
+        await n1.take()
+        await n2.take()
+        await sleep(3600)
+        assert (n1.reason(), n2.reason(), n1.health().shortfall) == (CONTESTED, CONTESTED, 0)
+        times = [time for time, node in cloud.writes if node == "n1"]
+        pauses = [later - earlier for earlier, later in pairwise(times)]
+        assert all(pause >= least for pause, least in zip(pauses[3:], [10, 20, 40, 80, 160, *[240] * 20], strict=False))
+        assert len(times) < 25
+        await n2.give_up()
+        await sleep(560)
+        assert (cloud.holders[ADDRESS], n1.health()) == ("n1", Health())
+
+
+async def test_rare_corrections_are_no_fight(cloud):
+    async with running(cloud, "n1") as n1:
+        await n1.take()
+        for _ in range(10):
+            await sleep(200)
+            cloud.holders[ADDRESS] = "n2"
+            await until(lambda: cloud.holders[ADDRESS], "n1", seconds=17)
+            assert n1.health() == Health()
+
+
+@both_kinds
+async def test_slow_move_delays_no_other_failover(cloud, reads_all_at_once):
+    other = "203.0.113.6"
+    cloud.slow = {ADDRESS}
+    async with running(cloud, "n1", (VIP, other), reads_all_at_once=reads_all_at_once) as n1:
+        await n1.take(VIP)
+        await sleep(1)
+        await n1.take(other)
+        await until(lambda: cloud.holders, {ip_address(other): "n1"}, seconds=1.2)
+
+
+@pytest.mark.computing
+async def test_thousand_changing_addresses_share_their_reads(cloud):
+    addresses = [str(IPv4Address("198.18.0.0") + number) for number in range(1000)]
+    async with running(cloud, "n1", ()) as n1, AsyncExitStack() as stack:
+        for address in addresses:
+            n1.healths[address] = await stack.enter_async_context(n1.announcer.prepare(make_vip(address)))
+            await sleep(0.01)
+        await sleep(2)
+        assert len(cloud.reads) <= 9
+        await n1.take()
+        await sleep(1.2)
+        assert set(cloud.holders.values()) == {"n1"}
+        assert (len(cloud.holders), len(cloud.writes), len(cloud.reads) <= 10) == (1000, 1000, True)
+
+
+async def test_standby_reads_leave_room_for_a_failover(cloud):
+    addresses = [str(IPv4Address("198.18.0.0") + number) for number in range(200)]
+    async with running(cloud, "n1", addresses, reads_all_at_once=False) as n1:
+        await n1.take(addresses[-1])
+        await until(lambda: cloud.holders, {ip_address(addresses[-1]): "n1"}, seconds=1.2)
+
+
+async def test_upgrade_waits_for_a_move_and_not_for_a_read(cloud):
+    async with running(cloud, "n1") as n1:
+        await n1.take()
+        await sleep(0.5)
+        async with n1.announcer.hand_over(8) as describe:
+            with pytest.raises(BlockingIOError):
+                describe()
+        reads = len(cloud.reads)
+        await until(lambda: len(cloud.reads) > reads)
+        async with n1.announcer.hand_over(8) as describe:
+            await sleep(0.01)
+            describe()
+            await sleep(8)
+            assert len(cloud.reads) == reads + 1
+        await until(lambda: len(cloud.reads) > reads + 1, seconds=1)
+
+
+async def test_announcer_keeps_its_duties(cloud):
+    async def is_here():
+        return cloud.holders.get(ADDRESS) == "n1"
+
+    async def take_away():
+        cloud.holders[ADDRESS] = "n2"
+
+    async with running(cloud, "n1", ()) as n1:
+        wire = Wire(is_reachable=is_here, count_sent=lambda: len(cloud.writes), disturb=take_away)
+        await check_announcer(lambda: nullcontext(n1.announcer), make_vip(VIP), wire)
+        with pytest.raises(AssertionError, match="still answers"):
+            await check_announcer(lambda: nullcontext(n1.announcer), evolve(make_vip(VIP), is_routed=False), wire)
+
+
+async def test_locations_outlive_a_restart(tmp_path):
+    file = tmp_path / "cloud.json"
+    here = Location(is_here=True, anchor=Anchor(IPv4Address("10.0.1.9"), "ens5"))
+    gone = ip_address("2001:db8::5")
+    locations = Locations(load(file))
+    async with create_task_group() as tasks:
+        tasks.start_soon(locations.keep_saved, file)
+        locations.set(ADDRESS, here)
+        locations.set(gone, Location(is_here=True))
+        locations.set(ip_address("203.0.113.6"), Location(problem="missing"))
+        await until_thread_is_done(lambda: load(file) == {ADDRESS: here, gone: Location(is_here=True)})
+        tasks.start_soon(locations.forget_unused, ADDRESS.__eq__)
+        await sleep(UNUSED_SECONDS - 1)
+        assert locations.get(gone).is_here
+        await until_thread_is_done(lambda: load(file) == {ADDRESS: here})
+        tasks.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("content", [b"", b"\xff", b"[]", b'{"here": {"x": null}}', b'{"here": {"::1": 5}}'])
+def test_damaged_file_of_locations_counts_as_empty(tmp_path, content):
+    (tmp_path / "file").write_bytes(content)
+    assert load(tmp_path / "file") == {}
