@@ -144,7 +144,8 @@ class Site:
         run(f"ip route replace {self.vip} via {NODES.get(node, '10.77.0.3')}")
         if anchor:
             rules = f"""table ip cloud; delete table ip cloud; table ip cloud {{
-                chain outgoing {{ type filter hook postrouting priority 500; ip daddr {self.vip} ip daddr set {anchor}; }}
+                chain outgoing {{ type filter hook postrouting priority 500
+                    ip daddr {self.vip} ip daddr set {anchor}; }}
                 chain incoming {{ type filter hook prerouting priority -500; ip saddr {self.vip} drop
                     ip saddr {anchor} ip saddr set {self.vip}; }}
             }}"""

@@ -1,10 +1,14 @@
 """The announcer "hoster", with real commands; and what `kubevip check` says about all announcers."""
 
 import json
+import os
+import shutil
+import subprocess
 
 import pytest
 from tests.event_loops import on_asyncio
-from tests.plugins.announce_cloud.isolation import OWN, isolated, run
+from tests.packaging.test_documentation import blocks
+from tests.plugins.announce_cloud.isolation import OWN, isolated, run, served
 from tests.plugins.announce_cloud.nodes import find_faults, make_outlook, make_vip, open_node, read_keys
 from tests.waiting import until
 
@@ -121,3 +125,36 @@ def test_check_explains_a_mistake(tmp_path, capsys, token, announce, message):
     printed = " ".join("".join(capsys.readouterr()).split())
     assert message in printed
     assert "s3cret" not in printed
+
+
+@pytest.mark.skipif(not shutil.which("jq") or not shutil.which("curl"), reason="jq or curl is not installed")
+@isolated
+async def test_script_of_the_guide_speaks_to_hetzners_robot(tmp_path):
+    from werkzeug import Response
+
+    failover = {"active_server_ip": "198.51.100.2"}
+    logins = []
+
+    def robot(request):
+        logins.append(request.authorization.password)
+        if (request.path, logins[-1]) != (f"/failover/{VIP}", "right"):
+            return Response(json.dumps({"error": {"status": 401, "code": "UNAUTHORIZED"}}), 401)
+        if request.form.to_dict() == failover:
+            return Response(json.dumps({"error": {"status": 409, "code": "FAILOVER_ALREADY_ROUTED"}}), 409)
+        failover.update(request.form.to_dict())
+        return Response(json.dumps({"failover": failover}))
+
+    with served(robot) as url:
+        (script,) = blocks("docs/how-to/serve/cloud.md", "sh")
+        script = script.replace("https://robot-ws.your-server.de", url).replace("/etc/kubevip", str(tmp_path))
+        variables = {"PATH": os.environ["PATH"], "KUBEVIP_ADDRESS": VIP, "KUBEVIP_STATE_DIR": str(tmp_path)}
+
+        def statuses(*verbs):
+            return [subprocess.run(["sh", "-c", script, "sh", verb], env=variables).returncode for verb in verbs]
+
+        (tmp_path / "robot").write_text('user = "name:wrong"')
+        os.utime(tmp_path / "robot", (0, 0))
+        assert (statuses("is-here", "is-here", "move-here"), logins) == ([1, 1, 1], ["wrong"])
+        (tmp_path / "robot").write_text('user = "name:right"')
+        assert statuses("is-here", "move-here", "move-here", "is-here") == [10, 0, 0, 0]
+        assert failover == {"active_server_ip": OWN}
