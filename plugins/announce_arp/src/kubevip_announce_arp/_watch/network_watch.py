@@ -88,7 +88,7 @@ class NetworkWatch:
     @contextmanager
     def watching(self, vip: VirtualIP, device: Device, local: Latest[Health]) -> Generator[Latest[Health]]:
         """Yield the health of a prepared address: `local` if that is bad, otherwise what the network shows."""
-        if "arp" not in vip.announcers or device.unfit_for_arp or vip.address.is_link_local:
+        if "arp" not in vip.announcers or vip.is_routed or device.unfit_for_arp or vip.address.is_link_local:
             yield local
             return
         link = self._links.get(device.name)
