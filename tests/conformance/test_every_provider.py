@@ -29,6 +29,10 @@ HERE = {
 ELSEWHERE = {
     (Kind.ANNOUNCER, "bgp"): "plugins.announce_bgp.test_duties_netns:test_bgp_keeps_the_duties_of_an_announcer",
     (Kind.ANNOUNCER, "exec"): "plugins.exec.test_exec:test_exec_keeps_the_duties_of_an_announcer",
+    (Kind.ANNOUNCER, "aws"): "plugins.announce_cloud.test_aws:test_aws_keeps_the_duties_of_an_announcer",
+    (Kind.ANNOUNCER, "hetzner"): "plugins.announce_cloud.test_hetzner:test_hetzner_keeps_the_duties_of_an_announcer",
+    (Kind.ANNOUNCER, "hoster"): "plugins.announce_cloud.test_hoster:test_hoster_keeps_the_duties_of_an_announcer",
+    (Kind.ANNOUNCER, "probe"): "plugins.announce_cloud.test_probe:test_probe_keeps_the_duties_of_an_announcer",
     (Kind.ANNOUNCER, "route"): "plugins.announce_bgp.test_duties_netns:test_route_keeps_the_duties_of_an_announcer",
     (Kind.ANNOUNCER, "virtual-routes"): "integration.test_virtual_routes:test_routes_keep_the_duties",
     (Kind.CHECK, "apiserver"): "plugins.control_plane.test_apiserver_check:test_check_keeps_the_duties_of_a_check",

@@ -92,6 +92,20 @@ while True: print(*router.accept()[0].recv(19)[18:])' >message &
     await 'grep -x 1 message' # OPEN
 }
 
+ask_cloud() { # ANNOUNCER; a web server plays the API, and the job is done when it has a request
+    serve_files
+    start "$SINGLE" "announcers: {cloud: {$1, endpoint: 'http://$FAR:8080'}}" \
+        "virtualIPs: [{name: web, address: $VIP, announce: [address, cloud]}]"
+}
+
+job_cloud() { echo dummy >token && ask_cloud "type: hetzner, tokenFile: $PWD/token" && await 'grep GET./servers requests'; }
+job_aws() {
+    export AWS_EC2_METADATA_DISABLED=true AWS_ACCESS_KEY_ID=dummy AWS_SECRET_ACCESS_KEY=dummy
+    ip route add default via $FAR
+    ask_cloud 'type: aws, region: us-east-1'
+    await 'grep POST requests'
+}
+
 job_etcd() {
     "$ETCD" --data-dir etcd --unsafe-no-fsync 2>etcd.log &
     lead "elections: {etcd: {endpoints: ['http://127.0.0.1:2379']}}"

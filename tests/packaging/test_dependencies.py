@@ -30,7 +30,19 @@ PUBLIC = (
     "kubevip.status",
 )
 
-HEAVY = ("pyroute2", "scapy", "yaml", "rich", "kubernetes", "grpclib", "cryptography", "ssl", "asyncio.base_events")
+HEAVY = (
+    "aiohttp",
+    "botocore",
+    "pyroute2",
+    "scapy",
+    "yaml",
+    "rich",
+    "kubernetes",
+    "grpclib",
+    "cryptography",
+    "ssl",
+    "asyncio.base_events",
+)
 TYPES_ONLY = {"_typeshed"}  # exists for type checkers alone
 
 each_part = pytest.mark.parametrize("part", PARTS, ids=lambda part: part.name)
@@ -115,10 +127,9 @@ def test_folder_plugins_holds_all_plugins_and_no_library() -> None:
 
 
 def test_only_the_client_imports_the_kubernetes_packages() -> None:
-    users = {
-        part.name for part in PARTS for _, name in imports(part) if name.split(".")[0] in ("kubernetes", "aiohttp")
-    }
-    assert users == {"k8s_client"}
+    users = {(name.split(".")[0], part.name) for part in PARTS for _, name in imports(part)}
+    assert {part for package, part in users if package == "kubernetes"} == {"k8s_client"}
+    assert {part for package, part in users if package == "aiohttp"} == {"k8s_client", "announce_cloud"}
 
 
 @pytest.mark.process
