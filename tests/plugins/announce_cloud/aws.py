@@ -67,6 +67,7 @@ class Moto:
         return self.ec2.allocate_address(Domain="vpc", Address=address)["AllocationId"]
 
     def answer(self, request):
+        from moto.core.request import Request
         from moto.ec2.responses import EC2Response
         from werkzeug import Response
 
@@ -77,10 +78,12 @@ class Moto:
             if is_kubevip:
                 self.requests.append(form)
             code = is_kubevip and (self.refuse(form) if self._is_signed(request, body) else "AuthFailure")
+            if not code and "DryRun" in form:  # moto would carry ReplaceRoute out
+                code = "DryRunOperation"
             if code:
                 error = f"<Code>{code}</Code><Message>{request.headers.get('X-Amz-Security-Token')}</Message>"
                 return Response(f"<Response><Errors><Error>{error}</Error></Errors></Response>", 403)
-            status, _, reply = EC2Response.dispatch(request, request.url, request.headers)
+            status, _, reply = EC2Response.dispatch(Request.from_primitives("POST", request.url, request.headers, body))
             if status == 200 and form["Action"] in WRITES:
                 self._note_move(form)
         return Response(reply, status, content_type="text/xml")

@@ -178,7 +178,7 @@ class Site:
         return ["--config", f"{self.folder}/config.yaml", "--node", node, "--state-dir", f"{self.folder}/{node}"]
 
     def command(self, node, *words):
-        options = self._options(node)[0 if words[0] == "doctor" else -2 :]
+        options = self._options(node)[1 if words[0] == "doctor" else -2 :]  # doctor takes the file without --config
         command = [sys.executable, "-P", "-m", "kubevip", *words, *options]
         command = ["nsenter", f"--net=/proc/{self.daemons[node].pid}/ns/net", *command]
         return subprocess.run(command, capture_output=True, text=True, timeout=90, check=False)

@@ -26,7 +26,7 @@ def pause(seconds):
 def move(site):
     _, other = site.wait_until_calm()
     began = time.monotonic()
-    done = site.command(other, "move", "web", "--to", other)
+    done = site.command(other, "move", "web", other)
     assert done.returncode == 0, done.stdout + done.stderr
     site.wait_until(site.holder, other)
     return site.outage(began)
@@ -70,7 +70,7 @@ def test_client_is_served_through_each_fault(kind, tmp_path):
         site.refuse_api(*NODES)
         site.wait_until(lambda: [site.status(name).groups[0].fitness < 50 for name in NODES].count(True), 2)
         pause(1)  # until the leader knows it
-        assert site.command(other, "move", "web", "--to", other).returncode != 0
+        assert site.command(other, "move", "web", other).returncode != 0
         assert {node for at, node in site.answers if at > began} == {holder}
         assert site.holder() == holder
 
@@ -101,7 +101,7 @@ def test_group_leaves_a_new_holder_without_the_api(tmp_path):
         holder, other = site.wait_until_calm()
         (third,) = NODES.keys() - {holder, other}
         site.refuse_api(other)
-        site.command(other, "move", "web", "--to", other)
+        site.command(other, "move", "web", other)
         site.wait_until(lambda: site.status(other).groups[0].fitness < 50)
         assert site.wait_until(site.holder) in (holder, third)
         site.wait_until(lambda: site.status(site.holder()).vips[0].is_held)

@@ -122,6 +122,7 @@ async def test_status_follows_the_address_and_the_token(tmp_path, caplog):
             await expect("no such Floating IP", 0)
             floating = fake.add_floating_ip(VIP, server=2)
             await until(lambda: floating["server"], 1)
+            await until(lambda: fake.exchanges[-1][1], "/floating_ips")  # the node has seen the end of the action
             await until(node.is_healthy)
 
             fake.refusal = "rate_limit_exceeded"

@@ -185,7 +185,7 @@ class AwsDriver:
         self, addresses: Collection[IPAddress], interface: _Interface
     ) -> dict[IPAddress, Location]:
         """Return the location of each address that is an Elastic IP, and reserve an anchor for it."""
-        listed = await self._api.describe("DescribeAddresses", "addressesSet", "domain", ["vpc"])
+        listed = await self._api.describe("DescribeAddresses", "addressesSet")
         elastic: dict[IPAddress, Element] = {
             IPv4Address(text(item, "publicIp")): item for item in listed if text(item, "publicIp")
         }

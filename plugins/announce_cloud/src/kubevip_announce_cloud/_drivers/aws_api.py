@@ -41,9 +41,9 @@ class Ec2Api:
         self._credentials = credentials
         self._config = config
 
-    async def describe(self, action: str, result: str, name: str, values: Iterable[str]) -> list[Element]:
-        """Return the items of the list `result` from all pages, for the filter `name` with any of `values`."""
-        parameters = {"Filter.1.Name": name}
+    async def describe(self, action: str, result: str, name: str = "", values: Iterable[str] = ()) -> list[Element]:
+        """Return the items of the list `result` from all pages. The optional filter `name` matches any of `values`."""
+        parameters = {"Filter.1.Name": name} if name else {}
         parameters |= {f"Filter.1.Value.{number}": value for number, value in enumerate(values, 1)}
         found: list[Element] = []
         for _ in range(MAX_PAGES):

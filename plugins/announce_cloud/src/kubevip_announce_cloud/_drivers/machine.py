@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, NamedTuple
 
 from kubevip import in_background
-from kubevip_netfilter.devices import read_default_devices, read_devices
+from kubevip_netfilter.devices import read_devices, read_routes
 
 if TYPE_CHECKING:
     from kubevip import IPAddress
@@ -27,7 +27,7 @@ async def read_links() -> list[Link]:
 
 def _read_links() -> list[Link]:
     devices, addresses = read_devices()
-    default, _ = read_default_devices()
+    default = read_routes().default_device4
     links = {
         device.ifindex: Link(device.name, device.hardware_address.hex(":"), [], device.name == default)
         for device in devices
