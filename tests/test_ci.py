@@ -19,6 +19,7 @@ WITH_REAL_DAEMONS = {
     "address_dhcp": "integration/test_dhcp.py::test_address_of_a_file_outlives_holder_and_server",
     "announce_arp": "integration/test_daemon.py::test_minority_gives_the_address_up_when_it_is_cut_off",
     "announce_bgp": "plugins/announce_bgp/test_takeovers_netns.py::test_route_follows_a_move[bird]",
+    "announce_cloud": "plugins/announce_cloud/test_failovers.py::test_client_is_served_through_each_fault[floating]",
     "checks": f"{ALONE}[checks]",
     "cloud_provider": "integration/test_pools.py::test_service_has_an_address_that_answers",
     "commands": "integration/test_history.py::test_log_and_history_name_the_cause_of_each_fault",
