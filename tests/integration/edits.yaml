@@ -657,3 +657,21 @@ kubernetes:  # the API server is away: these edits show that the file's own addr
   at: sources.k8s
   start: {kubeconfig: $kubeconfig, election: single}
   edits: {resetUnknown: true, spread: true, group & election & spread: [web, null, null], mode & resetUnknown: [configmap, null], configMap: other}
+
+clouds:  # no API answers, and `credentialsFile` keeps botocore from looking for an instance's role
+- of: announcer hetzner
+  at: announcers.hetzner
+  start: {/virtualIPs.0.announce: [address, bgp, hetzner], tokenFile: $password, endpoint: "http://127.0.0.1:1"}
+  edits: {tokenFile: $token, endpoint: "http://127.0.0.1:2", poll: 20s, standbyPoll: 40s}
+- of: announcer aws
+  at: announcers.aws
+  start: {/virtualIPs.0.announce: [address, bgp, aws], region: eu-west-1, credentialsFile: $password, endpoint: "http://127.0.0.1:1"}
+  edits: {region: eu-west-2, credentialsFile: $token, endpoint: "http://127.0.0.1:2", routeTables: [rtb-1], anchors: [10.0.9.0/24], poll: 20s, standbyPoll: 40s}
+- of: announcer hoster
+  at: announcers.hoster
+  start: {/virtualIPs.0.announce: [address, bgp, hoster], isHere: ["true"], moveHere: ["true"]}
+  edits: {isHere: ["true", again], moveHere: ["true", again], timeout: 20s, environment: {SITE: shop}, privileged: true, poll: 20s, standbyPoll: 40s, anchors: [10.0.9.0/24]}
+- of: announcer probe
+  at: announcers.probe
+  start: {/virtualIPs.0.announce: [address, bgp, probe], port: 62500}
+  edits: {port: 62501}
