@@ -58,6 +58,7 @@ class Site:
     def _open_floating(self):
         fake, section = self._open_hetzner()
         floating = fake.add_floating_ip(self.vip)
+        self.floating = floating
         self.point = lambda node: fake.point(floating, NUMBERS[node])
         return section
 
@@ -67,7 +68,8 @@ class Site:
 
         def point(node):
             for name, number in NUMBERS.items():
-                fake.aliases(number)[:] = [self.vip] if name == node else []
+                others = [alias for alias in fake.aliases(number) if alias != self.vip]
+                fake.aliases(number)[:] = [*others, self.vip] if name == node else others
             self._route(node)
 
         self.point = point
@@ -78,6 +80,7 @@ class Site:
         for name, number in NUMBERS.items():
             fake.add_server(number, mac=self.network.hosts[name].mac)
         (self.folder / "token").write_text(TOKEN)
+        self.api = fake
         self.writes = lambda: len(fake.writes)
         return fake, {"type": "hetzner", "endpoint": self._serve(fake.answer), "tokenFile": f"{self.folder}/token"}
 
@@ -106,6 +109,8 @@ class Site:
         moto.connect(url)
         hosts = self.network.hosts
         interfaces = {name: moto.add_interface(own, hosts[name].mac, ANCHORS[name]) for name, own in NODES.items()}
+        self.api = moto
+        self.interfaces = interfaces
         self.writes = lambda: len(moto.writes)
         return moto, interfaces, {"type": "aws", "region": REGION, "endpoint": url}
 

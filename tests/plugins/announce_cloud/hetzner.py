@@ -212,7 +212,7 @@ class FakeHetzner:
     def _change_alias_ips(self, server, body):
         others = [other["private_net"][0] for other in self.servers.values() if other is not server]
         taken = {alias for other in others if other["network"] == NETWORK for alias in other["alias_ips"]}
-        if body["network"] != NETWORK or len(body["alias_ips"]) > 5 or taken & {*body["alias_ips"]}:
+        if body["network"] != NETWORK or taken & {*body["alias_ips"]}:
             raise Refusal("invalid_input")
 
         def replace():

@@ -4,6 +4,7 @@ import os
 import signal
 import socket
 import time
+from itertools import pairwise
 
 import pytest
 from tests.integration.test_upgrade import install, use
@@ -93,6 +94,83 @@ def test_failover_takes_the_election_and_the_provider(kind, tmp_path):
         assert all(outage <= limit for outage, limit in zip(outages, limits, strict=True)), outages
 
 
+def wait_for_reason(site, node, words):
+    site.wait_until(lambda: words in site.status(node).vips[0].health.reason)
+
+
+@pytest.mark.long
+@isolated
+def test_client_is_served_after_each_failed_write(tmp_path):
+    with open_site("floating", tmp_path) as site:
+        del site.api.floating_ips[site.floating["id"]]
+        for number in range(119):
+            site.api.add_floating_ip(f"198.51.100.{number}")
+        site.api.add_floating_ip(site.vip)  # on the third page
+        site.start_all()
+        for fault in ("lost reply", "error", "endless"):
+            holder, other = site.wait_until_calm()
+            site.api.next_faults = [fault]
+            site.command(other, "move", "web", other)
+            site.wait_until(lambda holder=holder: site.holder() not in (holder, None))
+            assert site.api.next_faults == []
+
+
+@pytest.mark.long
+@isolated
+def test_holder_serves_while_hetzner_refuses(tmp_path):
+    with open_site("floating", tmp_path) as site:
+        site.start_all(polls={"poll": "1s", "standbyPoll": "1s"})
+        holder, other = site.wait_until_calm()
+        began = time.monotonic()
+        site.api.refusal = "rate_limit_exceeded"
+        wait_for_reason(site, holder, "rate_limit_exceeded")
+        site.api.refusal = ""
+        site.api.tokens = {"second": "write"}
+        wait_for_reason(site, holder, "unauthorized")
+        site.api.tokens[TOKEN] = "read"
+        site.floating["blocked"] = True
+        wait_for_reason(site, holder, "blocked")
+        deleted = site.api.floating_ips.pop(site.floating["id"])
+        wait_for_reason(site, holder, "no such Floating IP")
+        assert ({node for at, node in site.answers if at > began}, site.holder()) == ({holder}, holder)
+
+        site.api.floating_ips[deleted["id"]] = deleted
+        site.floating["blocked"] = False
+        site.point(other)
+        wait_for_reason(site, holder, "token_readonly")
+        (tmp_path / "token").write_text("second")
+        site.wait_until(site.holder)
+        assert TOKEN not in site.logs()
+
+
+@pytest.mark.long
+@isolated
+def test_foreign_aliases_survive_a_failover(tmp_path):
+    with open_site("alias", tmp_path) as site:
+        for number in (1, 2, 3):
+            site.api.aliases(number).append(f"10.0.0.20{number}")
+        site.start_all()
+        move(site)
+        cut(site)
+        assert [site.api.aliases(number)[0] for number in (1, 2, 3)] == ["10.0.0.201", "10.0.0.202", "10.0.0.203"]
+
+
+@pytest.mark.long
+@isolated
+def test_clients_of_other_route_tables_are_served(tmp_path):
+    with open_site("route", tmp_path) as site:
+        _, refusing = (site.api.add_table(site.interfaces["n1"], site.vip) for _ in range(2))
+        site.start_all()
+        _, other = site.wait_until_calm()
+        site.api.refuse = lambda form: "UnauthorizedOperation" if form.get("RouteTableId") == refusing else ""
+        site.command(other, "move", "web", other)
+        site.wait_until(site.holder, other)
+        wait_for_reason(site, other, refusing)
+        began = time.monotonic()
+        pause(10)
+        assert ({node for at, node in site.answers if at > began}, site.holder()) == ({other}, other), site.logs()
+
+
 @pytest.mark.long
 @isolated
 def test_group_leaves_a_new_holder_without_the_api(tmp_path):
@@ -129,8 +207,10 @@ def test_partitioned_vrrp_nodes_stop_fighting(tmp_path):
         site.wait_until(lambda: any(vip.health.reason == CONTESTED for it in NODES for vip in site.status(it).vips))
         pause(5)
         writes = site.writes()
+        answers = len(site.answers)
         pause(30)
-        assert site.writes() - writes <= 5
+        changes = sum(earlier != later for (_, earlier), (_, later) in pairwise(site.answers[answers:]))
+        assert max(site.writes() - writes, changes) <= 5
 
 
 @pytest.mark.long
