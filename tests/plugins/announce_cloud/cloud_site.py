@@ -45,6 +45,7 @@ class Site:
         self.vip = "10.0.0.100" if kind == "alias" else "203.0.113.5"
         self.answers = []  # (time, node)
         self.daemons = {}
+        self.fitness = 100  # of a healthy node
         run(f"ip address add {ROUTER}/16 dev switch")
         for name, address in {**NODES, "arp": "10.77.0.2"}.items():
             with network.add_host(name, ip_address(address)).entered():
@@ -164,13 +165,14 @@ class Site:
 
     # The nodes
 
-    def start_all(self, election=None, polls=POLLS):
+    def start_all(self, election=None, polls=POLLS, **more):
         members = [{"name": name, "address": address} for name, address in NODES.items()]
         config = {
             "apiVersion": "kubevip/v1",
             "elections": election or {"raft": {"timing": "relaxed", "members": members}},
             "announcers": {"cloud": self.section | ({} if self.section["type"] == "probe" else polls)},
             "virtualIPs": [{"name": "web", "address": self.vip, "announce": ["address", "cloud"]}],
+            **more,
         }
         (self.folder / "config.yaml").write_text(json.dumps(config))
         for name in NODES:
@@ -213,7 +215,8 @@ class Site:
         def is_calm():
             groups = [group for name in NODES for group in self.status(name).groups]
             is_held = self.holder() and all(vip.is_held for vip in self.status(self.holder()).vips)
-            return is_held and [(group.leader, group.fitness) for group in groups] == [(self.holder(), 100)] * 3
+            seen = [(group.leader, group.fitness) for group in groups]
+            return is_held and seen == [(self.holder(), self.fitness)] * 3
 
         self.wait_until(is_calm)
         holder = self.holder()

@@ -7,12 +7,15 @@ import time
 from itertools import pairwise
 
 import pytest
+from tests.integration.test_kubernetes import Kubectl, service
 from tests.integration.test_upgrade import install, use
 from tests.plugins.announce_cloud.cloud_site import NODES, PROVIDER_SECONDS, open_site
 from tests.plugins.announce_cloud.isolation import AWS_SECRET, AWS_SESSION, TOKEN, isolated, run
 from tests.stages import long_except
 
 from kubevip_announce_cloud._reconciling.rules import CONTESTED
+from kubevip_k8s import NAMESPACES, SERVICES
+from kubevip_lab._subjects.api_server import open_api_server
 
 pytestmark = pytest.mark.slow
 
@@ -184,6 +187,27 @@ def test_group_leaves_a_new_holder_without_the_api(tmp_path):
         assert site.wait_until(site.holder) in (holder, third)
         site.wait_until(lambda: site.status(site.holder()).vips[0].is_held)
         assert site.status(site.holder()).vips[0].health.level == "good"
+
+
+@pytest.mark.long
+@isolated
+def test_address_of_a_service_moves_in_the_cloud(tmp_path):
+    with open_site("floating", tmp_path) as site, open_api_server(site.network, tmp_path, is_fake=True) as server:
+        source = {"kubeconfig": str(server.kubeconfig), "election": "raft", "announce": ["address", "cloud"]}
+        kubectl = Kubectl(site.network.hosts["arp"], server)
+        site.fitness = 25  # no node has the address's subnet
+        site.start_all(virtualIPs=[], sources={"k8s": {"mode": "services", **source}})
+        kubectl.create(NAMESPACES, "", {"metadata": {"name": "shop"}})
+        kubectl.create(SERVICES, "shop", service("web", ("http", 80), type="LoadBalancer", loadBalancerIP=site.vip))
+        cut(site)
+        holder, other = site.wait_until_calm()
+        assert kubectl.ingress("web")[0]["ip"] == site.vip
+        assert f"{site.vip} does not point at this node" in site.command(other, "doctor").stdout
+
+        site.refuse_api(*NODES)
+        site.wait_until(lambda: [site.status(name).groups[0].fitness < 25 for name in NODES].count(True), 2)
+        site.restart(holder)
+        site.wait_until(site.holder, holder)
 
 
 @pytest.mark.long

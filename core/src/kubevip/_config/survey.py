@@ -308,7 +308,7 @@ def _collect_descriptions(
             ask(Kind.CHECK, check.check, evolve(base, vips=vips), group.name)
         for name in dict.fromkeys(name for vip in vips for name in vip.announcers):
             ask(Kind.ANNOUNCER, name, evolve(base, vips=tuple(it for it in vips if name in it.announcers)), group.name)
-    asked = {it.instance.name for it in answers if it.instance.kind is Kind.ANNOUNCER}
+    asked = {answer.instance.name for answer in answers if answer.instance.kind is Kind.ANNOUNCER}
     for announcer in resolved.of_kind(Kind.ANNOUNCER):
         if announcer.provider.is_routed and announcer.name not in asked:  # a source may give it addresses later
             ask(Kind.ANNOUNCER, announcer.name)
