@@ -8,7 +8,7 @@ import os
 import re
 import subprocess
 import sys
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from anyio import Event, fail_after, move_on_after, run_process, sleep
 
@@ -85,7 +85,7 @@ class Credentials:
         try:
             with fail_after(LOGIN_SECONDS):
                 done = await run_process(_LOGIN, env=self._environment(), stderr=subprocess.DEVNULL, check=False)
-            answer = json.loads(done.stdout)
+            answer: dict[str, Any] = json.loads(done.stdout)  # Any: see aws_login.py
         except (OSError, ValueError):
             answer = {"error": "the search for them did not finish"}
         if "error" not in answer:
