@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import urlencode
 from xml.etree import ElementTree
 
-import botocore.auth
-import botocore.awsrequest
+from botocore.auth import SigV4Auth
+from botocore.awsrequest import AWSRequest
 
 from kubevip import in_background
 from kubevip_announce_cloud._driver import CloudError, require_tenure
@@ -83,10 +83,10 @@ class Ec2Api:
 
     def _sign(self, body: bytes, keys: Keys) -> dict[str, str]:
         """Return the headers of a request."""
-        library: Any = botocore  # Any: botocore has no types
         headers = {"Content-Type": "application/x-www-form-urlencoded; charset=utf-8"}
-        request = library.awsrequest.AWSRequest("POST", self._config.url, headers, body)
-        library.auth.SigV4Auth(keys, "ec2", self._config.region).add_auth(request)
+        request: Any = AWSRequest("POST", self._config.url, headers, body)  # Any: botocore has no types
+        signer: Any = SigV4Auth(keys, "ec2", self._config.region)
+        signer.add_auth(request)
         return dict(request.headers)
 
 
