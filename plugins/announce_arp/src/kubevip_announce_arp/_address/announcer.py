@@ -168,7 +168,7 @@ class AddressAnnouncer:
         return self._watch.list_answers(text(args, "group"), number(args, "since"))
 
     def _listen_on(self, vip: VirtualIP, device: Device) -> None:
-        if self._conflict_probe is not None and not device.unfit_for_arp:
+        if self._conflict_probe is not None and not (vip.is_routed or device.unfit_for_arp):
             self._conflict_probe.listen_on(vip, device)
 
     def end_outage(self, vip: VirtualIP, presumed_start: float | None) -> float | None:
