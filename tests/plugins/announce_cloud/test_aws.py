@@ -59,6 +59,7 @@ async def test_status_names_the_table_that_refuses(tmp_path, caplog):
     with account() as (moto, keys):
         first, refusing, third, foreign = (moto.add_table(moto.other, VIP, VIP6) for _ in range(4))
         keys["routeTables"] = [first, refusing, third]
+        caplog.clear()  # of the test's own client
         assert await find_faults(AWS, keys, VIP, VIP6) == []
         moto.refuse = lambda form: "UnauthorizedOperation" if form.get("RouteTableId") == refusing else ""
         assert await find_faults(AWS, keys, VIP) == [f"AWS refuses ReplaceRoute for {refusing}: UnauthorizedOperation"]
@@ -83,6 +84,7 @@ async def test_status_names_the_table_that_refuses(tmp_path, caplog):
     assert AWS_SESSION not in logged
 
 
+@pytest.mark.long
 @isolated
 async def test_each_elastic_ip_gets_its_own_anchor(tmp_path):
     addresses = ["203.0.113.5", "203.0.113.6", "203.0.113.7"]
@@ -110,6 +112,7 @@ async def test_each_elastic_ip_gets_its_own_anchor(tmp_path):
             await until(lambda: "ip daddr 10.77.1.3 ip daddr set 203.0.113.6" in run("nft list ruleset"))
 
 
+@pytest.mark.long
 @isolated
 async def test_node_follows_its_credentials_file(tmp_path, monkeypatch):
     monkeypatch.setattr(aws_credentials, "MIN_PAUSE_SECONDS", 0.1)
