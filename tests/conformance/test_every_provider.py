@@ -25,7 +25,7 @@ HERE = {
     Kind.SOURCE: {*(it.name.partition("-")[0] for it in test_every_source.RIGS), *test_every_source.WITH_SERVERS},
 }
 
-#: The others, each with its test, which needs the rigs of another folder.
+#: The others, each with its test, which needs the rigs of another directory.
 ELSEWHERE = {
     (Kind.ANNOUNCER, "bgp"): "plugins.announce_bgp.test_duties_netns:test_bgp_keeps_the_duties_of_an_announcer",
     (Kind.ANNOUNCER, "exec"): "plugins.exec.test_exec:test_exec_keeps_the_duties_of_an_announcer",

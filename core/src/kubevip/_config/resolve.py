@@ -1,9 +1,8 @@
 """Resolves a configuration: merges the snapshots of all sources, looks up every name, and validates every section.
 
-Items refer to plugins by name: a group to its election, a virtual IP to its announcers (which make the address
-reachable), a load balancer to its proxy. Each such name stands for an instance, which is one plugin service with its
-settings. An agent is an instance that only runs in the background, and an observer is an instance that receives events.
-To "structure" a section is to convert its raw YAML values into the plugin's configuration class.
+Items refer to plugins by name: a group to its election, a virtual IP to its announcers, a load balancer to its proxy.
+Each such name stands for an instance, which is one plugin service with its settings. To "structure" a section is to
+convert its raw YAML values into the plugin's configuration class.
 
 The order is groups, virtual IPs, load balancers, agents. An invalid object is left out, together with all objects that
 depend on it. Suppose that the group "web" names the election "rafft". The result then has two lists:

@@ -263,9 +263,8 @@ def _collect_descriptions(
 ) -> list[Answer]:
     """Ask every instance to describe its actions, and return the answers in the order of `kubevip plan`.
 
-    First come sources and elections. Then come each group's proxies, health checks and announcers (which make its
-    addresses reachable). Last come the proxies without a virtual IP, agents (background tasks) and observers (which
-    receive events).
+    First come sources and elections. Then come each group's proxies, health checks and announcers. Last come the
+    proxies without a virtual IP, agents and observers.
 
     :param awaited: virtual IPs without an address. Load balancers may name them, and no provider gets them.
     """

@@ -1,8 +1,7 @@
 """The task of one virtual IP: it prepares the address, and holds it in each tenure of its group.
 
-A tenure is one unbroken period in which this node holds the group. The task drives the address's announcers (the
-plugins that make the network send the address's traffic to this node) and its listeners (the sockets of load balancers
-on the address). It reports problems to the group's fitness, by which the election chooses the holder.
+The task drives the address's announcers and its listeners (the sockets of load balancers on the address). It reports
+problems to the group's fitness.
 
 The task is slow, so `AddressMover` usually assigns the address in a batch before this task runs, and silences the
 address before this task cleans up. The task has no state variable; its state is the place in the code where it waits:

@@ -2,7 +2,6 @@
 
 Each function returns the lines to print and the warnings for one plugin, and changes nothing. Its `Outlook` argument
 has the facts to work from: the configured virtual IPs, this machine's interfaces, and the interface of each address.
-"Fenced" means that nftables rules block the address when this node's lease expires.
 """
 
 from __future__ import annotations

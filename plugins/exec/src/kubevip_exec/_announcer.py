@@ -1,9 +1,8 @@
 """Runs the command `before` when this node takes a group of virtual IPs, and `after` when it gives the group up.
 
-This is the announcer `exec`. An announcer is a plugin that kubevip's core runs for each virtual IP during a tenure (one
-unbroken period as the holder), normally to assign or announce the address. The core starts an address's announcers in
-order, stops them in reverse order, and releases the election last. Listing this announcer first in `announce` therefore
-wraps all other announcers. Each command runs once for the whole group.
+This is the announcer `exec`. The core starts an address's announcers in order, stops them in reverse order, and
+releases the election last. Listing this announcer first in `announce` therefore wraps all other announcers. Each
+command runs once for the whole group.
 """
 
 from __future__ import annotations

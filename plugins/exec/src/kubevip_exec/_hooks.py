@@ -1,8 +1,8 @@
 """Runs the user's hook commands when this node gains or loses a group of virtual IPs, or becomes unfit for it.
 
-This is the observer `exec`; an observer is a plugin that reacts to events, and that a failover never waits for.
-`kubevip_observing.changes` calls `Hooks.deliver` for one change at a time. Hooks may also use keepalived's states
-(MASTER, BACKUP, FAULT) and the arguments of its notify scripts.
+This is the observer `exec`. A failover never waits for it. `kubevip_observing.changes` calls `Hooks.deliver` for one
+change at a time. Hooks may also use keepalived's states (MASTER, BACKUP, FAULT) and the arguments of its notify
+scripts.
 """
 
 from __future__ import annotations
@@ -32,8 +32,7 @@ logger = logging.getLogger("kubevip.exec")
 #: commands per observer. At the limit, the next command waits.
 MAX_LATE = 64
 
-#: Late commands are killed this long after the observer closes. The keeper (the supervising parent process) allows 10 s
-#: for the whole shutdown.
+#: Late commands are killed this long after the observer closes. The keeper allows 10 s for the whole shutdown.
 SHUTDOWN_GRACE_SECONDS = 3.0
 
 

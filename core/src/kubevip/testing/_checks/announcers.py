@@ -1,8 +1,8 @@
-"""The conformance check for announcers, the plugins that make the network send a virtual IP's traffic to this node.
+"""The conformance check for announcers.
 
 The author of a plugin calls `check_announcer` in a test. It checks that the announcer leaves nothing behind, whenever
-it is stopped. It also checks that the announcer sends nothing outside its tenure (the period in which this node may
-hold the address). The constants below name the duties of `kubevip.abc.Announcer`.
+it is stopped. It also checks that the announcer sends nothing outside its tenure. The constants below name the duties
+of `kubevip.abc.Announcer`.
 """
 
 from __future__ import annotations

@@ -12,9 +12,9 @@ reads the marks: a few bytes that kubevip appends to its announcements to identi
 | a member, before an edit moved the address to another group | two quick probes |
 | nobody, or never a member | all configured probes |
 
-Some elections cannot rule out a second holder, and set `Tenure.needs_probes` (a tenure is one period as the holder).
-The node then sends the two quick probes, whoever announced the address last. The exception is `Tenure.is_vacant`: if
-another member announced the address last, that member has released it, and no probe is sent.
+Some elections cannot rule out a second holder, and set `Tenure.needs_probes`. The node then sends the two quick probes,
+whoever announced the address last. The exception is `Tenure.is_vacant`: if another member announced the address last,
+that member has released it, and no probe is sent.
 
 When a node goes on standby for an address, it sends one probe with its mark. A holder that runs kubevip answers by
 announcing the address again. The election's leader and term prove nothing, because the previous leader may have found

@@ -6,7 +6,7 @@ Services of type LoadBalancer (`--services`), or both. Each top-level key of the
 - `elections` choose the node that holds a group of addresses: by raft, by a Kubernetes Lease, or anycast (all nodes).
 - `sources` discover addresses at run time, here from the Services.
 - `announcers` make the network send an address's traffic to this node.
-- `agents` are background tasks, such as the cloud provider, which gives Services addresses from pools.
+- `agents` has agents such as the cloud provider, which gives Services addresses from pools.
 - `observers` report the state, here as metrics.
 """
 
