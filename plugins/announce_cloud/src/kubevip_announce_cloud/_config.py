@@ -11,7 +11,25 @@ from urllib.parse import urlsplit
 from attrs import field, frozen
 
 from kubevip import CommandLine, Duration, Port, Secret
-from kubevip_observing.commands.options import check_command, check_environment, check_timeout
+
+
+# These validators import late, because the entry module of a plugin may load no other distribution.
+def _check_command(_: object, __: object, words: CommandLine) -> None:
+    from kubevip_observing.commands.options import check_command
+
+    check_command(words)
+
+
+def _check_timeout(_: object, __: object, seconds: float) -> None:
+    from kubevip_observing.commands.options import check_timeout
+
+    check_timeout(seconds)
+
+
+def _check_environment(_: object, __: object, variables: Mapping[str, str]) -> None:
+    from kubevip_observing.commands.options import check_environment
+
+    check_environment(variables)
 
 
 def _check_poll(_: object, __: object, seconds: float) -> None:
@@ -106,15 +124,15 @@ class HosterConfig:
     address in the variable `KUBEVIP_ADDRESS`. It has not run against a real hoster.
     """
 
-    is_here: CommandLine = field(validator=check_command)
+    is_here: CommandLine = field(validator=_check_command)
     """The command that asks the hoster where the address points. It exits with status 0 for this machine, and with 10
     for any other machine or none. Every other status means that the command has failed.
     """
-    move_here: CommandLine = field(validator=check_command)
+    move_here: CommandLine = field(validator=_check_command)
     """The command that points the address at this machine, and exits with status 0 when the hoster has done so."""
-    timeout: Duration = field(default=Duration(30.0), validator=check_timeout)
+    timeout: Duration = field(default=Duration(30.0), validator=_check_timeout)
     """How long each command may run before kubevip kills it, from `100ms` to `1h`."""
-    environment: Mapping[str, Secret] = field(factory=dict[str, str], validator=check_environment, repr=False)
+    environment: Mapping[str, Secret] = field(factory=dict[str, str], validator=_check_environment, repr=False)
     """Environment variables for the commands, such as a token. If a command fails, kubevip shows the last line of its
     output, and hides these values in that line.
     """

@@ -15,9 +15,27 @@ from typing import Literal
 from attrs import field, frozen
 
 from kubevip import CommandLine, Duration, GroupName, Secret
-from kubevip_observing.commands.options import check_command, check_environment, check_timeout
 
 Words = CommandLine
+
+
+# These validators import late, because the entry module of a plugin may load no other distribution.
+def _check_command(_: object, __: object, words: CommandLine) -> None:
+    from kubevip_observing.commands.options import check_command
+
+    check_command(words)
+
+
+def _check_timeout(_: object, __: object, seconds: float) -> None:
+    from kubevip_observing.commands.options import check_timeout
+
+    check_timeout(seconds)
+
+
+def _check_environment(_: object, __: object, variables: Mapping[str, str]) -> None:
+    from kubevip_observing.commands.options import check_environment
+
+    check_environment(variables)
 
 
 @frozen(kw_only=True)
@@ -28,12 +46,12 @@ class CheckConfig:
     types, because each run first starts a small Python process.
     """
 
-    command: Words = field(validator=check_command)
+    command: Words = field(validator=_check_command)
     """The program and its arguments, as a list such as `[pg_isready, -q]`. No shell reads the command; for a pipe,
     write `[sh, -c, "a | b"]`. If the command fails, kubevip shows the last line of its output as the reason. Error
     messages may repeat a command's arguments, so put a password into `environment` instead.
     """
-    environment: Mapping[str, Secret] = field(factory=dict[str, str], validator=check_environment, repr=False)
+    environment: Mapping[str, Secret] = field(factory=dict[str, str], validator=_check_environment, repr=False)
     """Environment variables for the command, such as `{PGUSER: postgres}`. The command inherits no variables from
     kubevip, and gets only the variables in this key, `PATH`, and some variables that begin with `KUBEVIP_`.
     """
@@ -64,34 +82,34 @@ class HookConfig:
     Error messages may repeat a command's arguments, so put a password into `environment` instead.
     """
 
-    command: Words = field(default=(), validator=check_command)
+    command: Words = field(default=(), validator=_check_command)
     """A command that runs for every event, after the event's own command such as `onGained`. The variable
     `KUBEVIP_EVENT` tells the command which event has occurred. If you set `arguments` to use a keepalived script, the
     command runs only when the node changes between keepalived's states `MASTER`, `BACKUP`, `FAULT` and `STOP`.
     """
-    on_started: Words = field(default=(), validator=check_command)
+    on_started: Words = field(default=(), validator=_check_command)
     """The command to run once for each group when kubevip starts or the group is added. The command runs only if this
     node does not hold the group at that time.
     """
-    on_gained: Words = field(default=(), validator=check_command)
+    on_gained: Words = field(default=(), validator=_check_command)
     """The command to run when this node has become the holder of a group, and has announced its addresses."""
-    on_lost: Words = field(default=(), validator=check_command)
+    on_lost: Words = field(default=(), validator=_check_command)
     """The command to run when this node has withdrawn the addresses of a group."""
-    on_unfit: Words = field(default=(), validator=check_command)
+    on_unfit: Words = field(default=(), validator=_check_command)
     """The command to run when this node can no longer hold any address of a group, for example because a check fails, a
     link is down, or the node is drained.
     """
-    on_fit: Words = field(default=(), validator=check_command)
+    on_fit: Words = field(default=(), validator=_check_command)
     """The command to run when this node can hold the addresses of a group again."""
-    on_stopped: Words = field(default=(), validator=check_command)
+    on_stopped: Words = field(default=(), validator=_check_command)
     """The command to run when kubevip stops, or when a group is removed from the configuration."""
-    on_master: Words = field(default=(), validator=check_command)
+    on_master: Words = field(default=(), validator=_check_command)
     """The command to run when this node enters the state that keepalived calls `MASTER`: the node holds the group."""
-    on_backup: Words = field(default=(), validator=check_command)
+    on_backup: Words = field(default=(), validator=_check_command)
     """The command to run when this node enters the state that keepalived calls `BACKUP`: the node could hold the group,
     but does not.
     """
-    on_fault: Words = field(default=(), validator=check_command)
+    on_fault: Words = field(default=(), validator=_check_command)
     """The command to run when this node enters the state that keepalived calls `FAULT`: the node is unfit, and does not
     hold the group.
     """
@@ -106,7 +124,7 @@ class HookConfig:
     """
     groups: tuple[GroupName, ...] = ()
     """The names of the groups whose events run the commands. The default is all groups."""
-    timeout: Duration = field(default=Duration(10.0), validator=check_timeout)
+    timeout: Duration = field(default=Duration(10.0), validator=_check_timeout)
     """How long a command may run before the next command starts, from `100ms` to `1h`. `whenLate` says what happens to
     a command that runs longer.
     """
@@ -115,7 +133,7 @@ class HookConfig:
     and its process group. With `continue`, kubevip lets the command keep running, and starts the next command. When
     kubevip itself stops, it gives such a command 3 more seconds and then kills it.
     """
-    environment: Mapping[str, Secret] = field(factory=dict[str, str], validator=check_environment, repr=False)
+    environment: Mapping[str, Secret] = field(factory=dict[str, str], validator=_check_environment, repr=False)
     """Environment variables for the commands. The commands inherit no variables from kubevip, and get only the
     variables in this key, `PATH`, and variables that begin with `KUBEVIP_` and describe the event.
     """
@@ -128,7 +146,7 @@ class HookConfig:
     def __attrs_post_init__(self) -> None:
         if not self.commands:
             raise ValueError("expected command, or one of onStarted, onGained, onLost, onUnfit, onFit, onStopped")
-        check_command(None, None, ("true", self.called_as))
+        _check_command(None, None, ("true", self.called_as))
         if self.arguments != "none" and not self.command:
             raise ValueError("arguments: also set command, which gets them")
 
@@ -160,23 +178,23 @@ class AnnouncerConfig:
     Error messages may repeat a command's arguments, so put a password into `environment` instead.
     """
 
-    before: Words = field(default=(), validator=check_command)
+    before: Words = field(default=(), validator=_check_command)
     """The command that has to succeed before this node announces the group's addresses. If the command fails, another
     node tries to take the group.
     """
-    after: Words = field(default=(), validator=check_command)
+    after: Words = field(default=(), validator=_check_command)
     """The command that runs when this node has withdrawn the group's addresses. The next holder waits for this command
     to finish. The command must be safe to run twice, because kubevip also runs it once at startup, and whenever
     `before` has failed.
     """
-    timeout: Duration = field(default=Duration(30.0), validator=check_timeout)
+    timeout: Duration = field(default=Duration(30.0), validator=_check_timeout)
     """How long each command may run before kubevip kills it, from `100ms` to `1h`."""
     reserve: Duration = field(default=Duration(5.0))
     """How long the next holder waits at most for the command `after` to finish on the old holder, up to `1m`. This key
     applies only with the election `raft`. A machine that has died cannot report that `after` has finished, so all
     groups on that machine wait this long before they fail over.
     """
-    environment: Mapping[str, Secret] = field(factory=dict[str, str], validator=check_environment, repr=False)
+    environment: Mapping[str, Secret] = field(factory=dict[str, str], validator=_check_environment, repr=False)
     """Environment variables for the commands. The commands inherit no variables from kubevip, and get only the
     variables in this key, `PATH`, and variables that begin with `KUBEVIP_` and describe the group.
     """

@@ -1,4 +1,4 @@
-"""The attrs validators for the configuration keys of a command."""
+"""Validates the configuration keys of a command. Each function raises `ValueError`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
 
-def check_command(_: object, __: object, words: Sequence[str]) -> None:
+def check_command(words: Sequence[str]) -> None:
     """Validate a program and its arguments."""
     if any("\0" in word for word in words):
         raise ValueError("a word contains a NUL character")
@@ -19,13 +19,13 @@ def check_command(_: object, __: object, words: Sequence[str]) -> None:
         )
 
 
-def check_timeout(_: object, __: object, seconds: float) -> None:
+def check_timeout(seconds: float) -> None:
     """Validate the time limit of a command."""
     if not 0.1 <= seconds <= 3600:
         raise ValueError(f"expected 100ms-1h, got {seconds:g} s")
 
 
-def check_environment(_: object, __: object, variables: Mapping[str, str]) -> None:
+def check_environment(variables: Mapping[str, str]) -> None:
     """Validate the variables of a command."""
     for name, value in variables.items():
         if not name.isidentifier():  # the name is not shown: it may be "NAME=secret"
