@@ -10,10 +10,7 @@ configuration that names the provider. There are seven kinds of service:
 - a `Check` probes health;
 - an `Observer` receives events.
 
-The protocols use three terms of kubevip's own:
-- A tenure is one unbroken period in which this node holds a group of virtual IPs.
-- Fitness is a number from 0 to 100 that says how much of a group a node could serve.
-- A bound listener is a load balancer's socket on a virtual IP.
+A bound listener is a load balancer's socket on a virtual IP. The glossary of the manual defines the other terms.
 
 The protocols are structural (`typing.Protocol`), so a plugin's class needs the right methods but no base class. Adding
 a method to a protocol would break third-party plugins. Each new capability is therefore a separate, optional protocol
@@ -58,9 +55,7 @@ class Election(Protocol):
     async def campaign(self, candidacy: Candidacy) -> None:
         """Make this node a candidate for `candidacy.group`, until the core cancels the call.
 
-        An election alone does not prevent split brain, in which two nodes answer for one address. The announcer's fence
-        prevents it. The fence is a set of firewall rules by which the kernel silences an address when this node's lease
-        has expired.
+        An election alone does not prevent split brain. The announcer's fence prevents it.
 
         The election has these duties:
         1. It calls `candidacy.report`, from the event-loop thread, for each change of leadership and for each renewal
@@ -99,8 +94,8 @@ class Announcer(Protocol):
            time. An announcer with `Provider.is_routed` may withdraw nothing, because the fence silences the address.
         2. If another program removes the address, the announcer restores it. The announcer passes the health of the
            address to `report`.
-        3. Right before the announcer sends a frame, or renews an address or a fence (the firewall rules that silence an
-           address when the lease expires), it checks that `tenure.remaining_seconds > 0`.
+        3. Right before the announcer sends a frame, or renews an address or a fence, it checks that
+           `tenure.remaining_seconds > 0`.
         4. If the announcer cannot assign the address, it raises `AnnounceError`. The message names the address and the
            remedy.
 
@@ -247,7 +242,7 @@ class SupportsBatches(Protocol):
     async def raise_all(self, led: Sequence[tuple[VirtualIP, Tenure]]) -> Collection[str]:
         """Make prepared addresses reachable, and return the names of the virtual IPs that were assigned.
 
-        `led` has each virtual IP with its tenure, which is the period in which this node holds the address.
+        `led` has each virtual IP with its tenure.
 
         If an address cannot be assigned, or would take so long that it delays the other addresses, skip the address and
         leave its name out of the result. The core then tries that address again, in up to two steps:
@@ -287,8 +282,7 @@ class SupportsStandby(Protocol):
         """Return a context manager that keeps the proxy ready to serve `listener`.
 
         The proxy must not listen before the core calls `Standby.listen`. `listener.address` is a virtual IP.
-        `listener.tenure` is None, because the core passes the tenure (the period in which this node holds the address)
-        to `Standby.listen` later.
+        `listener.tenure` is None, because the core passes the tenure to `Standby.listen` later.
 
         If the proxy would be unable to serve the listener when this node becomes the holder, raise `ProxyError`. The
         core then lowers this node's fitness for the group that contains the listener's address.
@@ -320,7 +314,7 @@ class SupportsEdits(Protocol):
 class SupportsQuickClose(Protocol):
     """A `Standby` that can listen again while it is still resetting its old connections.
 
-    The old connections are those of the last tenure, which is the last period in which this node held the virtual IP.
+    The old connections are those of the last tenure.
     """
 
     def stop_waiting(self) -> None:

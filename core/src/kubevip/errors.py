@@ -112,7 +112,7 @@ class SourceError(KubevipError):
 
 
 class AgentError(KubevipError):
-    """An agent (a plugin's background task) cannot continue."""
+    """An agent cannot continue."""
 
 
 def how_to_install(*extras: str) -> str:

@@ -105,7 +105,7 @@ def kubevip_config_sources() -> Iterable[SourceProvider]:
 
 @hookspec
 def kubevip_agents() -> Iterable[AgentProvider]:
-    """Yield the plugin's providers of agents, which are background tasks.
+    """Yield the plugin's providers of agents.
 
     A configured agent runs either on every node, or only on the node that leads a given group.
 

@@ -138,8 +138,8 @@ class Group:
     is_second_choice: bool = False
     """If true, the election prefers other nodes, because the core lowers this node's fitness for the group.
 
-    Fitness is the number from 0 to 100 by which elections compare nodes. Elections treat every value above 50 as 50.
-    The core therefore first limits this node's fitness to 50 and then halves it, so that a healthy node has 25.
+    Elections treat every fitness above 50 as 50. The core therefore first limits this node's fitness to 50 and then
+    halves it, so that a healthy node has 25.
     """
     is_last_choice: bool = False
     """If true, this node leaves the group to any other node that can serve at least some of the group's clients."""
@@ -263,7 +263,7 @@ class LoadBalancer:
 
 @frozen(kw_only=True)
 class AgentItem:
-    """A plugin's background task (an agent), which runs on every node, or on the node that leads `group`."""
+    """An agent, which runs on every node, or on the node that leads `group`."""
 
     name: str
     group: str | None = None

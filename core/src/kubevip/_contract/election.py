@@ -26,7 +26,7 @@ class Leading:
     """An election's report that this node leads a group of virtual IPs."""
 
     term: int
-    """A number that identifies one unbroken period in which this node leads the group (a tenure).
+    """A number that identifies one tenure of the group on this node.
 
     Within one process, the election never uses the same term for two tenures of a group. To renew the lease, the
     election reports `Leading` again with the current term, which only changes the time at which the tenure ends. If it
@@ -128,8 +128,7 @@ class Candidacy:
     before it lets another node take over. An election that cannot guarantee this delay says so in its status.
 
     The result of `soonest_takeover()` may change during the candidacy. It is 0 if the addresses have a fence, because
-    no further wait is needed then. A fence is a set of firewall rules by which the kernel itself silences the addresses
-    when the lease expires.
+    no further wait is needed then.
     """
     shares_lease: bool = False
     """Whether the core reads `Leading.lease`. If not, the election has to renew each group with a call of `report`."""

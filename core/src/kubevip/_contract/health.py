@@ -21,9 +21,8 @@ class Level(enum.IntEnum):
     """The level of health of a component, such as an address or a listener.
 
     Each level has a number, which limits the node's fitness: while a component is `DEGRADED`, for example, the fitness
-    is at most 50. Fitness is the number by which elections choose the holder of a group. There is one exception: if one
-    address is at the level `FAILED` while other addresses of its group work, the node's fitness drops to 50 or less,
-    but not to 0.
+    is at most 50. There is one exception: if one address is at the level `FAILED` while other addresses of its group
+    work, the node's fitness drops to 50 or less, but not to 0.
     """
 
     FAILED = 0

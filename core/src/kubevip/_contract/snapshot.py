@@ -130,7 +130,7 @@ class Snapshot:
     _listeners: PersistentMap[tuple[str, str], ListenerStatus] = field(
         default=PersistentMap[tuple[str, str], ListenerStatus](), converter=_by_socket, alias="listeners"
     )
-    agents: tuple[ServiceStatus, ...] = ()  # the background tasks of plugins
+    agents: tuple[ServiceStatus, ...] = ()
     problems: tuple[str, ...] = ()
     """The texts of `config_problems`."""
     config_problems: tuple[Problem, ...] = ()

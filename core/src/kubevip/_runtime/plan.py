@@ -5,7 +5,7 @@ The reconciler calls this module after each change of the configuration. A unit 
 - this node's candidacy for a group, or one health check of that group;
 - a virtual IP, together with the load balancers that are bound to it;
 - the listener of a load balancer that is bound to no virtual IP;
-- an agent: a plugin's background task.
+- an agent.
 
 A unit that restarts does not restart the units that depend on it. For example, while the announcer "arp" restarts, the
 virtual IPs that use it cancel their work and wait until it is back (`slot.py`).

@@ -49,7 +49,7 @@ class ProblemKind(StrEnum):
     LISTENER_AT_RISK = "listener-at-risk"  #: A listener's file is invalid, or a backend's name no longer resolves.
     ROUTE_DOWN = "route-down"  #: No backend of a route is up.
     BACKEND_DOWN = "backend-down"  #: Backends of a listener are down.
-    GROUP_UNFIT = "group-unfit"  #: This node's fitness for a group (how much of it the node can serve) is reduced.
+    GROUP_UNFIT = "group-unfit"  #: This node's fitness for a group is reduced.
     NO_SPARE = "no-spare"  #: No other node can take over a group.
 
 

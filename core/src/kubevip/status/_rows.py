@@ -252,7 +252,7 @@ class ServiceDetail(NamedTuple):
     requests: int | None = None  #: how many requests a source has sent to its API
     answers: Mapping[str, int] = {}  #: how many answers a source or an election got from its API, by HTTP status
     groups_without_spare: tuple[str, ...] | None = None  #: an election's groups that no other node could take over
-    fence: str | None = None  #: describes an announcer's fence (the rules that block an address without a lease)
+    fence: str | None = None  #: describes an announcer's fence
     unfenced: str = ""  #: why an announcer has no fence
     late_renewals: int = 0  #: how often an announcer's fence was renewed too late
     unheard: tuple[str, ...] = ()  #: the addresses for which an announcer hears no holder on the network

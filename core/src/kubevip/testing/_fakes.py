@@ -256,7 +256,7 @@ async def _spend_time(seconds: float) -> None:
 
 
 class ManualTenure(Tenure):
-    """A tenure (the period in which this node holds a group) that your test can renew or end.
+    """A tenure that your test can renew or end.
 
     To announcers and proxies, this object looks like a real `Tenure`.
     """
@@ -286,7 +286,7 @@ class ManualTenure(Tenure):
 def make_tenure(
     *, group: str = "check", term: int = 1, seconds: float = 60.0, needs_probes: bool = False
 ) -> ManualTenure:
-    """Return a tenure (the period in which this node holds `group`) that your test controls.
+    """Return a tenure that your test controls.
 
     The tenure ends `seconds` from now, unless your test calls its `renew` or `end`. Call this function while an event
     loop is running, because the tenure uses the loop's clock.

@@ -43,9 +43,8 @@ class OnConflict(enum.Enum):
 class AddressConfig:
     """The announcer `address` assigns a virtual IP to a network interface of its holder.
 
-    This announcer also sets up the fence: nftables rules that block the virtual IP as soon as the holder's lease
-    expires. The lease is the limited time for which the election lets a node hold the address. Because the kernel
-    enforces the fence, it prevents a split brain even if kubevip hangs or is killed.
+    This announcer also sets up the fence. Because the kernel enforces the fence, it prevents a split brain even if
+    kubevip hangs or is killed.
     """
 
     fence: FencePolicy = FencePolicy.AUTO

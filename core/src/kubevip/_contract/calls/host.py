@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 class Will(Protocol):
-    """Registers a cleanup action, which the keeper (the parent process) runs if this process dies.
+    """Registers a cleanup action, which the keeper runs if this process dies.
 
     For example, a plugin that has added a route calls `host.will(50, "my_plugin.cleanup:delete_route", b"192.0.2.1")`.
     After a crash, the keeper calls `delete_route(b"192.0.2.1")`. When the plugin has deleted the route itself, it calls
@@ -99,7 +99,7 @@ class Host:
     to normal scheduling for up to 2 s, so that it does not starve other programs.
     """
     keep_open: Callable[[int], Callable[[], None]] = lambda descriptor: lambda: None
-    """`keep_open(descriptor)` makes the keeper, kubevip's parent process, hold a copy of a file descriptor.
+    """`keep_open(descriptor)` makes the keeper hold a copy of a file descriptor.
 
     Use `keep_open` for a descriptor that the kernel is slow to release, such as a raw socket. If this process crashes,
     releasing such a descriptor delays the exit of the process. That delays the failover too, because the keeper tells

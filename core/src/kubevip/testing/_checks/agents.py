@@ -45,7 +45,7 @@ _BURSTS = 100  # how often each event is sent, as in a failover of many groups
 async def check_agent(
     make: Callable[[], AbstractAsyncContextManager[Agent]], *, run_seconds: float = 1.0, grace_seconds: float = 1.0
 ) -> None:
-    """Check that your agent (a background task) runs until it is cancelled, and that it can be run again.
+    """Check that your agent runs until it is cancelled, and that it can be run again.
 
     Before you call this check, set up everything that the agent needs for its work. The check calls the agent's `run`
     three times. It cancels the first call immediately, and each of the other two calls after `run_seconds`.

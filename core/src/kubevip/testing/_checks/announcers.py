@@ -149,8 +149,8 @@ async def check_announcer(
     - The check cancels the announcer while the announcer is still assigning the address. The address must be
       unreachable afterwards.
     - If you provide `wire.disturb`, the check removes the announced address. The announcer must restore the address.
-    - The check ends the tenure (the period in which this node may hold the address), but does not cancel the announcer.
-      The announcer must stop sending frames and stop renewing the address.
+    - The check ends the tenure, but does not cancel the announcer. The announcer must stop sending frames and stop
+      renewing the address.
     - The check calls `announce` with a tenure that has already ended. The announcer must either raise `AnnounceError`
       or do nothing.
 

@@ -320,7 +320,7 @@ class NativeFile:
     that lists `members`.
     """
     elections: Sections = _NONE
-    """The elections, by name. An election chooses the holder of a group: the node that has the group's virtual IPs."""
+    """The elections, by name. An election chooses the holder of a group."""
     announcers: Sections = _NONE
     """The settings of announcers, by name. An announcer makes a virtual IP reachable on its holder, for example by
     assigning it to an interface, or by sending ARP or BGP messages. Each virtual IP lists its announcers in `announce`.
