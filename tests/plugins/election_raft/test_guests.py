@@ -68,7 +68,7 @@ async def test_member_knows_the_marks_of_guests() -> None:
     """Else a member would take a guest's announcements for a stranger's, and probe for 0.8 s before it takes over."""
     group = lead()
     node = group["n1"]
-    reporter = SimpleNamespace(advise=str)
+    reporter = SimpleNamespace(advise=str, explain_regrouping=None)
     election = RaftElection(SimpleNamespace(node=node), reporter, clock=Clock(), rng=Random(1), last_terms={})
     election.changed(node.state)
     assert election.marks("g") == ("0",)

@@ -15,7 +15,6 @@ import math
 import os
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
-from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
 from random import Random
@@ -24,7 +23,7 @@ from typing import Protocol
 from anyio import create_task_group, current_time, get_cancelled_exc_class, move_on_after, sleep
 from anyio.abc import TaskGroup
 
-from kubevip import Candidacy, Handover, IPAddress, Latencies, Latest
+from kubevip import Candidacy, Cause, Handover, IPAddress, Latencies, Latest
 from kubevip.errors import ElectionError
 from kubevip_election_raft._candidates import Candidates, follow_contact
 from kubevip_election_raft._config import DEFAULT_PORT
@@ -38,7 +37,6 @@ from kubevip_election_raft._leader_requests import LeaderRequests, LeaderRespons
 from kubevip_election_raft._machine.driver import Driver
 from kubevip_election_raft._offering import Offering
 from kubevip_election_raft._releases import Releases
-from kubevip_election_raft._report.disputes import explain_regrouping
 from kubevip_netfilter.clock import Clock
 
 logger = logging.getLogger("kubevip.raft")
@@ -78,6 +76,10 @@ class Reporter(Protocol):
 
     def list_silent(self) -> Sequence[str]:
         """Return the other voters that do not respond."""
+        ...
+
+    def explain_regrouping(self, holder: str, group: str, address: str, offset: float) -> Cause:
+        """Return why another group serves an address now, which `holder` has served as part of `group`."""
         ...
 
 
@@ -125,9 +127,8 @@ class RaftElection:
         self._renewals = Latencies()
 
         self._previous = PreviousHoldings(None if before is None else before.member, clock)
-        explain = partial(explain_regrouping, node)
         self._candidates = Candidates(
-            self._process.name, self._state.value, last_terms, clock, self._previous.claim, explain
+            self._process.name, self._state.value, last_terms, clock, self._previous.claim, reporter.explain_regrouping
         )
         joins_later_epoch = node.epoch > 0 and node.roster.is_new
         self._candidates.probe_until = clock.now() + (PROBE_SECONDS if joins_later_epoch else 0.0)

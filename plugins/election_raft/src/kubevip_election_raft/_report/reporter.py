@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 
-from kubevip import Host
+from kubevip import Cause, Host
 from kubevip_election_raft._config import RaftConfig
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._machine.calibration import Calibration
 from kubevip_election_raft._membership.gossip import Gossip
 from kubevip_election_raft._membership.key_rotation import KeyRotation
 from kubevip_election_raft._report import status
-from kubevip_election_raft._report.disputes import describe_disputes
+from kubevip_election_raft._report.disputes import describe_disputes, explain_regrouping
 from kubevip_election_raft._report.remedies import describe_lost_quorum
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
 from kubevip_election_raft._wire.transport import Transport
@@ -85,6 +85,10 @@ class ClusterReporter:
     def list_silent(self) -> Sequence[str]:
         """Return the other voters that do not respond."""
         return status.silent_members(self._node, self._transport, self._clock())
+
+    def explain_regrouping(self, holder: str, group: str, address: str, offset: float) -> Cause:
+        """Return why another group serves an address now, which `holder` has served as part of `group`."""
+        return explain_regrouping(self._node, holder, group, address, offset)
 
     def _list_notes(self, find_unfenced_seconds: Callable[[], float]) -> list[str]:
         """Say if a failover from this node is slower than usual, because the node is slow to withdraw its addresses.
