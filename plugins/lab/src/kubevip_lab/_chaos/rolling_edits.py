@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING
 
 from kubevip.errors import KubevipError
 from kubevip_lab._network.host import DEVICE
-from kubevip_lab._network.lab import BACKEND_PORT
 from kubevip_lab._subjects.kubevip import LEASE, THIS_INSTALLATION, group_name
 
 if TYPE_CHECKING:
@@ -102,8 +101,6 @@ def _list_other_edits(cluster: Cluster, planned: Round) -> Mapping[str, Edit]:
     address = cluster.monitor.vips[planned.address]
     in_group = f"\n  {cluster.name_group(planned.address)}: {{"
     preferred = f"prefer: [{planned.nodes[0]}], "
-    backend = next(iter(cluster.plan.backends.values()))
-    check = f"healthCheck: {{type: tcp, address: {backend}, port: {BACKEND_PORT}}}, "  # `whenUnfit` needs a check
     of_election = {
         "raft": {"timing": [(f"timing: {cluster.setup.timing}", "timing: {heartbeat: 100ms, promise: 700ms}")]},
         "vrrp": {"id": [("id: 77", "id: 78")]},
@@ -117,6 +114,5 @@ def _list_other_edits(cluster: Cluster, planned: Round) -> Mapping[str, Edit]:
         "prefer": [(in_group, in_group + preferred)],
         "failBack": [(in_group, f"{in_group}{preferred}failBack: 1s, ")],
         "weight": [(in_group, f"{in_group}weight: 3, ")],
-        "whenUnfit": [(in_group, f"{in_group}{check}whenUnfit: withdraw, ")],
         **of_election[cluster.setup.election],
     }
