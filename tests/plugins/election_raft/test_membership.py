@@ -320,3 +320,20 @@ def test_only_the_majority_removes_deleted_nodes():
 def test_nodes_out_of_service_count_as_deleted():
     content = GroupFile(address="192.168.0.70", ca_key="/k", deleted=("n2",), out_of_service=("n3",))
     assert content.view_for(0).deleted == {"n2", "n3"}
+
+
+@pytest.mark.parametrize(
+    ("word", "expected"),
+    [(None, (False, False)), ("member", (False, False)), ("first\n", (True, False)), ("witness", (False, True))],
+)
+def test_role_file_makes_a_machine_first_or_a_witness(tmp_path, word, expected):
+    if word is not None:
+        (tmp_path / "role").write_text(word)
+    found = discovery_of(RaftConfig(join=ip_address("192.0.2.1"), role_file=tmp_path / "role"))
+    assert (found.is_first, found.is_witness) == expected
+
+
+def test_role_file_with_another_word_is_refused(tmp_path):
+    (tmp_path / "role").write_text("witnes")
+    with pytest.raises(ElectionError, match="expected one of first, member, witness"):
+        discovery_of(RaftConfig(join=ip_address("192.0.2.1"), role_file=tmp_path / "role"))

@@ -131,6 +131,11 @@ class RaftConfig:
     machine derives its own certificate from that private key, so the machine needs no files in `pki`. On a Kubernetes
     control plane you can use `/etc/kubernetes/pki/ca.key`. `caKey` needs `join`, and the extra `keys`.
     """
+    role_file: Path | None = field(default=None, validator=_check_path)
+    """The absolute path of a file with this machine's role, so that all machines can have the same configuration. The
+    file has one word. `first` has the effect of the key `first`, `witness` makes a new member vote but never hold a
+    virtual IP, and `member` does neither. A missing file counts as `member`. This key needs `join`.
+    """
     manifest: Path | None = field(default=None, validator=_check_path)
     """The absolute path of the static Pod's own manifest. If this file exists when kubevip starts and is gone when
     kubevip stops, the machine gives up its vote and leaves the cluster. Without such evidence a stopped voter keeps its
@@ -182,6 +187,8 @@ class RaftConfig:
         if self.group_file is not None:
             if self.members or self.insecure or self.pki or self.first or self.address or self.ca_key:
                 raise ValueError("groupFile: excludes members, insecure, pki, first, address and caKey")
+            if self.role_file:
+                raise ValueError("groupFile: excludes roleFile, because that file names the first machine")
             if self.manifest:
                 raise ValueError("groupFile: excludes manifest, because the Nodes say which machines have left")
             return
@@ -189,6 +196,7 @@ class RaftConfig:
             ("first", self.first),
             ("address", self.address),
             ("caKey", self.ca_key),
+            ("roleFile", self.role_file),
             ("manifest", self.manifest),
         ):
             if value:

@@ -312,7 +312,7 @@ class MemberChanges:
             record = next((record for record in reported if record.name == name), None)
             is_new = name not in self._roster.members and name not in self._roster.non_voters
             if record is not None and is_new and received.source in ("", record.address):
-                asking.append(evolve(record, disk_id=received.process.disk_id, is_witness=False))
+                asking.append(evolve(record, disk_id=received.process.disk_id))
         return asking
 
     def _has_quorum_without(self, name: str, now: float) -> bool:

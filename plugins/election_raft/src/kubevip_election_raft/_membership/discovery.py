@@ -25,6 +25,8 @@ POLL_SECONDS = 0.1
 #: A member that starts waits this long for news from the API server. Then it continues with what it knows.
 REFRESH_SECONDS = 3.0
 
+ROLES = ("first", "member", "witness")
+
 
 @frozen(kw_only=True)
 class Discovery:
@@ -37,6 +39,7 @@ class Discovery:
 
     at: tuple[IPAddress, ...]
     is_first: bool = False
+    is_witness: bool = False
     address: IPAddress | None = None
     ca_key: Path | None = None
     zone: str = ""
@@ -87,13 +90,40 @@ def discovery_of(config: RaftConfig) -> Discovery | None:
     :raises ElectionError: when it cannot be read.
     """
     if config.join is not None:
-        return Discovery(at=(config.join,), is_first=config.first, address=config.address, ca_key=config.ca_key)
+        role = read_role(config)
+        return Discovery(
+            at=(config.join,),
+            is_first=role == "first",
+            is_witness=role == "witness",
+            address=config.address,
+            ca_key=config.ca_key,
+        )
     if config.group_file is None:
         return None
     content = read_group_file(config.group_file)
     if content.suspended:
         raise AwaitedFileError(SUSPENDED)
     return discovery_in(content, config.group_file)
+
+
+def read_role(config: RaftConfig) -> str:
+    """Return this machine's role, one of `ROLES`. May block.
+
+    :raises ElectionError: when `roleFile` cannot be read, or has another word.
+    """
+    if config.first:
+        return "first"
+    if config.role_file is None:
+        return "member"
+    try:
+        role = config.role_file.read_text(errors="replace").strip()
+    except FileNotFoundError:
+        return "member"
+    except OSError as error:
+        raise ElectionError(f"{config.role_file}: {error.strerror}") from error
+    if role not in ROLES:
+        raise ElectionError(f"{config.role_file}: expected one of {', '.join(ROLES)}, got {role[:40]!r}")
+    return role
 
 
 def discovery_in(content: GroupFile, path: Path) -> Discovery:

@@ -148,6 +148,7 @@ def _find_own_record(config: RaftConfig, host: Host, discovery: Discovery, saved
         name=host.node_name,
         address=str(address),
         port=config.port,
+        is_witness=discovery.is_witness,
         zone=discovery.zone,
         is_control_plane=discovery.is_control_plane,
     )

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from kubevip import Description, IPAddress, Opening, Outlook, Place, Problem, Severity
 from kubevip.errors import ElectionError
 from kubevip_election_raft._config import MemberConfig, RaftConfig
+from kubevip_election_raft._membership.discovery import read_role
 from kubevip_election_raft._membership.own_address import own_address
 from kubevip_election_raft._membership.own_keys import explain_missing_certificates
 from kubevip_election_raft._tls.keys import HiddenKeysError, KeysError, load_keys
@@ -19,6 +20,8 @@ from kubevip_election_raft._wire.tcp.sockets import Endpoint
 
 #: The longest outage of a graceful stop that the lab measures.
 STOP_MS = 15
+
+_ACTIONS = {"first": "bootstraps the cluster", "member": "joins the cluster", "witness": "joins as a witness"}
 
 
 def describe(config: RaftConfig, outlook: Outlook) -> Description:
@@ -78,14 +81,20 @@ def _describe_search(config: RaftConfig, join: IPAddress, outlook: Outlook) -> D
         problems += _problems_of_keys(config, outlook.node_name, address, outlook)
     elif not config.ca_key.exists():
         problems.append(_warning(f"{config.ca_key}: not there yet", "caKey"))
-    role = "bootstraps the cluster" if config.first else "joins the cluster"
+    try:
+        role = read_role(config)
+    except ElectionError as error:
+        role = "member"
+        is_forbidden = isinstance(error.__cause__, PermissionError)
+        problems.append(_problem(str(error), "roleFile", severity=Severity.WARNING if is_forbidden else Severity.ERROR))
     return Description(
         lines=(
-            f"{outlook.node_name} {role} at {join}, listens {address or 'ADDRESS'}:{config.port}/tcp (mTLS)",
+            f"{outlook.node_name} {_ACTIONS[role]} at {join}, listens {address or 'ADDRESS'}:{config.port}/tcp (mTLS)",
             _outages(config),
         ),
         openings=(Opening(purpose="the election", port=config.port, senders="all nodes of the group"),),
         problems=tuple(problems),
+        holds_nothing=role == "witness",
     )
 
 

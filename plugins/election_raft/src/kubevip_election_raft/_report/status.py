@@ -150,7 +150,8 @@ def _describe_non_voter(
     node: Node, transport: Transport, name: str, endpoints: Mapping[str, Endpoint], now: float
 ) -> dict[str, object]:
     """Return the row of a non-voter. Non-voters have no connections to each other, so the row may lack timings."""
-    row: dict[str, object] = {"name": name, "address": str(endpoints[name]), "is_witness": False, "state": "guest"}
+    is_witness = node.non_voters[name].is_witness
+    row: dict[str, object] = {"name": name, "address": str(endpoints[name]), "is_witness": is_witness, "state": "guest"}
     if name not in transport.links:
         return row | {"heard_ms": None, "rtt_ms": None, "version": __version__ if name == node.process.name else ""}
     state = "guest" if now - transport.heard_at(name) <= SILENT_SECONDS else "unreachable"
