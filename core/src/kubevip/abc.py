@@ -381,8 +381,8 @@ class SupportsRequests(Protocol):
     or None if the node had the group already. If your announcer can see this on the network, return a mapping from the
     name of each virtual IP to True (another node answers for the address) or False.
 
-    The core logs each request of a client, with the client's user and the arguments. It does not log the verbs "list"
-    and "look", because they change nothing.
+    The core logs each request of a client, with the client's user and the arguments. It does not log the verbs "list",
+    "look" and "report", because they change nothing.
     """
 
     async def request(self, verb: str, args: Mapping[str, object]) -> object:
@@ -509,6 +509,25 @@ class SupportsHistory(Protocol):
 
     def history(self) -> Sequence[HistoryRow]:
         """Return the history's records, the newest last. The event loop calls this, so it must be cheap."""
+        ...
+
+
+@runtime_checkable
+class SupportsPeers(Protocol):
+    """An observer that can ask the cluster's other members, so that a command on any member covers all of them."""
+
+    async def ask_peers(self, verb: str, args: Mapping[str, object], node: str | None) -> Mapping[str, object]:
+        """Send a request to the member `node`, or with None to all other members. Return the answers by node name.
+
+        An answer is JSON-compatible, or a `KubevipError` that says why the member gave none. With None, return within
+        five seconds. These are the verbs:
+        - "status": the result of `Host.status`.
+        - "history": the records of `Host.history`, as JSON.
+        - "report": the answer of the observer `args["observer"]` to that verb.
+        - "drain": the answer of the member's control socket to that verb.
+
+        :raises KubevipError: when `node` is not a member.
+        """
         ...
 
 

@@ -414,8 +414,8 @@ def test_command_exits_with_69_when_no_daemon_answers(
     ("arguments", "request_"),
     [
         (["move", "api", "n2"], ("move", {"group": "api", "to": "n2"})),
-        (["drain"], ("drain", {"undo": False})),
-        (["drain", "--undo"], ("drain", {"undo": True})),
+        (["drain"], ("drain", {"node": None, "undo": False, "persist": False, "wait": True})),
+        (["drain", "--undo"], ("drain", {"node": None, "undo": True, "persist": False, "wait": True})),
         (["reload"], ("reload", {"wait": True})),
     ],
 )

@@ -19,6 +19,7 @@ from kubevip._config.resolved import Resolved, ResolvedInstance
 from kubevip._config.sources import Sources
 from kubevip._daemon.backend_drain import BackendDrain
 from kubevip._daemon.control_socket import Request
+from kubevip._daemon.node_drain import NodeDrain
 from kubevip._daemon.requests import Requests
 from kubevip._plugins.plugin import built_in, load_plugin
 from kubevip._plugins.registry import PluginRegistry
@@ -84,7 +85,12 @@ class Rig:
         )
         context = Context(store=self.store, observers=Observers(), rng=Random(1))
         self.reconciler = Reconciler(make_host(state_dir), context)
-        self.requests = Requests(self.reconciler, self.sources, self.store, self.status, self, BackendDrain(state_dir))
+        self.observers = context.observers
+        self.node_drain = NodeDrain(state_dir, self.reconciler, self.store, self.observers)
+        drains = (BackendDrain(state_dir), self.node_drain)
+        self.requests = Requests(
+            self.reconciler, self.sources, self.store, self.status, self, *drains, self.observers, None
+        )
         self.announcer = Looking(self.record)
         services = {
             (Kind.ELECTION, "raft"): election,
@@ -206,6 +212,61 @@ async def test_move_to_a_drained_node_is_refused(rig: Rig) -> None:
         assert await rig.ask("move", group="api", to="n2") == "api is held by n2"
         await rig.ask("drain", undo=True)
         assert await rig.ask("move", group="api", to="n1") == "api is held by n1"
+
+
+async def test_drain_says_where_the_address_went(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def at_once(work: Any) -> Any:  # the virtual clock would run on beside a thread
+        return work()
+
+    monkeypatch.setattr("kubevip._daemon.node_drain.in_background", at_once)
+
+    class Keeping(Movable):
+        follows_fitness = True  # so the core does not make an unfit holder resign
+
+    rig = Rig(tmp_path, Keeping())
+
+    async def take_over() -> None:
+        await sleep(0.01)
+        rig.election.follow("api", "n2")
+
+    async with rig.running(), create_task_group() as tasks:
+        assert (await rig.ask("drain", wait=True)).endswith("it held no address")
+        await rig.ask("drain", undo=True)
+        rig.election.lead("api", 100)
+        await sleep(1)
+        assert "192.0.2.1: still on n1" in await rig.ask("drain", wait=True)
+        tasks.start_soon(take_over)
+        assert (await rig.ask("drain", wait=True)).endswith("192.0.2.1: moved to n2")
+
+
+@pytest.mark.parametrize(
+    ("requests", "is_kept"),
+    [([{}], False), ([{"persist": True}, {}], True), ([{"persist": True}, {"undo": True}], False)],
+)
+async def test_only_a_persistent_drain_outlasts_a_restart(tmp_path: Path, requests: Any, is_kept: bool) -> None:
+    before = Rig(tmp_path, Movable())
+    for args in requests:
+        await before.ask("drain", **args)
+    after = Rig(tmp_path, Movable())
+    after.node_drain.restore()
+    assert after.reconciler.is_drained == is_kept
+
+
+async def test_drain_of_another_node_never_drains_this_one(rig: Rig) -> None:
+    class Channel:
+        async def ask_peers(self, verb: str, args: Any, node: str) -> Any:
+            return {node: f"{verb} {node}"}
+
+    with pytest.raises(ControlError, match="cannot ask 'n2'"):
+        await rig.ask("drain", node="n2")
+    async with create_task_group() as tasks:
+        tasks.start_soon(rig.observers.follow, "channel", Channel())
+        await sleep(0.1)
+        assert await rig.ask("drain", node="n2") == "drain n2"
+        with pytest.raises(ControlError, match="expected one of"):
+            await rig.requests.answer(Request(verb="peers", args={"verb": "drain"}))
+        tasks.cancel_scope.cancel()
+    assert not rig.reconciler.is_drained
 
 
 async def test_drain_with_a_wrong_argument_changes_nothing(rig: Rig) -> None:

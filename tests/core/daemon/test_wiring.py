@@ -106,7 +106,7 @@ async def test_command_answers_when_the_drain_is_in_effect(tmp_path, desired, mo
     drain = BackendDrain(tmp_path)
     host = evolve(make_host(tmp_path), drained_backends=drain.drained)
     async with running(desired, host, Recorder()) as (core, proxy):
-        requests = Requests(core.reconciler, core.sources, core.store, host.status, None, drain)
+        requests = Requests(core.reconciler, core.sources, core.store, host.status, None, drain, None, None, None)
         await requests.answer(Request(verb="backend", args={"name": "192.0.2.9", "drain": True}))
         assert proxy.weights == {"apiserver": [3, 0], "shop": [3, 0]}
 

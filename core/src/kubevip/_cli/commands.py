@@ -64,7 +64,7 @@ def status(parsed: argparse.Namespace, options: Options) -> int:
     from kubevip._cli.status import show, watch
 
     def show_status() -> int:
-        return show(options.state_dir, as_json=parsed.json, check=parsed.check, ready=parsed.ready)
+        return show(options.state_dir, as_json=parsed.json, check=parsed.check, ready=parsed.ready, local=parsed.local)
 
     return watch(show_status) if parsed.watch else show_status()
 
@@ -75,8 +75,15 @@ def move(parsed: argparse.Namespace, options: Options) -> int:
 
 
 def drain(parsed: argparse.Namespace, options: Options) -> int:
-    """Move this node's addresses to other nodes, or let it take part again."""
-    return _send_request(options, "drain", undo=parsed.undo)
+    """Move a node's addresses to other nodes, or let it take part again."""
+    from kubevip.control import Client
+
+    # A daemon of an older version would ignore these arguments, and drain its own node.
+    if parsed.member or parsed.persist:
+        process = Client(options.state_dir).request("process")
+        if not isinstance(process, dict) or "config" not in process:
+            raise ControlError("the running daemon is too old for NODE and --persist: run kubevip reload --upgrade")
+    return _send_request(options, "drain", node=parsed.member, undo=parsed.undo, persist=parsed.persist, wait=True)
 
 
 def backend(parsed: argparse.Namespace, options: Options) -> int:

@@ -203,6 +203,7 @@ def _make_parser() -> _Parser:
     status = make("status", "show who holds each address, and what is wrong", commands.status)
     status.add_argument("--json", action="store_true", help="print the status as one JSON object")
     status.add_argument("--watch", action="store_true", help="refresh the status every second, until Ctrl-C")
+    status.add_argument("--local", action="store_true", help="do not ask the other members")
     exit_options = status.add_mutually_exclusive_group()
     exit_options.add_argument("--check", action="store_true", help="exit with 1 if something is wrong")
     exit_options.add_argument(
@@ -213,8 +214,11 @@ def _make_parser() -> _Parser:
     move.add_argument("group", metavar="GROUP")
     move.add_argument("to", metavar="NODE")
 
-    drain = make("drain", "move all addresses of this node to other nodes that can hold them", commands.drain)
-    drain.add_argument("--undo", action="store_true", help="let this node hold addresses again")
+    drain = make("drain", "move all addresses of a node to other nodes that can hold them", commands.drain)
+    drain.add_argument("member", nargs="?", metavar="NODE", help="default: this node")
+    duration = drain.add_mutually_exclusive_group()
+    duration.add_argument("--undo", action="store_true", help="let the node hold addresses again")
+    duration.add_argument("--persist", action="store_true", help="keep the node drained after a restart or a reboot")
 
     backend = make(
         "backend", "stop sending new connections to a backend, on all nodes; or enable it again", commands.backend

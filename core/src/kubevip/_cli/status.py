@@ -12,9 +12,10 @@ import sys
 import time
 from typing import TYPE_CHECKING
 
+from kubevip._cli.cluster_status import Others, ask_others, list_problems, merge
 from kubevip.control import Client
 from kubevip.errors import KubevipError
-from kubevip.status import OutageRow, ProblemKind, date, list_some, printable, problems_of, read_status
+from kubevip.status import OutageRow, ProblemKind, date, list_some, part, printable, problems_of, read_status
 from kubevip.status._problems import DIGEST_LENGTH, describe_down_backends
 from kubevip.status._words import NOT_EXCLUSIVE, aligned, clock, millis, span
 from kubevip_keeper._exit_status import BAD_RESULT
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
 WATCH_SECONDS = 1.0
 CLEAR = "\x1b[H\x1b[2J\x1b[3J"  # to the top, then all of the screen and what was scrolled away (xterm)
 _TIMEOUT_SECONDS = 5.0
+_NO_OTHERS = Others()
 
 #: A row names this many backends that are down, and this many that are drained. `--json` has all of them.
 MAX_BACKENDS = 3
@@ -40,18 +42,29 @@ _OF_MEMBERS = (ProblemKind.MEMBER_SILENT, ProblemKind.MEMBER_UNREACHABLE, Proble
 _IN_TABLES = (*_OF_MEMBERS, ProblemKind.BACKEND_DOWN)
 
 
-def show(state_dir: Path, *, as_json: bool = False, check: bool = False, ready: bool = False) -> int:
+def show(
+    state_dir: Path, *, as_json: bool = False, check: bool = False, ready: bool = False, local: bool = False
+) -> int:
     """Ask the daemon of `state_dir` for its status and print it; return the exit status.
 
-    The exit status is 1 if `check` is set and the node has a problem, or if `ready` is set and the node cannot take
-    part in its elections. Otherwise it is 0. With `as_json`, the problems go to stderr.
+    The exit status is 1 if `check` is set and a node has a problem, or if `ready` is set and this node cannot take
+    part in its elections. Otherwise it is 0. With `as_json`, the problems go to stderr. With `local` or `ready`, the
+    other members are not asked.
 
     :raises KubevipError: as `Client.request`.
     """
-    answer = Client(state_dir, timeout_seconds=_TIMEOUT_SECONDS).request("status")
+    answer = part({"answer": Client(state_dir, timeout_seconds=_TIMEOUT_SECONDS).request("status")}, "answer")
+    is_old_daemon = "is_drained" not in answer  # it does not know the request for the other members
+    answers = (
+        {} if local or ready or is_old_daemon else ask_others(Client(state_dir, timeout_seconds=2 * _TIMEOUT_SECONDS))
+    )
     status = read_status(answer)
-    problems = degraded(status)
-    sys.stdout.write((json.dumps(answer, indent=2) if as_json else render(status, check=check)) + "\n")
+    others = Others.from_json(answers)
+    problems = [*degraded(status), *list_problems(status, others)]
+    if as_json:
+        sys.stdout.write(json.dumps({**answer, "others": answers} if answers else answer, indent=2) + "\n")
+    else:
+        sys.stdout.write(render(status, check=check, others=others) + "\n")
     missing = unready(status) if ready else []
     if missing:
         sys.stderr.writelines(f"kubevip: not ready: {reason}\n" for reason in missing)
@@ -77,7 +90,7 @@ def watch(show_once: Callable[[], object]) -> int:
         time.sleep(WATCH_SECONDS)  # noqa: TID251 -- there is no event loop here
 
 
-def render(status: _StatusOrJson, *, check: bool = False) -> str:
+def render(status: _StatusOrJson, *, check: bool = False, others: Others = _NO_OTHERS) -> str:
     """Return the whole text, without a line feed at its end.
 
     :param check: add a line of its own for each problem that only a table shows.
@@ -85,8 +98,9 @@ def render(status: _StatusOrJson, *, check: bool = False) -> str:
     status = read_status(status)
     problems = problems_of(status)
     lines = [_heading(status), *(it.message for it in problems if it.kind in _ABOVE)]
+    merged = merge(status, others)
     for make_table in (_elections, _members, _peers, _vips, _listeners, _agents):
-        table = list(make_table(status))
+        table = list(make_table(merged))
         if len(table) > 1:  # more than the column names
             lines += aligned(table)
     not_exclusive = [it.name for it in status.elections if not it.is_exclusive]
@@ -94,6 +108,7 @@ def render(status: _StatusOrJson, *, check: bool = False) -> str:
     lines += [f"note: election {it.name}: {note}" for it in status.elections for note in it.notes]
     shown = (*_ABOVE, ProblemKind.SOURCE_UNREAD, *(() if check else _IN_TABLES))
     lines += [f"degraded: {it.message}" for it in problems if it.kind not in shown]
+    lines += [f"degraded: {line}" for line in list_problems(status, others)]
     return "\n".join(map(printable, lines))
 
 
@@ -163,7 +178,7 @@ def _vips(status: Status) -> Iterator[list[str]]:
             holder = f"{it.holder} (of many)" if it.holder else "not this node"
         # A former holder still knows its own last failover, but a later failover has taken the address away.
         outage = it.last_outage if it.held_since is not None and it.last_outage else OutageRow()
-        how = "+".join(f"{part:.0f}" for part in outage.parts) or outage.how
+        how = "+".join(f"{phase:.0f}" for phase in outage.parts) or outage.how
         lasted = millis(outage.milliseconds) + (f" ({how})" if how else "")
         yield _cells(it.name, it.address, it.group, holder, date(it.held_since), it.why, lasted)
 

@@ -108,6 +108,8 @@ class RouteHealth:
     backends_up: int = 0
     """How many of the route's backends can take clients."""
     requests: RequestCounts | None = None
+    backend_names: tuple[str, ...] = ()
+    """The route's backends, each as `str(backend)`."""
 
 
 @frozen(kw_only=True)

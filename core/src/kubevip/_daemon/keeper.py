@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING
 from anyio import Event, create_task_group, sleep, wait_readable, wait_writable
 
 from kubevip._daemon.kept_descriptors import KeptDescriptors
+from kubevip.errors import ControlError
 from kubevip_keeper import _protocol as protocol
 from kubevip_keeper._lines import LineBuffer, LineError, decode, encode
 from kubevip_keeper._signals import OBEYED
@@ -67,6 +68,10 @@ class NoKeeper:
     def show(self, line: str) -> None:
         """Do nothing."""
 
+    def request_stop(self) -> None:
+        """Refuse, because only a keeper receives signals."""
+        raise ControlError("this process has no keeper that could stop it")
+
     def will(self, order: int, function: str, payload: bytes | None) -> None:
         """Check the arguments as a keeper would, so that tests find a wrong one.
 
@@ -98,6 +103,7 @@ class KeeperLink:
         :param lock_fd: the descriptor that holds the lock of the state directory; stays open.
         """
         self._kept = kept
+        self._keeper_pid = os.getppid()
         self._lock_fd = lock_fd
         self.incarnation = incarnation  # grows with each new daemon process; an upgrade keeps it
         self._read_fd = read_fd
@@ -131,6 +137,11 @@ class KeeperLink:
         kept = KeptDescriptors(*map(int, kept_fds.split(","))) if kept_fds is not None else None
         lock = int(lock_fd) if lock_fd is not None else None
         return cls(read_fd, write_fd, (owed_fds[0], owed_fds[1]), int(incarnation), kept, lock)
+
+    def request_stop(self) -> None:
+        """Make the keeper stop the daemon. It would replace a control process that ended by itself."""
+        if os.getppid() == self._keeper_pid:  # otherwise the keeper has died, and this process is stopping already
+            os.kill(self._keeper_pid, signal.SIGTERM)
 
     def pass_on(self) -> tuple[dict[str, str], tuple[int, ...]]:
         """Return the variables and descriptors by which the new version keeps this link after an upgrade's execve(2).

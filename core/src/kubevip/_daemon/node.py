@@ -46,6 +46,8 @@ from kubevip._daemon.events.pauses import watch_pauses
 from kubevip._daemon.handover import FORMATS, read_handed_over
 from kubevip._daemon.identity import Identification
 from kubevip._daemon.keeper import Command, KeeperLink, NoKeeper
+from kubevip._daemon.node_drain import NodeDrain
+from kubevip._daemon.process import Process
 from kubevip._daemon.requests import Requests
 from kubevip._daemon.scheduling.garbage import GarbageCollection, without_garbage_collection
 from kubevip._daemon.scheduling.large_start import relax_during_large_start
@@ -184,11 +186,13 @@ class _Node:
         )
         handed_over = read_handed_over(os.environ)
         self._is_upgraded = bool(handed_over)
+        validator = ChangeValidator(options=options, registry=registry, node=name)
+        self._process = Process(validator, link)
         core = Core(
             loaded.base,
             registry,
             host,
-            validate_text=ChangeValidator(options=options, registry=registry, node=name),
+            validate_text=validator,
             loaded={it.name: loaded.file for it in loaded.base.instances if it.name == FILE_SOURCE},
             resolved=first,
             backends_file=options.state_dir / "given-backends.json",
@@ -209,8 +213,18 @@ class _Node:
         """Run until asked to stop; afterwards all addresses are withdrawn, groups released and services closed."""
         core = self._core
         self._garbage.collect_all()  # now, when this node holds nothing that has to be renewed
+        node_drain = NodeDrain(self._options.state_dir, core.reconciler, core.store, core.observers)
+        node_drain.restore()
         requests = Requests(
-            core.reconciler, core.sources, core.store, self._status_from_thread, self._upgrades, self._backend_drain
+            core.reconciler,
+            core.sources,
+            core.store,
+            self._status_from_thread,
+            self._upgrades,
+            self._backend_drain,
+            node_drain,
+            core.observers,
+            self._process,
         )
         commands = CommandLog(requests.answer, core.observers)
         async with (

@@ -22,6 +22,7 @@ from kubevip._contract.toolbox.sizes import CHEAP_PER_TURN
 from kubevip._contract.toolbox.turns import in_turns
 from kubevip.abc import SupportsPlacement, SupportsRequests
 from kubevip.errors import ControlError, KubevipError
+from kubevip.status import part, text
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -29,7 +30,10 @@ if TYPE_CHECKING:
     from kubevip._config.sources import Sources
     from kubevip._daemon.backend_drain import BackendDrain
     from kubevip._daemon.control_socket import Request
+    from kubevip._daemon.node_drain import NodeDrain
+    from kubevip._daemon.process import Process
     from kubevip._daemon.upgrades import Upgrades
+    from kubevip._runtime.context import Observers
     from kubevip._runtime.reconciler import Reconciler
     from kubevip._runtime.status_store import StatusStore
 
@@ -48,6 +52,9 @@ APPLY_SECONDS = 5.0
 #: The pause before each poll. The first pause leaves the CPU to the failover.
 POLL_SECONDS = 0.05
 
+#: The requests that `peers` passes to the other members. They change nothing, so they are not logged.
+_READ_BY_PEERS = ("status", "history", "report")
+
 
 class Requests:
     """Answers requests of the control socket; `status` makes the whole status."""
@@ -60,6 +67,9 @@ class Requests:
         status: Callable[[], Awaitable[Mapping[str, object]]],
         upgrades: Upgrades,
         backend_drain: BackendDrain,
+        node_drain: NodeDrain,
+        observers: Observers,
+        process: Process,
     ) -> None:
         self._reconciler = reconciler
         self._sources = sources
@@ -67,6 +77,9 @@ class Requests:
         self._status = status
         self._upgrades = upgrades
         self._backend_drain = backend_drain
+        self._node_drain = node_drain
+        self._observers = observers
+        self._process = process
 
     async def answer(self, request: Request) -> object:
         """Carry out one request.
@@ -87,11 +100,18 @@ class Requests:
                     _read_text(request.args, "software"), _read_text(request.args, "program")
                 )
             case "process":
-                return self._upgrades.describe_process()
+                return {**self._upgrades.describe_process(), "config": self._process.config_file}
+            case "validate":
+                return await self._process.validate(_read_text(request.args, "file"), self._sources.file)
+            case "stop":
+                return self._process.stop()
+            case "peers":
+                return await self._ask_peers(_read_text(request.args, "verb"), part(request.args, "args"))
             case "move":
                 return await self._move(_read_text(request.args, "group"), _read_text(request.args, "to"))
             case "drain":
-                return self._drain(undo=_read_flag(request.args, "undo"))
+                flags = {name: _read_flag(request.args, name) for name in ("undo", "persist", "wait")}
+                return await self._node_drain.change(text(request.args, "node") or None, **flags)
             case "backend":
                 return await self._drain_backend(_read_text(request.args, "name"), _read_flag(request.args, "drain"))
             case verb:
@@ -108,6 +128,15 @@ class Requests:
         if not isinstance(service, SupportsRequests):
             raise ControlError(f"{kind.value} {request.name!r} answers no requests")
         return await service.request(request.verb, request.args)
+
+    async def _ask_peers(self, verb: str, args: Mapping[str, object]) -> object:
+        """Return the "answer" or the "error" of each other member, by name; nothing if no observer can ask them."""
+        if verb not in _READ_BY_PEERS:
+            raise ControlError(f"expected one of {', '.join(_READ_BY_PEERS)}, got {verb!r}")
+        answers = await self._observers.ask_peers(verb, args)
+        return {
+            name: {"error": str(it)} if isinstance(it, KubevipError) else {"answer": it} for name, it in answers.items()
+        }
 
     async def _groups(self, args: Mapping[str, object]) -> object:
         """Return all groups, or only `group`, when the change counter differs from `changes`, or after `seconds`."""
@@ -170,14 +199,6 @@ class Requests:
         since = None if found.leader == to else current_time()
         await election.move(group, to)
         return await _confirm_move(group, to, since, self._store, self._reconciler)
-
-    def _drain(self, *, undo: bool) -> str:
-        self._reconciler.drain(undo=undo)
-        return (
-            "this node holds addresses again when its turn comes"
-            if undo
-            else "this node gives its addresses to others; undo with: kubevip drain --undo"
-        )
 
 
 async def _list_backends(resolved: Resolved) -> list[Backend]:

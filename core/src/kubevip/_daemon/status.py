@@ -35,6 +35,7 @@ def status_of(
     refused: Refusal | None = None,
     text_digest: str = "",
     drained: Collection[str] = (),
+    is_drained: bool = False,
     certificates: Sequence[rows.CertificateRow] = (),
     now: float | None = None,
     up_seconds: float | None = None,
@@ -46,6 +47,7 @@ def status_of(
     :param refused: the newest configuration that was refused, if no good one has followed.
     :param text_digest: names the whole file; `digest` names only the part that all nodes have to agree on.
     :param drained: the backends that `kubevip backend` has drained.
+    :param is_drained: whether `kubevip drain` has drained this node.
     :param now: the current time; by default the machine's.
     :param up_seconds: how long the control process runs; by default since this module was imported.
     """
@@ -98,6 +100,7 @@ def status_of(
         services=tuple(_service(it, services) for it in snapshot.services),
         agents=tuple(_service(it, services) for it in snapshot.agents),
         problems=snapshot.problems,
+        is_drained=is_drained,
     )
     status = status._replace(problem_details=tuple(problems_of(status)))
     return row_to_json(status) | {"elections": elections, "peers": peers}
@@ -180,7 +183,8 @@ def _listener(listener: ListenerStatus) -> rows.ListenerRow:
         requests=_requests(health.requests),
         backends=tuple(map(_backend, health.backends)),
         routes=tuple(
-            rows.RouteRow(it.name, it.backends, it.backends_up, _requests(it.requests)) for it in health.routes
+            rows.RouteRow(it.name, it.backends, it.backends_up, _requests(it.requests), it.backend_names)
+            for it in health.routes
         ),
         warning=health.warning,
         expect_healthy=listener.expect_healthy,

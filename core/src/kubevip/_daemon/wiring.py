@@ -122,6 +122,7 @@ class Core:
             refused=self.sources.refused,
             text_digest=self.sources.file.text_digest,
             drained=self._drained_backends.names,
+            is_drained=self.reconciler.is_drained,
             certificates=certificates,
         )
 

@@ -18,10 +18,10 @@ from kubevip._runtime.reports.holders import Holders
 from kubevip._runtime.reports.interruptions import Interruptions
 from kubevip._runtime.reports.pauses import Pauses
 from kubevip._runtime.work_queue import WorkQueue
-from kubevip.abc import SupportsHistory
+from kubevip.abc import SupportsHistory, SupportsPeers
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Mapping, Sequence
 
     from kubevip._contract.calls.host import Handover
     from kubevip._runtime.reports.moves import MoveEvent, MoveObserver
@@ -50,6 +50,13 @@ class Observers:
     def history(self) -> Sequence[HistoryRow]:
         """Return the records of the observer that keeps the history; none if no such observer is open."""
         return next((it.history() for it in self._observers.values() if isinstance(it, SupportsHistory)), ())
+
+    async def ask_peers(self, verb: str, args: Mapping[str, object], node: str | None = None) -> Mapping[str, object]:
+        """Ask the other members, as `SupportsPeers.ask_peers` does; return nothing if no observer can."""
+        for observer in self._observers.values():
+            if isinstance(observer, SupportsPeers):
+                return await observer.ask_peers(verb, args, node)
+        return {}
 
     def record(self, row: HistoryRow) -> None:
         """Send a plugin's record to all observers; see `Host.record`."""

@@ -183,6 +183,7 @@ class RouteRow(NamedTuple):
     backends: int = 0  #: the number of the route's backends; 0 if the route answers requests by itself
     backends_up: int = 0
     requests: RequestsRow | None = None
+    backend_names: tuple[str, ...] = ()  #: the `name` of each of the route's backends
 
 
 class ListenerRow(NamedTuple):
@@ -293,3 +294,4 @@ class Status(NamedTuple):
     agents: tuple[ServiceRow, ...] = ()
     problems: tuple[str, ...] = ()  #: the problems of the configuration
     problem_details: tuple[ProblemDetail, ...] = ()  #: all problems
+    is_drained: bool = False  #: whether `kubevip drain` has drained this node

@@ -152,7 +152,7 @@ class Host:
     record: Callable[[HistoryRow], None] = lambda row: None
     """`record(row)` adds a record to `kubevip history`, and sends it to all observers as an event.
 
-    The record's `kind` must be "member" or "split-brain". The core sets its `time`.
+    The record's `kind` must be "member", "split-brain" or "command". The core sets its `time`.
     """
     shared: Callable[[str], Latest[Mapping[str, object]]] = field(factory=lambda: cache(_make_shared_value))
     """`shared(name)` returns a value through which the plugins of one process pass each other JSON-compatible data.

@@ -16,7 +16,7 @@ from attrs import frozen
 from kubevip._contract.names import LOOK
 from kubevip.control import OFFLINE_COMMANDS_NAME
 from kubevip.errors import KubevipError
-from kubevip.status import HistoryRow, read_row
+from kubevip.status import HistoryRow, read_row, text
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger("kubevip.command")
 
 #: The verbs that change nothing, of the core and of plugins.
-_READING_VERBS = frozenset(("status", "groups", "process", "list", LOOK))
+_READING_VERBS = frozenset(("status", "groups", "process", "validate", "peers", "list", "report", LOOK))
 
 MAX_LENGTH = 300
 
@@ -90,6 +90,10 @@ def describe(request: Request) -> str:
             words = f"move {args.get('group')} {args.get('to')}"
         case None, "backend":
             words = f"backend {'drain' if args.get('drain') else 'enable'} {args.get('name')}"
+        case None, "drain":
+            flags = [f"--{flag}" for flag in ("undo", "persist") if args.get(flag)]
+            origin = f"(from {args['via']})" if args.get("via") else ""
+            words = " ".join(filter(None, ("drain", text(args, "node"), *flags, origin)))
         case name, verb:
             given = [_write_argument(key, value) for key, value in args.items() if value]
             words = " ".join(filter(None, (name, verb, *given)))

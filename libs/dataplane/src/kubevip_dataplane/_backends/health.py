@@ -147,6 +147,7 @@ class HealthTeller:
                     name=name,
                     backends=len(keys),
                     backends_up=len(up.intersection(keys)),
+                    backend_names=tuple(keys),
                     requests=None if requests is None else (route_requests or {}).get(name, _NO_REQUESTS),
                 )
                 for name, keys in (routes or {}).items()
