@@ -37,6 +37,13 @@ def _add_files(parser: argparse.ArgumentParser) -> None:
     add_configuration_arguments(parser)
 
 
+def _add_plan_options(parser: argparse.ArgumentParser) -> None:
+    _add_files(parser)
+    parser.add_argument(
+        "--firewall", action="store_true", help="print only the commands that open the ports that the firewall blocks"
+    )
+
+
 def _preview(parsed: argparse.Namespace, client: Client) -> int:
     """Run `check` or `plan` on each file. Return 78 if any file has an error, and 0 otherwise."""
     from kubevip.cli import options_from, survey
@@ -57,7 +64,12 @@ def _preview(parsed: argparse.Namespace, client: Client) -> int:
             print(render_refusal(error.problems))
             status = os.EX_CONFIG
         else:
-            print(render_check(found) if is_check or found.is_refused else render_plan(found, plan_commands(found)))
+            if is_check or found.is_refused:
+                print(render_check(found))
+            elif parsed.firewall:
+                print("".join(f"{command}\n" for command in plan_commands(found)), end="")
+            else:
+                print(render_plan(found, plan_commands(found)))
             status = os.EX_CONFIG if found.errors else status
     return status
 
@@ -97,6 +109,7 @@ def _add_history_options(parser: argparse.ArgumentParser) -> None:
         help="show only records newer than an age (30m, 12h, 3d) or a local time ('2026-11-22 03:00')",
     )
     parser.add_argument("--json", action="store_true", help="print one JSON object per record instead of a table")
+    parser.add_argument("--all", action="store_true", help="merge the records of all members")
 
 
 def _parse_since(text: str) -> float:
@@ -106,9 +119,12 @@ def _parse_since(text: str) -> float:
 
 
 def _print_history(parsed: argparse.Namespace, client: Client) -> int:
-    from kubevip_commands._history.command import print_history
+    from kubevip_commands._history.command import print_all_histories, print_history
 
-    print_history(client.path.parent, parsed.group, parsed.since, as_json=parsed.json)
+    if parsed.all:
+        print_all_histories(client, parsed.group, parsed.since, as_json=parsed.json)
+    else:
+        print_history(client.path.parent, parsed.group, parsed.since, as_json=parsed.json)
     return 0
 
 
@@ -166,7 +182,7 @@ def kubevip_commands() -> Iterable[Command]:
     """Register the commands of this plugin."""
     for name, summary, configure, run in (
         ("check", "validate a configuration file, and print its problems", _add_files, _preview),
-        ("plan", "show what this node would do with a configuration (dry run)", _add_files, _preview),
+        ("plan", "show what this node would do with a configuration (dry run)", _add_plan_options, _preview),
         ("doctor", "diagnose this node, and suggest a fix for each problem", _add_file, _doctor),
         (
             "history",

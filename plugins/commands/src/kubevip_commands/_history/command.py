@@ -1,8 +1,9 @@
-"""`kubevip history` prints the records of the history file. It needs no running daemon."""
+"""`kubevip history` prints the records of the history file. Only `--all` needs a running daemon."""
 
 from __future__ import annotations
 
 import argparse
+import json
 import sys
 import time
 from datetime import datetime
@@ -12,14 +13,15 @@ from attrs import frozen
 
 from kubevip import Duration, Section, structure
 from kubevip.errors import ConfigError, KubevipError, NotPermittedError
-from kubevip.status import aligned, printable
+from kubevip.status import HistoryRow, aligned, items, part, printable, read_row, read_status, row_to_json
 from kubevip_commands._history.file import FILE_NAME, read_records, write_json
+from kubevip_commands._history.merging import merge
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
     from pathlib import Path
 
-    from kubevip.status import HistoryRow
+    from kubevip.control import Client
 
 DAY_SECONDS = 86400
 POLL_SECONDS = 0.2
@@ -69,6 +71,32 @@ def print_history(state_dir: Path, group: str | None, since: float, *, as_json: 
     selected = select(records, group, since)
     for line in map(write_json, selected) if as_json else render(selected):
         print(line)
+
+
+def print_all_histories(client: Client, group: str | None, since: float, *, as_json: bool) -> None:
+    """Print the matching records of all members, the newest last.
+
+    :raises KubevipError: when no daemon runs.
+    """
+    answers = part({"answers": client.request("peers", {"verb": "history"})}, "answers")
+    if not answers:
+        print(
+            "kubevip: this node knows no other member that it can ask; they all need `observers: {cluster: {}}`",
+            file=sys.stderr,
+        )
+    histories = {read_status(client.request("status")).node: _read(client.path.parent)}
+    for node in answers:
+        histories[node] = [read_row(HistoryRow, record) for record in items(part(answers, node), "answer")]
+        if error := part(answers, node).get("error"):
+            print(printable(f"kubevip: the records of {node} are missing: {error}"), file=sys.stderr)
+    merged = merge({node: select(records, group, since) for node, records in histories.items()})
+    if as_json:
+        for record, nodes in merged:
+            print(json.dumps({**row_to_json(record), "nodes": nodes}))
+        return
+    rows = [(_write_time(it.time), ",".join(nodes), it.kind, it.message) for it, nodes in merged]
+    heading = (f"TIME ({time.strftime('%Z')})", "NODES", "KIND", "WHAT")
+    print(*aligned([heading, *([*map(printable, row)] for row in rows)]), sep="\n")
 
 
 def follow_history(state_dir: Path, group: str | None) -> None:
