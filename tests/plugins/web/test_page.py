@@ -144,3 +144,19 @@ def test_page_shows_routers_and_addresses_that_all_nodes_hold() -> None:
     text = Text(shown(status(peers=[peer], groups=groups, vips=[vip(group="all", holder=None)]))).text
     for fact in ("All is well", "10.0.0.1, AS 65000", "1,200", "not this node", "<script>"):
         assert fact in text
+
+
+def test_each_backend_is_under_its_route_with_its_name() -> None:
+    backends = [
+        backend("192.0.2.21:80", host="shop.internal"),
+        backend("192.0.2.22:80", **DOWN),
+        backend("192.0.2.23:80"),
+    ]
+    routes = [
+        {"name": "shop", "backends": 2, "backends_up": 1, "backend_names": ["192.0.2.21:80", "192.0.2.22:80"]},
+        {"name": "blog", "backends": 1, "backends_up": 1, "backend_names": ["192.0.2.23:80"]},
+    ]
+    text = Text(shown({**status(), "listeners": [listener(0, backends, routes=routes)]})).text
+    order = ["route shop", "192.0.2.22:80", "shop.internal (192.0.2.21:80)", "route blog", "192.0.2.23:80"]
+    cell = text[text.index("route shop") :]
+    assert sorted(order, key=cell.index) == order

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from anyio import create_task_group, current_time, sleep, to_thread
 
+from kubevip.control import Client
 from kubevip.errors import KubevipError
 from kubevip_observing.server import serving
 from kubevip_web._access import MIN_TOKEN_LENGTH
@@ -19,13 +20,14 @@ from kubevip_web._facts.history import History
 from kubevip_web._site import Site
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator
+    from collections.abc import AsyncGenerator, Mapping
     from pathlib import Path
 
     from kubevip import Event, Host
     from kubevip.abc import Observer
     from kubevip_web._config import WebConfig
 
+DAEMON_SECONDS = 6.0  # the timeout for the reports that the daemon collects
 SAMPLE_SECONDS = 15.0
 MAX_TIME_FRACTION = (
     0.005  # the maximum fraction of time spent on sampling, which slows it down for thousands of addresses
@@ -47,13 +49,15 @@ async def open_observer(config: WebConfig, host: Host) -> AsyncGenerator[Observe
     await to_thread.run_sync(token)
     history = History(node=host.node_name, began_at=time(), records=host.history)
     port = 0 if config.address.is_loopback else config.port  # 0: the pages of the other nodes are unreachable
-    site = Site(host.node_name, host.status, history, token, port)
+    site = Site(
+        host.node_name, host.status, history, token, port, Client(host.state_dir, timeout_seconds=DAEMON_SECONDS)
+    )
     async with (
         serving(site.answer, str(config.address), config.port, name="web", methods=("GET", "POST")),
         create_task_group() as tasks,
     ):
         tasks.start_soon(_keep_sampling, site, history)
-        yield _HistoryObserver(history)
+        yield _Observer(history, site)
         tasks.cancel_scope.cancel()
 
 
@@ -76,11 +80,18 @@ def read_token(path: Path | None) -> str | None:
     return token
 
 
-class _HistoryObserver:
-    """The observer that records the core's events in the history."""
+class _Observer:
+    """Records the core's events in the history, and gives this node's report to the other members."""
 
-    def __init__(self, history: History) -> None:
+    def __init__(self, history: History, site: Site) -> None:
         self._history = history
+        self._site = site
+
+    async def request(self, verb: str, args: Mapping[str, object]) -> object:
+        """Answer `report`."""
+        if verb != "report":
+            raise WebError(f"unknown request {verb!r}")
+        return (await self._site.write_report()).decode()
 
     def notify(self, event: Event) -> None:
         """Record `event`."""

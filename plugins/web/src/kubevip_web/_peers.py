@@ -1,11 +1,13 @@
 """Fetches the reports of the other cluster members, so that this node's status page can show the whole cluster.
 
-A report has the details that only one node knows, such as its problems and the state of its load balancers. Each node
-serves its report at `/report`. A member that fails to answer is skipped for a while, so that it cannot delay the page.
+A report has the details that only one node knows, such as its problems and the state of its load balancers. The daemon
+collects the reports if it has a channel to the other members (`kubevip.abc.SupportsPeers`). Any report that is still
+missing is fetched from `/report` on that member's page. A page that fails to answer is skipped for a while.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
@@ -20,12 +22,15 @@ from anyio import (
     to_thread,
 )
 
+from kubevip.errors import KubevipError
+from kubevip.status import part, text
 from kubevip_observing.client import get
 from kubevip_web._facts.report import MAX_REPORT_BYTES, Report, decode_report
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from kubevip.control import Client
     from kubevip.status import Status
 
 TIMEOUT_SECONDS = 1.0  # the timeout for fetching a report
@@ -37,10 +42,12 @@ class Peers:
     """A client for the other members' status pages, which must use the same port and token as this node.
 
     :param port: 0 if the pages listen on loopback, which makes the peers unreachable.
+    :param daemon: this node's daemon.
     """
 
-    def __init__(self, port: int) -> None:
+    def __init__(self, port: int, daemon: Client | None = None) -> None:
         self._port = port
+        self._daemon = daemon
         self._retry_at: dict[str, float] = {}
         self._thread = CapacityLimiter(1)
 
@@ -50,7 +57,7 @@ class Peers:
 
     async def ask(self, status: Status, cookie: str) -> Sequence[Report]:
         """Return the reports of the members that answer in time."""
-        found: dict[str, Report] = {}
+        found = await to_thread.run_sync(self._ask_daemon, status, abandon_on_cancel=True, limiter=self._thread)
 
         async def ask_one(name: str, host: str) -> None:
             try:
@@ -65,9 +72,24 @@ class Peers:
 
         async with create_task_group() as tasks:
             for name, host in self._hosts(status).items():
-                if self._retry_at.get(name, 0.0) <= current_time():
+                if name not in found and self._retry_at.get(name, 0.0) <= current_time():
                     tasks.start_soon(ask_one, name, host)
         return [found[name] for name in sorted(found)]
+
+    def _ask_daemon(self, status: Status) -> dict[str, Report]:
+        """Return the reports that the daemon gets from the other members. This method blocks."""
+        if self._daemon is None:
+            return {}
+        observer = next((service.name for service in status.services if service.provider == "web"), "web")
+        try:
+            answers = part({"": self._daemon.request("peers", {"verb": "report", "args": {"observer": observer}})}, "")
+        except KubevipError:
+            return {}
+        found: dict[str, Report] = {}
+        for name in answers:
+            with suppress(ValueError):  # the member has sent an error, or has no page
+                found[name] = decode_report(text(part(answers, name), "answer").encode(errors="replace"))
+        return found
 
     def _hosts(self, status: Status) -> dict[str, str]:
         """Return the peers' IP addresses by node name. etcd endpoints are skipped, because they are not nodes."""

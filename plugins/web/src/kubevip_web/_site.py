@@ -31,6 +31,7 @@ from kubevip_web._peers import Peers
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence
 
+    from kubevip.control import Client
     from kubevip_web._facts.history import History, HistorySnapshot
 
 logger = logging.getLogger("kubevip.web")
@@ -74,6 +75,7 @@ class Site:
     :param status: returns the JSON status.
     :param token: returns the sign-in token, or None if sign-in is disabled. It is called in a worker thread.
     :param port: the port of the other nodes' pages, or 0 if they are unreachable.
+    :param daemon: this node's daemon, which may have a channel to the other members.
     """
 
     def __init__(
@@ -83,12 +85,13 @@ class Site:
         history: History,
         token: Callable[[], str | None],
         port: int,
+        daemon: Client | None = None,
     ) -> None:
         self._node = node
         self._status = status
         self._history = history
         self._token = token
-        self._peers = Peers(port)
+        self._peers = Peers(port, daemon)
         self._snapshot: Snapshot | None = None
         self._reports: Sequence[Report] = ()  # of the other members
         self._reports_snapshot: Snapshot | None = None  # the snapshot for which `_reports` were fetched
@@ -128,7 +131,7 @@ class Site:
             case "GET", "/":
                 return await self._page(request, token)
             case "GET", "/report":
-                body = await to_thread.run_sync(encode_report, (await self.read_node()).own, limiter=self._thread)
+                body = await self.write_report()
                 return Answer(body=body, content_type="application/x-ndjson", headers=(("Cache-Control", "no-store"),))
             case "POST", "/sign-out":
                 return _redirect_to_page(("Set-Cookie", access.no_cookie()))
@@ -149,6 +152,10 @@ class Site:
                 until = began + max(FRESH_SECONDS, (current_time() - began) / MAX_TIME_FRACTION)
                 self._snapshot = Snapshot(until=until, status=status, past=past, own=own)
             return self._snapshot
+
+    async def write_report(self) -> bytes:
+        """Return this node's report for the pages of the other nodes."""
+        return await to_thread.run_sync(encode_report, (await self.read_node()).own, limiter=self._thread)
 
     async def _read_cluster(self, token: str | None) -> tuple[Snapshot, Sequence[Report]]:
         """Return this node's status and report, and the reports of the other members."""

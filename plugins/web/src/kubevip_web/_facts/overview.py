@@ -85,6 +85,7 @@ class Overview:
     watched_since: float  # when this node's history of failovers begins
     plugins: Sequence[ServiceRow]
     unreachable: tuple[str, ...]
+    drained: frozenset[str] = frozenset()
     unknown_holders: tuple[str, ...] = ()
     """Holders that sent no report, and that the election knows only by name, as with VRRP."""
 
@@ -162,6 +163,7 @@ def overview(
         watched_since=own.began_at,
         plugins=(*status.services, *status.agents),
         unreachable=tuple(dict.fromkeys(it.name for it in members if it.name and it.name not in reporting_nodes)),
+        drained=frozenset(report.node for report in reports if report.is_drained),
         unknown_holders=tuple(
             sorted({it.holder for it in vips if it.holder} - reporting_nodes - {it.name for it in members})
         ),
@@ -211,7 +213,13 @@ def _table(
 
 def _listener_texts(listening: Listening) -> Sequence[str]:
     node, listener, _ = listening
-    return [node, listener.name, listener.on, listener.proxy, *(it.name for it in listener.backends)]
+    return [
+        node,
+        listener.name,
+        listener.on,
+        listener.proxy,
+        *(f"{it.name} {it.host or ''}" for it in listener.backends),
+    ]
 
 
 def _is_listener_troubled(listening: Listening) -> bool:

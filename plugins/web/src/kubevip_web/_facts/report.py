@@ -1,7 +1,7 @@
 """Defines the report in which a node shares its local data with the status pages of the other nodes.
 
 Every node knows which node holds each virtual IP. Only that holder knows since when and why it holds the address, the
-state of its load balancers, and its own problems. The nodes therefore fetch each other's reports from `/report`, so
+state of its load balancers, and its own problems. The nodes therefore fetch each other's reports, so
 that each page can show the whole cluster.
 """
 
@@ -75,6 +75,7 @@ class Report:
     samples: Sequence[Sequence[int]] = ()
     began_at: float = 0.0
     sampled_since: float = 0.0
+    is_drained: bool = False
 
 
 def report_of(status: Status, past: HistorySnapshot) -> Report:
@@ -92,13 +93,15 @@ def report_of(status: Status, past: HistorySnapshot) -> Report:
         samples=[series.get((it.name, it.on), ()) for it in listeners[:MAX_SAMPLED_LISTENERS]],
         began_at=past.began_at,
         sampled_since=past.connections.times[0] if past.connections.times else 0.0,
+        is_drained=status.is_drained,
     )
 
 
 def encode_report(report: Report) -> bytes:
     """Encode a report as JSON Lines, because encoding one large object would block all other threads."""
+    keys = ("node", "connections", "samples", "began_at", "sampled_since", "is_drained")
     lines = (
-        {key: getattr(report, key) for key in ("node", "connections", "samples", "began_at", "sampled_since")},
+        {key: getattr(report, key) for key in keys},
         *({"vip": row_to_json(it)} for it in report.vips),
         *({"listener": row_to_json(it)} for it in report.listeners),
         *({"problem": asdict(it)} for it in report.problems),
@@ -139,6 +142,7 @@ def decode_report(data: bytes) -> Report:
         samples=[_counts({"": it}, "") for it in items(first, "samples")],
         began_at=number(first, "began_at") or 0.0,
         sampled_since=number(first, "sampled_since") or 0.0,
+        is_drained=first.get("is_drained") is True,
     )
 
 

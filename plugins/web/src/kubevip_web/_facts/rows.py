@@ -81,7 +81,7 @@ def balancer(
 ) -> Balancer:
     """Build a listener's row with up to `max_backends` backends. If too few are up, list the down backends first."""
     servers = listener.backends
-    matching = [it for it in servers if matches(listener.name, listener.on, it.name)] or servers
+    matching = [it for it in servers if matches(listener.name, listener.on, it.name, it.host or "")] or servers
     up, count = listener.count_backends()
     is_degraded = up < count
     shown = sorted(matching, key=lambda it: it.is_up == is_degraded)[:max_backends]  # False sorts first

@@ -77,7 +77,12 @@ def page(view: Overview, pages: Mapping[str, str], assets: Mapping[str, str], *,
     max_rows = DEFAULT_FAILOVERS if view.row_filter.max_rows == DEFAULT_ROWS else MAX_ROWS
     failovers = tables.failovers(view.failovers[-max_rows:], view.now, pages) if view.failovers else None
     yield _section("takeovers", "Failovers and moves", failovers, view, note=legend())
-    yield _section("members", "Members", tables.members(view.members, view.node, pages) if view.members else None, view)
+    yield _section(
+        "members",
+        "Members",
+        tables.members(view.members, view.node, pages, view.drained) if view.members else None,
+        view,
+    )
     if view.routers:
         yield _section("routers", "Routers", tables.routers(view.routers, view.now), view)
     yield _plugins(view)

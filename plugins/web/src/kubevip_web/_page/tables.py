@@ -13,7 +13,7 @@ from kubevip_web._page.graphs import line, phases
 from kubevip_web._page.markup import Content, Markup, element, join
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Collection, Iterable, Mapping, Sequence
 
     from kubevip.status import BackendRow, ListenerRow, MemberRow, PeerRow, RequestsRow, RouteRow, ServiceRow
     from kubevip_web._facts.history import Failover
@@ -60,7 +60,7 @@ def failovers(found: Sequence[Failover], now: float, pages: Mapping[str, str]) -
     return table(("When", "What", "To", "Why", "Outage"), map(row_of, reversed(found)))
 
 
-def members(rows: Iterable[MemberRow], own: str, pages: Mapping[str, str]) -> Markup:
+def members(rows: Iterable[MemberRow], own: str, pages: Mapping[str, str], drained: Collection[str] = ()) -> Markup:
     """Return the table of election members, with their connection state as the node `own` sees it."""
 
     def row_of(it: MemberRow) -> Row:
@@ -68,9 +68,10 @@ def members(rows: Iterable[MemberRow], own: str, pages: Mapping[str, str]) -> Ma
         address = it.address
         heard_ms = it.heard_ms
         state = it.state + (", witness" if it.is_witness else "")
+        drain = badge("drained", "warn") if name in drained else None
         return [
             join(node(name or address, pages), _small_print(address if name else "")),
-            join(_state(state, is_healthy=it.is_heard), _trouble(it.problem)),
+            join(_state(state, is_healthy=it.is_heard), drain, _trouble(it.problem)),
             "this node" if name == own else (f"{format_milliseconds(heard_ms)} ago" if heard_ms is not None else None),
             format_milliseconds(it.rtt_ms) or None,
             it.version or None,
@@ -104,7 +105,7 @@ def balancers(rows: Iterable[Balancer], now: float, pages: Mapping[str, str]) ->
             join(element("b", it.listener.name), _small_print(f"{it.listener.on} {it.listener.proxy}")),
             node(it.node, pages),
             _connections(it.listener, it.samples),
-            join(_servers(it, now), *map(_route, routes[:_MAX_ROUTES])),
+            _backends(it, routes[:_MAX_ROUTES], now),
         ]
         has_route_down = any(route.backends and not route.backends_up for route in it.listener.routes)
         return cells, bool(it.listener.problem) or (it.count > 0 and not it.up) or has_route_down
@@ -131,10 +132,34 @@ def _connections(listener: ListenerRow, samples: Sequence[int]) -> Markup:
     )
 
 
-def _route(route: RouteRow) -> Markup:
+def _backends(balancer: Balancer, routes: Sequence[RouteRow], now: float) -> Markup | None:
+    """Return the backends of a load balancer: first those of no shown route, then each route with its own."""
+    if not balancer.servers and not routes:
+        return None
+    kind = "bad" if not balancer.up else "good" if balancer.up == balancer.count else "warn"
+    total = badge(f"{balancer.up:,} of {balancer.count:,} up", kind) if balancer.servers else None
+
+    def list_servers(names: Collection[str]) -> Markup | None:
+        shown = [_server(row, now, is_expected=kind == "good") for row in balancer.servers if row.name in names]
+        more = len(names) - len(shown)
+        rest = element("li", f"and {more:,} more", class_="more") if more else None
+        return element("ul", *shown, rest, class_="servers") if shown else None
+
+    routed = {name for route in routes for name in route.backend_names}
+    unrouted = {row.name for row in balancer.listener.backends} - routed
+    return join(
+        total,
+        list_servers(unrouted),
+        *(_route(route, list_servers({*route.backend_names})) for route in routes),
+    )
+
+
+def _route(route: RouteRow, servers: Markup | None) -> Markup:
     kind = "good" if route.backends_up == route.backends else "warn" if route.backends_up else "bad"
     state = f"{route.backends_up:,} of {route.backends:,} up" if route.backends else "answers itself"
-    return element("div", join(badge(state, kind), f" route {route.name}", _requests(route.requests)))
+    return element(
+        "div", join(badge(state, kind), f" route {route.name}", _requests(route.requests)), servers, class_="route"
+    )
 
 
 def _requests(requests: RequestsRow | None) -> Markup | None:
@@ -146,25 +171,9 @@ def _requests(requests: RequestsRow | None) -> Markup | None:
     return _small_print(f"{count:,} requests ({classes}), {format_milliseconds(1000 * seconds / count)} on average")
 
 
-def _servers(balancer: Balancer, now: float) -> Markup | None:
-    if not balancer.servers:
-        return None
-    kind = "bad" if not balancer.up else "good" if balancer.up == balancer.count else "warn"
-    more = len(balancer.listener.backends) - len(balancer.servers)
-    return join(
-        badge(f"{balancer.up:,} of {balancer.count:,} up", kind),
-        element(
-            "ul",
-            *(_server(it, now, is_expected=kind == "good") for it in balancer.servers),
-            element("li", f"and {more:,} more", class_="more") if more else None,
-            class_="servers",
-        ),
-    )
-
-
 def _server(backend: BackendRow, now: float, *, is_expected: bool) -> Markup:
     """Return a backend's list item. `is_expected` means that it may be down, because enough others are up."""
-    name = backend.name
+    name = f"{backend.host} ({backend.name})" if backend.host else backend.name
     requests = _requests(backend.requests)
     since = backend.since
     reason = backend.reason
