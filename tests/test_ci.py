@@ -22,6 +22,7 @@ WITH_REAL_DAEMONS = {
     "announce_cloud": "plugins/announce_cloud/test_failovers.py::test_client_is_served_through_each_fault[floating]",
     "checks": f"{ALONE}[checks]",
     "cloud_provider": "integration/test_pools.py::test_service_has_an_address_that_answers",
+    "cluster": "integration/test_init_and_join.py::test_machines_join_serve_https_and_fail_over",
     "commands": "integration/test_history.py::test_log_and_history_name_the_cause_of_each_fault",
     "control_plane": "integration/test_control_plane.py::test_address_stays_with_a_healthy_api_server",
     "election_etcd": "integration/test_fitness.py::test_group_moves_for_a_fault_of_one_node_not_of_all[fail_check]",

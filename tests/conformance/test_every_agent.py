@@ -3,6 +3,7 @@
 import anyio
 import pytest
 from tests.conformance.rigs import open_cluster, opener
+from tests.plugins.cluster.members import make_keys
 
 from kubevip import Kind
 from kubevip.testing import check_agent, check_observer, free_port
@@ -21,11 +22,12 @@ AGENTS = {
     "starboard": lambda cluster, folder: {**cluster, "ranges": [f"{VIP}/32"]},
 }
 OBSERVERS = {
-    "exec": lambda: {"command": ["true"]},
-    "history": dict,
-    "metrics": lambda: {"listen": f"127.0.0.1:{free_port()}", "kubeVipNames": True},
-    "web": lambda: {"listen": f"127.0.0.1:{free_port()}"},
-    "webhook": lambda: {"url": f"http://127.0.0.1:{free_port()}/"},
+    "cluster": lambda folder: {"port": free_port(), "pki": str(make_keys(folder / "keys", "n1") / "n1")},
+    "exec": lambda folder: {"command": ["true"]},
+    "history": lambda folder: {},
+    "metrics": lambda folder: {"listen": f"127.0.0.1:{free_port()}", "kubeVipNames": True},
+    "web": lambda folder: {"listen": f"127.0.0.1:{free_port()}"},
+    "webhook": lambda folder: {"url": f"http://127.0.0.1:{free_port()}/"},
 }
 
 
@@ -47,4 +49,4 @@ def test_agent_keeps_its_duties(name, tmp_path):
 @pytest.mark.anyio
 @pytest.mark.parametrize("name", OBSERVERS)
 async def test_observer_keeps_its_duties(name, tmp_path):
-    await check_observer(opener(Kind.OBSERVER, name, tmp_path, OBSERVERS[name]()))
+    await check_observer(opener(Kind.OBSERVER, name, tmp_path, OBSERVERS[name](tmp_path)))

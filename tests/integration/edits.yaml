@@ -432,6 +432,7 @@ elections:
     first: true
     address: 10.0.1.3
     maxVoters: 3
+    roleFile: $absent
     manifest: $absent
     caKey & pki: [$key, null]
 - of: election vrrp
@@ -546,6 +547,16 @@ others:
     environment: {SITE: shop}
 - {of: observer metrics, at: observers.metrics, start: {kubeVipNames: false}, edits: {listen: "127.0.0.1:2115", kubeVipNames: true}}
 - {of: observer web, at: observers.web, start: {listen: "127.0.0.1:2113"}, edits: {listen: "127.0.0.1:2116", tokenFile: $token}}
+- of: observer cluster
+  at: observers.cluster
+  start: {pki: $pki, members: [{name: n2, address: 10.0.1.98}]}
+  edits:
+    port: 10011
+    pki: $pki2
+    members.0.name: n3
+    members.0.address: 10.0.1.99
+    acceptApply: true
+    caKey: $key
 - of: observer webhook
   at: observers.webhook
   start: {url: "http://127.0.0.1:8080/"}

@@ -65,6 +65,11 @@ lead() { # ELECTIONS [KEYS OF THE GROUP [MORE LINES]]
 }
 
 job_raft() { lead "$RAFT"; }
+job_cluster() {
+    kubevip init $VIP --timing relaxed --node n1 --config config.yaml --state-dir state
+    { kubevip run --config config.yaml --state-dir state --node n1 || touch ended; } &
+    holds && kubevip apply --state-dir state
+}
 job_keys() { kubevip raft keys init --members n1,n2 && kubevip raft keys show keys/n1; }
 job_arp() { start "$SINGLE" "$ADDRESS" && await "far ping -c1 -W1 $VIP"; }
 job_tcp() { balance tcp tcp; }

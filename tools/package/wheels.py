@@ -9,7 +9,9 @@ from package.debian import run
 from package.runtime import SITE, Runtime
 
 #: All that a machine can use without a Kubernetes cluster, except Envoy, `listen` and the lab.
-EXTRAS = "raft,keys,arp,bgp,tcp,http,nft,apiserver,dhcp,etcd,vrrp,import,firewall,checks,exec,webhook,metrics,web"
+EXTRAS = (
+    "raft,keys,arp,bgp,tcp,http,nft,apiserver,dhcp,etcd,vrrp,import,firewall,checks,exec,webhook,metrics,web,cluster"
+)
 
 _MACHINES = {"amd64": "x86_64", "arm64": "aarch64", "armhf": "armv7l"}
 #: The versions of glibc for which wheels are accepted: up to that of Debian 12.

@@ -1,0 +1,1 @@
+"""Sets up a cluster, and lets its members ask each other over TLS."""

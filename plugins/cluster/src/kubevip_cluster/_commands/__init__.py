@@ -1,0 +1,1 @@
+"""The commands `init`, `join`, `token`, `leave` and `apply`."""

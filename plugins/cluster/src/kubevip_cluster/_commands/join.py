@@ -1,0 +1,110 @@
+"""`kubevip join` makes this machine a member of the cluster that holds a virtual IP."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING
+
+import anyio
+
+from kubevip import Kind, __version__
+from kubevip.errors import KubevipError
+from kubevip.status import part, text
+from kubevip_cluster._channel.client import Endpoint, RefusedError, ask
+from kubevip_cluster._channel.connection import ChannelError
+from kubevip_cluster._channel.tls import make_joining_context
+from kubevip_cluster._commands.members import list_members
+from kubevip_cluster._member.peers import save_peers
+from kubevip_cluster._setup import checks, service
+from kubevip_cluster._setup.installation import Authority, Installation, SetupError
+from kubevip_cluster._setup.resilience import Cluster
+from kubevip_cluster._token import Token
+from kubevip_cluster._versions.version import Version
+
+if TYPE_CHECKING:
+    import argparse
+
+    from kubevip.control import Client
+    from kubevip_cluster._channel.connection import Message
+
+_MAX_TOKEN_BYTES = 4096
+
+
+def run(parsed: argparse.Namespace, client: Client) -> None:
+    """Set up the machine unless an earlier run has, start the daemon, and say which failures the cluster survives."""
+    installation = Installation.of(parsed)
+    token = Token.parse(_read_token(parsed))
+    if installation.is_member():
+        _check_same_cluster(installation, token, is_witness=parsed.witness)
+        print(f"{installation.node} is set up for this cluster already.")
+    else:
+        _set_up(installation, token, parsed, client)
+    if parsed.dry_run:
+        print("This was a dry run: nothing was changed.")
+    elif service.start(installation, client, is_wanted=not parsed.no_start):
+        status = service.wait_for_status(client, lambda status: Cluster(status).is_settled())
+        cluster = Cluster(status, list_members(client).peers)
+        print(
+            f"Joined as {status.node}{', a witness' if parsed.witness else ''}. {cluster.describe(str(parsed.address))}"
+        )
+
+
+def _read_token(parsed: argparse.Namespace) -> str:
+    if "-" in (parsed.token, parsed.token_file):
+        return sys.stdin.buffer.readline(_MAX_TOKEN_BYTES).decode(errors="replace")
+    if parsed.token_file is None:
+        return str(parsed.token)
+    with open(parsed.token_file, "rb") as file:
+        return file.readline(_MAX_TOKEN_BYTES).decode(errors="replace")
+
+
+def _set_up(installation: Installation, token: Token, parsed: argparse.Namespace, client: Client) -> None:
+    checks.check_new_machine(installation, client)
+    checks.find_interface(parsed.address)
+    request = {"token": token.write(), "name": installation.node}
+    if not parsed.ignore_version:
+        request["release"] = __version__
+    endpoint = Endpoint(address=str(parsed.address), port=parsed.port)
+    certificate, answer = anyio.run(ask_to_join, endpoint, token, request)
+    member = text(answer, "node")
+    version = Version.from_json(part(answer, "version"))
+    authority = Authority(certificate=certificate, key=text(answer, "ca_key"))
+    with installation.stage(version, "witness" if parsed.witness else "member", authority) as staged:
+        elections = checks.check_configuration(staged, installation).resolved.of_kind(Kind.ELECTION)
+        if parsed.witness and all(election.provider.name != "raft" for election in elections):
+            raise SetupError("a pair has no votes, so it has no use for a witness: join without --witness")
+        if parsed.dry_run:
+            print(f"{member} accepts the token.")
+            print(f"{installation.config_file} would be version {version.number} of the cluster's configuration.")
+            return
+        installation.install(staged, version)
+    save_peers(installation.options.state_dir, {member: text(answer, "address")})
+    print(f"Wrote {installation.config_file} and the cluster's keys, which came from {member}.")
+    if answer.get("has_local_edits"):
+        print(f"{member} also has a local edit. To pass it on, run `kubevip apply` there.")
+
+
+async def ask_to_join(endpoint: Endpoint, token: Token, request: Message) -> tuple[str, Message]:
+    """Verify the cluster, and only then send it the token. Return the CA's certificate and the member's answer."""
+    try:
+        certificate = text(await ask(endpoint, make_joining_context(None), "ca"), "certificate")
+        if not token.is_for(certificate):
+            raise SetupError(f"the token is not for the cluster at {endpoint.address}: check the address and the token")
+        return certificate, await ask(endpoint, make_joining_context(certificate), "join", request)
+    except ChannelError as error:
+        raise KubevipError(
+            f"{error}: check that `kubevip status` on a member shows a holder of {endpoint.address}, and that no "
+            f"firewall blocks port {endpoint.port}/tcp"
+        ) from None
+    except RefusedError as error:
+        raise SetupError(f"the cluster refuses this machine: {error}") from None
+
+
+def _check_same_cluster(installation: Installation, token: Token, *, is_witness: bool) -> None:
+    node = installation.node
+    if not token.is_for(installation.read_ca_certificate()):
+        raise SetupError(f"{node} is a member of another cluster: run `kubevip leave` first")
+    if is_witness != (installation.read_role() == "witness"):
+        raise SetupError(
+            f"{node} has joined {'without' if is_witness else 'with'} --witness: run `kubevip leave` first"
+        )

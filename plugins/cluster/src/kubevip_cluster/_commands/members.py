@@ -1,0 +1,53 @@
+"""Asks this node's daemon how a command can reach the members."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from attrs import frozen
+
+from kubevip.errors import ControlError
+from kubevip.status import number, part, read_status, text
+from kubevip_cluster._channel.client import Endpoint
+from kubevip_cluster._config import PROVIDER
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from kubevip.control import Client
+    from kubevip.status import Status
+
+
+@frozen(kw_only=True)
+class Members:
+    """This node's status and files, and the endpoints of the other members by name."""
+
+    status: Status
+    config_file: Path
+    pki: Path
+    own: Endpoint
+    peers: Mapping[str, Endpoint]
+
+
+def list_members(client: Client) -> Members:
+    """Return the members.
+
+    :raises KubevipError: when no daemon runs, or it has no open observer `cluster`.
+    """
+    status = read_status(client.request("status"))
+    observer = next((it for it in status.services if (it.kind, it.provider) == ("observer", PROVIDER)), None)
+    if observer is None:
+        raise ControlError("this node does not talk to other members: set `observers: {cluster: {acceptApply: true}}`")
+    if observer.problem:
+        raise ControlError(f"observer {observer.name}: {observer.problem}")
+    answer = part({"answer": client.request("list", {}, ("observer", observer.name))}, "answer")
+    process = part({"answer": client.request("process")}, "answer")
+    port = int(number(answer, "port") or 0)
+    return Members(
+        status=status,
+        config_file=Path(text(process, "config")),
+        pki=Path(text(answer, "pki")),
+        own=Endpoint(name=status.node, address="127.0.0.1", port=port),
+        peers={name: Endpoint(name=name, address=str(it), port=port) for name, it in part(answer, "peers").items()},
+    )

@@ -1,0 +1,59 @@
+"""`kubevip token` prints a token for `kubevip join`. It needs no running daemon."""
+
+from __future__ import annotations
+
+import sys
+import time
+from typing import TYPE_CHECKING
+
+from kubevip import Kind
+from kubevip.cli import survey
+from kubevip.status import date
+from kubevip_cluster._channel.tls import CA_FILE
+from kubevip_cluster._config import DEFAULT_PORT, ClusterConfig
+from kubevip_cluster._setup.installation import Installation, SetupError
+from kubevip_cluster._token import Token
+
+if TYPE_CHECKING:
+    import argparse
+
+    from kubevip.cli import Survey
+    from kubevip.control import Client
+
+DEFAULT_HOURS = 2
+_MAX_SECONDS = 366 * 86400
+
+
+def run(parsed: argparse.Namespace, client: Client) -> None:
+    """Print only the token to the standard output, so that it can be piped to `kubevip join --token -`."""
+    seconds = DEFAULT_HOURS * 3600 if parsed.ttl is None else parsed.ttl
+    if not 1 <= seconds <= _MAX_SECONDS:
+        raise SetupError("--ttl: expected a duration from one second to one year")
+    found = survey(Installation.of(parsed).options, is_about_file=True)
+    token = make_token(found, seconds)
+    print(token.write())
+    if sys.stdout.isatty():
+        print(f"Run this on the new machine before {date(token.expires_at)}:\n    {write_join(found, token)}")
+
+
+def make_token(found: Survey, seconds: float = DEFAULT_HOURS * 3600) -> Token:
+    """Return a token for the cluster of a configuration."""
+    config = find_observer(found)
+    if config is None or config.ca_key is None:
+        raise SetupError(f"{found.file} accepts no tokens, because `kubevip init` or `kubevip join` has not written it")
+    expires_at = round(time.time() + seconds)  # noqa: TID251 -- another machine verifies it
+    return Token.issue(config.ca_key.read_bytes(), (config.pki / CA_FILE).read_text(errors="replace"), expires_at)
+
+
+def write_join(found: Survey, token: Token) -> str:
+    """Return the command by which another machine joins."""
+    config = find_observer(found)
+    address = next((str(vip.address) for vip in found.resolved.vips), "ADDRESS")
+    port = "" if config is None or config.port == DEFAULT_PORT else f" --port {config.port}"
+    return f"kubevip join {address}{port} --token {token.write()}"
+
+
+def find_observer(found: Survey) -> ClusterConfig | None:
+    """Return the settings of the observer `cluster`, if the configuration has it."""
+    configs = (instance.config for instance in found.resolved.of_kind(Kind.OBSERVER))
+    return next((config for config in configs if isinstance(config, ClusterConfig)), None)

@@ -1,0 +1,51 @@
+"""The settings of the observer `cluster`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from attrs import frozen
+
+from kubevip import IPAddress, Port
+
+PROVIDER = "cluster"
+DEFAULT_PORT = Port(10010)
+#: The kind of the problem that a node lacks the newest version of the configuration.
+OUTDATED = "cluster-outdated"
+
+
+@frozen(kw_only=True)
+class MemberConfig:
+    """A machine that this node may ask, and that may ask this node."""
+
+    name: str
+    """The node name of the machine, as in its certificate."""
+    address: IPAddress
+    """The machine's own IP address."""
+
+
+@frozen(kw_only=True)
+class ClusterConfig:
+    """The observer `cluster` lets the members of a cluster ask each other, over mutual TLS.
+
+    With this observer on every member, `kubevip status`, `kubevip history --all` and the status page show the whole
+    cluster, and `kubevip drain NODE` works from any member. `kubevip init` and `kubevip join` configure it.
+    """
+
+    port: Port = DEFAULT_PORT
+    """The TCP port on which every member listens, on all of its addresses."""
+    pki: Path = Path("/etc/kubevip/pki")
+    """The directory with this machine's `ca.crt`, `tls.crt` and `tls.key`, as for the election `raft`."""
+    members: tuple[MemberConfig, ...] = ()
+    """The members, if the election does not report them. The election `raft` reports its members, and a cluster that
+    `kubevip init` has made needs no list either.
+    """
+    accept_apply: bool = False
+    """If true, `kubevip apply` on any member may replace this node's configuration and the files that it names. Root on
+    any member can then run commands on this node, as hooks. The daemon needs permission to write to the directory of
+    its configuration file.
+    """
+    ca_key: Path | None = None
+    """The private key of the CA in `pki`. With this key, the node lets machines with a valid token join the cluster,
+    and gives them the key. The node then also treats every certificate of that CA as a member's.
+    """

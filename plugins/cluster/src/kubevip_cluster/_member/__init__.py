@@ -1,0 +1,1 @@
+"""The observer `cluster`, which answers the other members inside the daemon."""

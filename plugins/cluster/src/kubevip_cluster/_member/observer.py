@@ -1,0 +1,153 @@
+"""The observer `cluster`: decides who may send which request, and sends this node's requests to the other members."""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import TYPE_CHECKING
+
+from anyio import create_task_group, to_thread
+
+from kubevip.errors import ControlError, KubevipError
+from kubevip.status import row_to_json, text
+from kubevip_cluster._channel.connection import ChannelError, explain
+from kubevip_cluster._channel.server import Server, listen
+from kubevip_cluster._channel.tls import load_member_context
+from kubevip_cluster._member.admission import Admission
+from kubevip_cluster._member.daemon import Daemon
+from kubevip_cluster._member.peers import Peers, load_peers
+from kubevip_cluster._member.updates import Updates
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Mapping
+
+    from kubevip import Event, Host
+    from kubevip_cluster._channel.connection import Message
+    from kubevip_cluster._channel.server import Caller
+    from kubevip_cluster._config import ClusterConfig
+
+#: How long `kubevip status` and the status page wait for a member that has accepted the connection.
+READ_SECONDS = 2.5
+
+
+@asynccontextmanager
+async def open_member(config: ClusterConfig, host: Host) -> AsyncGenerator[Member]:
+    """Answer the other members while the context is open.
+
+    :raises ChannelError: when the certificates cannot be used, or the port is taken.
+    """
+    try:
+        context = await to_thread.run_sync(partial(load_member_context, config.pki, is_server=True))
+    except OSError as error:
+        raise ChannelError(f"the certificates in {config.pki} cannot be used: {explain(error)}") from None
+    peers = Peers(config, host, await to_thread.run_sync(load_peers, host.state_dir))
+    daemon = Daemon(host.state_dir)
+    updates = Updates(host, daemon, peers)
+    member = Member(config, host, daemon, peers, updates)
+    with listen(config.port) as listener:
+        async with create_task_group() as tasks:
+            tasks.start_soon(Server(config.pki, context, peers.identify, member.answer).run, listener)
+            if config.accept_apply:
+                tasks.start_soon(updates.follow_peers)
+            yield member
+            tasks.cancel_scope.cancel()
+
+
+class Member:
+    """This node's end of the channel."""
+
+    def __init__(self, config: ClusterConfig, host: Host, daemon: Daemon, peers: Peers, updates: Updates) -> None:
+        self._config = config
+        self._host = host
+        self._daemon = daemon
+        self._peers = peers
+        self._updates = updates
+        self._admission = Admission(config, host, peers, updates)
+
+    def notify(self, event: Event) -> None:
+        """Ignore the event. The observer only answers requests."""
+
+    def status(self) -> Mapping[str, object]:
+        """Return the number of the installed version, and why a newer one is missing."""
+        rank = self._updates.rank
+        problems = filter(None, [self._updates.problem])
+        return {"version": rank and rank.number, "problem_details": [problem._asdict() for problem in problems]}
+
+    async def request(self, verb: str, args: Message) -> object:
+        """Answer `list`, by which this plugin's commands learn how to reach the members."""
+        if verb != "list":
+            raise ControlError(f"unknown request {verb!r}")
+        await self._peers.refresh()
+        return {
+            "port": self._config.port,
+            "pki": str(self._config.pki.absolute()),
+            "peers": {name: endpoint.address for name, endpoint in self._peers.endpoints.items()},
+        }
+
+    async def ask_peers(self, verb: str, args: Message, node: str | None) -> Mapping[str, object]:
+        """Send a request to the other members; see `kubevip.abc.SupportsPeers`."""
+        await self._peers.refresh()
+        endpoints = self._peers.endpoints
+        if node is None:
+            silent = dict.fromkeys(
+                endpoints.keys() & self._peers.unheard, ChannelError("the election does not hear it")
+            )
+            answers = {**silent, **await self._peers.ask(endpoints.keys() - silent.keys(), verb, args, READ_SECONDS)}
+        elif node in endpoints:
+            answers = {**await self._peers.ask([node], verb, args)}
+        else:
+            members = ", ".join(sorted([self._host.node_name, *endpoints]))
+            raise ControlError(f"there is no member {node!r} (members: {members})")
+        return {name: it if isinstance(it, KubevipError) else it.get("answer") for name, it in sorted(answers.items())}
+
+    async def answer(self, caller: Caller, verb: str, args: Message) -> Message:
+        """Answer a request from the network."""
+        if verb == "ca":
+            return await self._admission.show_ca()
+        if verb == "join":
+            return await self._admission.admit(caller.address, args)
+        if not caller.name:
+            raise ControlError(f"{self._host.node_name} does not know the caller as a member")
+        match verb:
+            case "status":
+                return {"answer": await self._host.status()}
+            case "history":
+                records = tuple(self._host.history())
+                return {"answer": await to_thread.run_sync(lambda: list(map(row_to_json, records)))}
+            case "report":
+                return await self._daemon.request("report", {}, ("observer", text(args, "observer")))
+            case "drain":
+                flags = {flag: args.get(flag) is True for flag in ("undo", "persist")}
+                return await self._daemon.request("drain", {**flags, "wait": True, "via": caller.name})
+            case "leave":
+                return await self._remove(text(args, "name"))
+            case _:
+                return await self._answer_about_versions(caller, verb, args)
+
+    async def _answer_about_versions(self, caller: Caller, verb: str, args: Message) -> Message:
+        if not self._config.accept_apply:
+            raise ControlError("it does not accept `kubevip apply`: set `observers.cluster.acceptApply: true` there")
+        match verb:
+            case "rank":
+                return (await self._updates.read_rank())._asdict()
+            case "fetch":
+                return await self._updates.fetch(is_previous=args.get("previous") is True)
+            case "lock":
+                return await self._updates.lock(caller)
+            case "prepare":
+                return await self._updates.prepare(caller, args)
+            case "commit":
+                return await self._updates.commit(caller)
+            case "reload":
+                return await self._updates.reload()
+            case _:
+                raise ControlError(f"unknown request {verb[:40]!r}; {self._host.node_name} may run an older version")
+
+    async def _remove(self, name: str) -> Message:
+        """Remove a member that has stopped for good from each election that lists it."""
+        await self._peers.forget(name)
+        await self._peers.refresh()
+        for election in self._peers.elections:
+            if any(member.name == name for member in election.members):
+                await self._daemon.request("remove", {"name": name}, ("election", election.name))
+        return {}

@@ -1,0 +1,159 @@
+"""Knows who the other members are, and sends requests to them.
+
+The election names the members, or else the configuration does. VRRP knows no members, so in a pair that `kubevip init`
+has made, each machine records the members that have called it. The election's members are recorded too, for the time in
+which the election does not run.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from functools import partial
+from ipaddress import ip_address
+from typing import TYPE_CHECKING
+
+from anyio import CapacityLimiter, Lock, create_task_group, current_time, to_thread
+
+from kubevip import save_file
+from kubevip.errors import KubevipError
+from kubevip.status import ElectionRow, read_row, rows
+from kubevip_cluster._channel.client import ANSWER_SECONDS, Endpoint, ask
+from kubevip_cluster._channel.connection import ChannelError, decode, encode, explain
+from kubevip_cluster._channel.tls import load_member_context
+from kubevip_cluster._versions.store import STATE_NAME
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
+    from pathlib import Path
+
+    from kubevip import Host
+    from kubevip_cluster._channel.connection import Message
+    from kubevip_cluster._config import ClusterConfig
+
+logger = logging.getLogger("kubevip.cluster")
+
+#: The members come from the status, which is expensive with thousands of addresses. The list is therefore kept for
+#: this many times as long as it took to get.
+CACHE_FACTOR = 20
+
+
+class Peers:
+    """The other members of this node.
+
+    :param recorded: the result of `load_peers`.
+    """
+
+    def __init__(self, config: ClusterConfig, host: Host, recorded: Mapping[str, str]) -> None:
+        self._config = config
+        self._host = host
+        self._recorded = recorded
+        self._listed = {member.name: str(member.address) for member in config.members}
+        self._elections: Sequence[ElectionRow] = ()
+        self._fresh_until = 0.0
+        self._refreshing = Lock()
+        self._thread = CapacityLimiter(1)
+
+    @property
+    def elections(self) -> Sequence[ElectionRow]:
+        """The elections that name members, as of the last `refresh`."""
+        return [election for election in self._elections if any(_list_addresses([election]))]
+
+    @property
+    def endpoints(self) -> Mapping[str, Endpoint]:
+        """The other members by name, as of the last `refresh`."""
+        addresses = {**dict(_list_addresses(self._elections)), **self._listed} or self._recorded
+        others = sorted(addresses.keys() - {self._host.node_name})
+        return {name: Endpoint(name=name, address=addresses[name], port=self._config.port) for name in others}
+
+    @property
+    def unheard(self) -> frozenset[str]:
+        """The members that the election did not hear at the last `refresh`."""
+        return frozenset(row.name for election in self._elections for row in election.members if not row.is_heard)
+
+    async def refresh(self) -> None:
+        """Ask the elections for their members, unless the last answer is recent."""
+        async with self._refreshing:
+            began = current_time()
+            if began >= self._fresh_until:
+                status = await self._host.status()
+                self._elections = [read_row(ElectionRow, row) for row in rows(status, "elections")]
+                self._fresh_until = began + min((current_time() - began) * CACHE_FACTOR, ANSWER_SECONDS)
+                await self._record(dict(_list_addresses(self._elections)) or self._recorded)
+
+    async def identify(self, names: Sequence[str], address: str) -> str:
+        """Return the member that has a certificate of the CA with these names; "" if it is not a member's."""
+        if self._host.node_name in names:
+            return self._host.node_name
+        if self.endpoints.keys().isdisjoint(names):
+            await self.refresh()
+        name = next((name for name in names if name in self.endpoints), "")
+        if self._config.ca_key is None:  # the CA may be a company's, which also signs for other machines
+            return name
+        name = name or names[0]
+        if not self.elections:
+            await self._record({**self._recorded, name: address})
+        return name
+
+    async def forget(self, name: str) -> None:
+        """Remove a member that has left from the record."""
+        await self._record({other: address for other, address in self._recorded.items() if other != name})
+
+    async def ask(
+        self, names: Iterable[str], verb: str, args: Message | None = None, seconds: float = ANSWER_SECONDS
+    ) -> Mapping[str, Message | KubevipError]:
+        """Send a request to these members at once. Return the answer or the error of each."""
+        endpoints = [self.endpoints[name] for name in names]
+        if not endpoints:
+            return {}
+        try:
+            context = await to_thread.run_sync(load_member_context, self._config.pki, limiter=self._thread)
+        except OSError as error:
+            failure = ChannelError(f"the certificates in {self._config.pki} cannot be used: {explain(error)}")
+            return {endpoint.name: failure for endpoint in endpoints}
+        answers: dict[str, Message | KubevipError] = {}
+
+        async def ask_one(endpoint: Endpoint) -> None:
+            try:
+                answers[endpoint.name] = await ask(endpoint, context, verb, args, seconds)
+            except KubevipError as error:
+                answers[endpoint.name] = error
+
+        async with create_task_group() as tasks:
+            for endpoint in endpoints:
+                tasks.start_soon(ask_one, endpoint)
+        return dict(sorted(answers.items()))
+
+    async def _record(self, recorded: Mapping[str, str]) -> None:
+        if recorded == self._recorded:
+            return
+        self._recorded = recorded
+        try:
+            await to_thread.run_sync(partial(save_peers, self._host.state_dir, recorded), limiter=self._thread)
+        except OSError as error:
+            logger.warning("cannot save the members: %s: %s", error.filename, error.strerror)
+
+
+def load_peers(state_dir: Path) -> Mapping[str, str]:
+    """Return the recorded addresses of the other members, by name. Blocks."""
+    with suppress(OSError, ValueError):  # the members call again
+        recorded = decode((state_dir / STATE_NAME / "peers.json").read_bytes())
+        return {name: str(ip_address(str(address))) for name, address in recorded.items()}
+    return {}
+
+
+def save_peers(state_dir: Path, addresses: Mapping[str, str]) -> None:
+    """Record the addresses of the other members. Blocks.
+
+    :raises OSError: when the disk refuses.
+    """
+    (state_dir / STATE_NAME).mkdir(mode=0o700, exist_ok=True)
+    save_file(state_dir / STATE_NAME / "peers.json", encode(addresses))
+
+
+def _list_addresses(elections: Iterable[ElectionRow]) -> Iterator[tuple[str, str]]:
+    """Yield the name and IP address of each member. The members of etcd are servers with URLs, and are left out."""
+    for election in elections:
+        for member in election.members:
+            with suppress(ValueError):
+                yield member.name, str(ip_address(member.address.rpartition(":")[0].strip("[]")))

@@ -1,0 +1,231 @@
+"""A member's side of `kubevip apply`, and how a member gets a version that it has missed.
+
+The command takes three steps on each member: `lock`, `prepare` and `commit`. It takes the locks in the order of the
+members' names, so one of two simultaneous commands gets them all. It commits only after every member has prepared,
+which validates and changes nothing. A lock ends with its connection.
+
+No record of a commit in progress is needed. Each member regularly asks the others for their versions, and installs the
+highest. That also completes a command that died between two commits.
+"""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, TypeVar
+
+from anyio import CancelScope, CapacityLimiter, Lock, current_time, sleep
+
+from kubevip import in_background
+from kubevip.errors import KubevipError
+from kubevip.status import HistoryRow, ProblemDetail, items, list_some, part, text
+from kubevip_cluster._config import OUTDATED
+from kubevip_cluster._versions.store import EDIT_SUFFIX, Store
+from kubevip_cluster._versions.version import Rank, Version, VersionError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from kubevip import Host
+    from kubevip_cluster._channel.connection import Message
+    from kubevip_cluster._channel.server import Caller
+    from kubevip_cluster._member.daemon import Daemon
+    from kubevip_cluster._member.peers import Peers
+
+logger = logging.getLogger("kubevip.cluster")
+
+T = TypeVar("T")
+
+#: The pause between two comparisons of versions. It is short after the start, and doubles up to the maximum.
+FIRST_PAUSE_SECONDS = 0.5
+MAX_PAUSE_SECONDS = 10.0
+#: A pause is at least this many times as long as it took to list the members, which matters with many addresses.
+PAUSE_FACTOR = 100
+
+
+class Updates:
+    """Installs versions of the configuration on this member. `problem` says why it lacks the newest one."""
+
+    def __init__(self, host: Host, daemon: Daemon, peers: Peers) -> None:
+        self.problem: ProblemDetail | None = None
+        self.rank: Rank | None = None
+        self._host = host
+        self._daemon = daemon
+        self._peers = peers
+        self._store: Store | None = None
+        self._locked_by: Caller | None = None
+        self._prepared: tuple[Version, str, bool] | None = None  # the arguments of `_install`
+        self._busy = Lock()  # the stage and the files serve one version at a time
+        self._thread = CapacityLimiter(1)
+
+    async def open_store(self) -> Store:
+        """Return the store. The first call asks the daemon for its configuration file."""
+        if self._store is None:
+            file = text(part(await self._daemon.request("process"), "answer"), "config")
+            if not file:
+                raise VersionError(f"{self._host.node_name} runs without a configuration file")
+            self._store = Store(Path(file), self._host.state_dir)
+        return self._store
+
+    async def read_rank(self) -> Rank:
+        """Return the rank of the installed version."""
+        if self.rank is None:
+            store = await self.open_store()
+            self.rank = await self._run(lambda: store.load_current().compute_rank())
+        return self.rank
+
+    async def fetch(self, *, is_previous: bool = False) -> Message:
+        """Return the installed version, or the one before it."""
+        store = await self.open_store()
+        version = await self._run(store.load_previous if is_previous else store.load_current)
+        if version is None:
+            raise VersionError(f"{self._host.node_name} has no previous version")
+        return await self._run(version.to_json)
+
+    async def has_local_edits(self) -> bool:
+        """Return whether the files differ from the installed version."""
+        store = await self.open_store()
+        return bool(await self._run(lambda: store.find_edits(store.load_current())))
+
+    async def lock(self, caller: Caller) -> Message:
+        """Reserve this member for one `kubevip apply` until its connection ends. Return the rank of its version."""
+        if self._locked_by is not None:
+            raise VersionError(f"another `kubevip apply` is in progress, on {self._locked_by.name}")
+        self._locked_by = caller
+        caller.on_close.callback(self._unlock)
+        async with self._busy:  # a missed version may be arriving
+            return (await self.read_rank())._asdict()
+
+    async def prepare(self, caller: Caller, args: Message) -> Message:
+        """Validate the version in `args`, and keep it for `commit`. Return its warnings."""
+        self._check_lock(caller)
+        version = await self._run(partial(Version.from_json, part(args, "version")))
+        source_hash = text(args, "source_hash")
+        is_forced = args.get("force") is True
+        async with self._busy:
+            edited = await self._find_edits(version, source_hash, is_forced)
+            warnings = await self._validate(version)
+        self._prepared = (version, source_hash, is_forced)
+        return {"warnings": warnings, "edited": list(map(str, edited))}
+
+    async def commit(self, caller: Caller) -> Message:
+        """Install the prepared version. The daemon notices its new file by itself, or at `reload`."""
+        self._check_lock(caller)
+        if self._prepared is None:
+            raise VersionError("no version is prepared")
+        async with self._busy:
+            await self._install(*self._prepared)
+        return {}
+
+    async def reload(self) -> Message:
+        """Put the installed version into effect, and return the daemon's report. This may restart the observer."""
+        return await self._daemon.request("reload", {"wait": True})
+
+    async def follow_peers(self) -> None:
+        """Install each newer version that another member has, until cancelled."""
+        pause = FIRST_PAUSE_SECONDS
+        while True:
+            began = current_time()
+            await self._peers.refresh()
+            cost = current_time() - began
+            try:
+                await self.catch_up()
+            except KubevipError as error:
+                logger.debug("cannot compare versions: %s", error)
+            await sleep(pause if pause < MAX_PAUSE_SECONDS else max(pause, cost * PAUSE_FACTOR))
+            pause = min(2 * pause, MAX_PAUSE_SECONDS)
+
+    async def catch_up(self) -> None:
+        """Install the highest version of the other members, if it is higher than this member's."""
+        await self.read_rank()  # record the present file as version 0, before anybody edits it
+        answers = await self._peers.ask(self._peers.endpoints, "rank")
+        ranks = {name: Rank.from_json(it) for name, it in answers.items() if not isinstance(it, KubevipError)}
+        source = max(ranks, key=ranks.__getitem__, default=None)
+        if source is None or not await self._is_wanted(ranks[source]):
+            return
+        answer = (await self._peers.ask([source], "fetch"))[source]
+        if isinstance(answer, KubevipError):
+            raise answer
+        version = await self._run(partial(Version.from_json, answer))
+        async with self._busy:
+            if not await self._is_wanted(await self._run(version.compute_rank)):
+                return
+            try:
+                await self._validate(version)
+                await self._install(version, "", False)
+                await self.reload()
+            except KubevipError as error:
+                self._report_outdated(version, error)
+
+    async def _is_wanted(self, rank: Rank) -> bool:
+        return rank.number > 0 and rank > await self.read_rank() and self._locked_by is None
+
+    def _report_outdated(self, version: Version, error: KubevipError) -> None:
+        node = self._host.node_name
+        reason = str(error).partition("\n")[0]
+        problem = ProblemDetail(
+            kind=OUTDATED,
+            objects=(node,),
+            message=f"{node} lacks version {version.number} of the configuration: {reason}",
+            consequence="it serves an older configuration than the other members",
+            remedy="fix the cause; to overwrite a local edit, run `kubevip apply --force` on another member",
+        )
+        if problem != self.problem:
+            logger.warning("%s", problem.message)
+        self.problem = problem
+
+    def _check_lock(self, caller: Caller) -> None:
+        if self._locked_by is not caller:
+            raise VersionError("the member is not locked for this command")
+
+    def _unlock(self) -> None:
+        self._locked_by = None
+        self._prepared = None
+
+    async def _find_edits(self, version: Version, source_hash: str, is_forced: bool) -> list[Path]:
+        """Return the files whose local edits the version would overwrite. Without `is_forced`, refuse to do so."""
+        store = await self.open_store()
+        edited = await self._run(partial(store.find_edits, version, source_hash))
+        if edited and not is_forced:
+            raise VersionError(
+                f"{list_some([str(path) for path in edited])} has a local edit\n"
+                f"Apply that edit instead, or overwrite it with --force, which keeps a copy as *{EDIT_SUFFIX}"
+            )
+        return edited
+
+    async def _validate(self, version: Version) -> list[str]:
+        """Let the daemon validate a version as it would in a reload. Return the warnings, or raise the errors."""
+        store = await self.open_store()
+        await self._run(partial(store.check_writable, version))
+        try:
+            file = await self._run(partial(store.write_stage, version))
+            result = part(await self._daemon.request("validate", {"file": str(file)}), "answer")
+        finally:
+            with CancelScope(shield=True):  # the stage has private keys
+                await self._run(store.remove_stage)
+
+        def read_problems(key: str) -> list[str]:
+            return [str(problem).replace(str(store.stage), str(store.directory)) for problem in items(result, key)]
+
+        if errors := read_problems("errors"):
+            raise VersionError("\n".join(errors))
+        return read_problems("warnings")
+
+    async def _install(self, version: Version, source_hash: str, is_forced: bool) -> None:
+        store = await self.open_store()
+        edited = await self._find_edits(version, source_hash, is_forced)
+        with CancelScope(shield=True):  # a stop must not leave half of the files
+            await self._run(partial(store.keep_edits, edited))
+            await self._run(partial(store.install, version))
+            self.rank = await self._run(version.compute_rank)
+        self.problem = None
+        message = f"installed version {version.number} of the configuration, which {version.author} applied"
+        logger.info("%s", message)
+        self._host.record(HistoryRow(kind="command", message=message, user=version.author))
+
+    async def _run(self, work: Callable[[], T]) -> T:
+        try:
+            return await in_background(work, self._thread)
+        except OSError as error:
+            raise VersionError(f"{error.filename}: {error.strerror}") from None

@@ -1,0 +1,1 @@
+"""The steps by which `init`, `join` and `leave` change this machine."""

@@ -1,0 +1,106 @@
+"""The checks of `init` and `join`, which run before anything is written. Each raises a `SetupError` to refuse."""
+
+from __future__ import annotations
+
+import errno
+import re
+import socket
+from typing import TYPE_CHECKING
+
+import anyio
+
+from kubevip.cli import read_machine, survey
+from kubevip.errors import NoDaemonError, NotPermittedError
+from kubevip.status import read_status
+from kubevip_cluster._setup.installation import SetupError
+from kubevip_netfilter import frames
+from kubevip_netfilter.neighbours import open_neighbour_sockets
+
+if TYPE_CHECKING:
+    from kubevip import IPAddress
+    from kubevip.cli import Survey
+    from kubevip.control import Client
+    from kubevip_cluster._setup.installation import Installation
+
+PROBES = 3
+_NODE_NAME = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}", re.IGNORECASE)
+
+
+def check_new_machine(installation: Installation, client: Client) -> None:
+    """Check that the machine has a usable name, and neither a configuration nor a running daemon."""
+    installation.check_unused()
+    node = installation.node
+    if not _NODE_NAME.fullmatch(node) or node.partition(".")[0] == "localhost":
+        raise SetupError(f"{node[:80]!r} cannot be a node name: set a host name of this machine's own, or add --node")
+    try:
+        status = read_status(client.request("status"))
+    except NoDaemonError:
+        return
+    raise SetupError(f"kubevip {status.version} already runs on this machine: stop it first")
+
+
+def find_interface(address: IPAddress) -> str:
+    """Return the interface whose subnet has `address`."""
+    machine = read_machine()
+    interface = machine.device_for(address)
+    if not machine.has_subnet_for(address, interface):
+        networks = {str(own.network): None for it in machine.interfaces for own in it.addresses if _is_shared(own.ip)}
+        raise SetupError(f"{address} is in no subnet of this machine (subnets: {', '.join(networks) or 'none'})")
+    return interface
+
+
+def _is_shared(address: IPAddress) -> bool:
+    return not (address.is_loopback or address.is_link_local)
+
+
+def check_free(address: IPAddress, interface: str) -> None:
+    """Check that no machine on the interface's network has `address`."""
+    own = read_machine().device_of(address)
+    if own:
+        raise SetupError(f"{address} is an address of this machine, on {own}: choose one that no machine has")
+    try:
+        owner = anyio.run(_find_owner, address, interface)
+    except PermissionError:
+        raise NotPermittedError(f"cannot ask the network for {address}: run `kubevip init` as root") from None
+    if owner:
+        raise SetupError(
+            f"{address} is in use by {owner} on {interface}: choose another address, or run `kubevip join` if that "
+            "machine is a member of your cluster"
+        )
+
+
+async def _find_owner(address: IPAddress, interface: str) -> str:
+    """Return the MAC address of a machine that answers for `address`; "" if none does."""
+    no_filter = None if address.version == 4 else lambda opened: None
+    async with open_neighbour_sockets(interface, lambda descriptor: lambda: None, no_filter) as sockets:
+        for _ in range(PROBES):
+            received = await sockets.ask([frames.probe(address, sockets.hardware_address)])
+            for claim in (*received.replies, *received.others):
+                if claim.address == address and not claim.is_probe:
+                    return frames.show(claim.hardware_address)
+    return ""
+
+
+def check_configuration(staged: Installation, real: Installation) -> Survey:
+    """Check a staged configuration as `kubevip check` does, and that its ports are free and open."""
+    found = survey(staged.options)
+    if found.errors:
+        errors = "\n".join(map(str, found.errors)).replace(str(staged.directory), str(real.directory))
+        raise SetupError(f"the configuration does not work on this machine:\n{errors}")
+    for answer in found.answers:
+        for opening in answer.description.openings:
+            if opening.protocol == "tcp" and not opening.destinations and _is_taken(opening.port):
+                raise SetupError(f"another program listens on port {opening.port}, which is for {opening.purpose}")
+    commands = staged.run_command("plan", "--firewall", "--node", staged.node, str(staged.config_file))
+    if commands:
+        lines = "".join(f"\n    {line}" for line in commands.splitlines())
+        raise SetupError(f"the firewall blocks kubevip. Run these commands, and then try again:{lines}")
+    return found
+
+
+def _is_taken(port: int) -> bool:
+    try:
+        socket.create_server(("", port)).close()
+    except OSError as error:
+        return error.errno == errno.EADDRINUSE
+    return False

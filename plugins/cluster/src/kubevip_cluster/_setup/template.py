@@ -1,0 +1,71 @@
+"""The configuration that `kubevip init` writes. Does no I/O."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from kubevip_cluster._setup.installation import CA_KEY_NAME, PKI_NAME, ROLE_NAME
+from kubevip_cluster._versions.version import HOME
+
+if TYPE_CHECKING:
+    from kubevip import IPAddress
+
+_MAX_ROUTER_ID = 255
+
+_FILE = """\
+# The configuration of the whole cluster. To change it on all machines, edit it on any of them and run: kubevip apply
+apiVersion: kubevip/v1
+
+elections:
+{election}
+
+observers:
+  # Lets the machines ask each other, over mutual TLS.
+  cluster:
+    pki: {home}/{pki}
+    caKey: {home}/{ca_key} # admits machines that have a token; keep it secret
+    acceptApply: true # root on any machine can change this file on all of them
+
+virtualIPs:
+- name: web
+  address: {address}
+
+# Without a load balancer, clients reach the programs on the machine that holds the address.
+# loadBalancers:
+# - name: web
+#   type: tcp
+#   port: 80
+#   bindTo: [web]
+#   backends:
+#   - {{address: 192.0.2.81, port: 8080}}
+#   - {{address: 192.0.2.82, port: 8080}}
+#   healthCheck: {{type: tcp}}
+"""
+
+_RAFT = """\
+  # A majority of the machines chooses the holder of each address, so no two machines hold the same one.
+  raft:
+    join: {address} # new machines find the cluster at this virtual IP
+    pki: {home}/{pki}
+    roleFile: {home}/{role} # says whether this machine is the first, a member or a witness
+    timing: {timing} # default fails over in about 200 ms; relaxed suits Wi-Fi and SD cards"""
+
+_VRRP = """\
+  # VRRP needs no majority. If the machines run but cannot reach each other, both hold the address.
+  # It elects one group, so give each further virtual IP the key `group: web`.
+  vrrp:
+    id: {id} # no other VRRP router on this network may have this ID"""
+
+
+def write_configuration(address: IPAddress, *, is_pair: bool, timing: str) -> str:
+    """Return the text of a new cluster's first version."""
+    fields = {
+        "address": address if address.version == 4 else f'"{address}"',
+        "home": HOME,
+        "pki": PKI_NAME,
+        "ca_key": CA_KEY_NAME,
+        "role": ROLE_NAME,
+        "timing": timing,
+        "id": address.packed[-1] or _MAX_ROUTER_ID,  # pairs in one subnet get different IDs
+    }
+    return _FILE.format(election=(_VRRP if is_pair else _RAFT).format_map(fields), **fields)

@@ -1,0 +1,1 @@
+"""The numbered versions of the configuration that `kubevip apply` distributes."""

@@ -1,0 +1,95 @@
+"""Makes a version from a configuration file, by collecting the files that it names. All functions block.
+
+A version has every file that a load balancer names, and every other file below the configuration's directory that is
+not part of this node's identity. A file from elsewhere gets a place below `COPIES`, and the text is changed to name it.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from kubevip import Problem
+from kubevip.errors import ConfigError
+from kubevip_cluster._versions.version import COPIES, HOME, MAX_BYTES, Version, VersionError, relocate
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable, Mapping
+
+    from kubevip.cli import ConfiguredFile
+
+#: The files that a load balancer reads from a directory of certificates.
+_SUFFIXES = (".pem", ".crt", ".key")
+
+
+def collect(text: str, named: Iterable[ConfiguredFile], directory: Path, private: Collection[Path]) -> Version:
+    """Return the version, without a number.
+
+    :param named: the files that the keys of `text` name.
+    :param directory: the directory of this node's configuration.
+    :param private: the files and directories that differ between the members.
+    :raises ConfigError: when a file cannot be read.
+    :raises VersionError: when the files are too large.
+    """
+    moves = {str(directory): HOME}
+    names: dict[str, None] = {}
+    files: dict[str, bytes] = {}
+    for file in named:
+        if not _is_shared(file, directory, private):
+            continue
+        path = file.path
+        if not path.is_absolute() or ".." in path.parts or path == directory:
+            message = f"{path} cannot be copied to the other members: name a file or a subdirectory by its full path"
+            raise ConfigError([Problem(place=file.place, message=message)])
+        is_inside = path.is_relative_to(directory)
+        name = str(path.relative_to(directory)) if is_inside else f"{COPIES}{path}"
+        if name in names and str(path) in moves:
+            continue
+        moves[str(path)] = f"{HOME}/{name}"
+        names[name] = None
+        try:
+            files |= _read_all(_find_source(path, directory), name)
+        except OSError as error:
+            raise ConfigError([Problem(place=file.place, message=f"{error.filename}: {error.strerror}")]) from None
+        if len(text) + sum(map(len, files.values())) > MAX_BYTES:
+            raise VersionError(f"with {path}, the files are larger than {MAX_BYTES >> 20} MiB")
+    return Version(text=relocate(text, moves), named=tuple(names), files=files)
+
+
+def _is_shared(file: ConfiguredFile, directory: Path, private: Collection[Path]) -> bool:
+    section = file.place.path[:1]
+    if file.is_output or section == ("elections",) or any(file.path.is_relative_to(own) for own in private):
+        return False
+    return section == ("loadBalancers",) or file.path.is_relative_to(directory)
+
+
+def _find_source(path: Path, directory: Path) -> Path:
+    """Return the original of a copy if this machine has a newer one, as after certbot has renewed a certificate."""
+    if not path.is_relative_to(directory / COPIES):
+        return path
+    original = Path("/") / path.relative_to(directory / COPIES)
+    return original if _find_last_change(original) > _find_last_change(path) else path
+
+
+def _find_last_change(path: Path) -> float:
+    """Return when a file, or the files of a directory, last changed; 0 if it is missing."""
+    if not os.path.exists(path):
+        return 0.0
+    return max(each.stat().st_mtime for each in (path, *_list_directory(path)))
+
+
+def _list_directory(path: Path) -> list[Path]:
+    return sorted(each for each in path.glob("*") if each.suffix in _SUFFIXES and each.is_file())
+
+
+def _read_all(path: Path, name: str) -> Mapping[str, bytes]:
+    if path.is_dir():
+        return {f"{name}/{each.name}": _read(each) for each in _list_directory(path)}
+    return {name: _read(path)}
+
+
+def _read(path: Path) -> bytes:
+    # Use O_NONBLOCK, because opening a FIFO without a writer would block forever.
+    with open(path, "rb", opener=lambda name, flags: os.open(name, flags | os.O_NONBLOCK)) as file:
+        return file.read(MAX_BYTES + 1) or b""
