@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from kubevip.errors import KubevipError
 from kubevip_lab import plugin
 from kubevip_lab._chaos.actions import ACTIONS
+from kubevip_lab._chaos.joined_actions import JOINED_ACTIONS
 from kubevip_lab._chaos.rounds import Round, plan_rounds
 from kubevip_lab._commands import run
 from kubevip_lab.plugin import ACTION_NAMES
@@ -31,7 +32,7 @@ def test_same_seed_gives_the_same_rounds():
 
 
 def test_every_action_of_the_option_is_implemented():
-    assert {"faults", *ACTIONS} == set(ACTION_NAMES)
+    assert {"faults", *ACTIONS, *JOINED_ACTIONS} == set(ACTION_NAMES)
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -97,9 +98,10 @@ def choose(monkeypatch):
 @pytest.mark.parametrize(
     ("options", "left_out"),
     [
-        ((), {"upgrade", "rollback"}),
-        (("--upgrade-from", sys.executable), set()),
-        (("--election", "etcd"), {"upgrade", "rollback", "recover", "clone"}),
+        ((), {"upgrade", "rollback", "apply"}),
+        (("--upgrade-from", sys.executable), {"apply"}),
+        (("--election", "etcd"), {"upgrade", "rollback", "recover", "clone", "apply"}),
+        (("--init",), {"upgrade", "rollback", *plugin._FOR_LISTED_MEMBERS}),
     ],
 )
 def test_chaos_plays_all_actions_that_apply(choose, options, left_out):

@@ -30,7 +30,7 @@ TIMINGS = ("default", "fast", "relaxed")
 ACTION_NAMES = (
     *("faults", "failover", "move", "drain", "restart", "reboot", "edit", "reload", "flush", "delete-interface"),
     *("new-address", "add", "remove", "reinstall", "replace", "reinstall-quorum", "recover", "upgrade", "rollback"),
-    *("rolling-edit", "snapshot", "clone", "dead-vlan", "link-bounce", "delete-route", "stranger"),
+    *("rolling-edit", "snapshot", "clone", "dead-vlan", "link-bounce", "delete-route", "stranger", "apply"),
 )
 
 INTRODUCTIONS = {
@@ -48,6 +48,18 @@ INTRODUCTIONS = {
     "up": "Machines in network namespaces run until you leave the shell.",
 }
 """The introduction that each subcommand prints first."""
+
+#: The actions of `lab chaos` that edit each node's own file, or follow the manual for a list of members.
+_FOR_LISTED_MEMBERS = (
+    "edit",
+    "reload",
+    "rolling-edit",
+    "new-address",
+    "replace",
+    "reinstall-quorum",
+    "recover",
+    "clone",
+)
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -167,6 +179,11 @@ def configure(parser: argparse.ArgumentParser) -> None:
         choices=ACTION_NAMES,
         metavar="NAME",
         help=f"run only this action: {', '.join(ACTION_NAMES)}; may be given more than once; default: all that apply",
+    )
+    chaos.add_argument(
+        "--init",
+        action="store_true",
+        help="make the cluster with `kubevip init` and `join`, and change it with `apply`",
     )
     chaos.add_argument("--rounds", type=_count(1, 100_000), metavar="N", help="run N rounds, regardless of --seconds")
     chaos.add_argument(
@@ -368,6 +385,12 @@ def _choose_actions(args: argparse.Namespace) -> list[str]:
         needs |= dict.fromkeys(("recover", "clone"), "--election raft")
     if args.upgrade_from is None:
         needs |= dict.fromkeys(("upgrade", "rollback"), "--upgrade-from")
+    if not args.init:
+        needs["apply"] = "--init"
+    elif args.election != "raft" or args.insecure or args.upgrade_from or args.timing == "fast":
+        raise KubevipError("--init excludes --election, --insecure, --upgrade-from and --timing fast")
+    else:
+        needs |= dict.fromkeys(_FOR_LISTED_MEMBERS, "a list of members, which --init does not write")
     named: list[str] = args.action or []
     if "upgrade" not in (named or ACTION_NAMES):
         needs.setdefault("rollback", "--action upgrade")

@@ -20,11 +20,13 @@ from kubevip.errors import KubevipError
 from kubevip_lab._chaos.actions import ACTIONS, promises_no_refusal
 from kubevip_lab._chaos.checks import plan_balancers
 from kubevip_lab._chaos.cluster import Cluster
+from kubevip_lab._chaos.joined_actions import JOINED_ACTIONS
 from kubevip_lab._chaos.report import ChaosReport, Outcome
 from kubevip_lab._chaos.rounds import Round
 from kubevip_lab._chaos.timetable import open_timetable
 from kubevip_lab._network.lab import VIP, VIP_PORT, second_address
 from kubevip_lab._programs.record import REFUSED
+from kubevip_lab._subjects.joined import JoinedSetup
 from kubevip_lab._watch.arp_monitor import INTERVAL_SECONDS, open_arp_monitor
 from kubevip_lab._watch.measure import longest_silence
 from kubevip_lab._watch.watch import Prober
@@ -157,6 +159,8 @@ class Chaos:
                 cluster.move_address(planned.address, planned.nodes[0])
             if planned.action == "faults":
                 self._inject_faults(planned)
+            elif planned.action in JOINED_ACTIONS and isinstance(cluster.setup, JoinedSetup):
+                JOINED_ACTIONS[planned.action](cluster, planned)
             else:
                 ACTIONS[planned.action](cluster, planned)
         except KubevipError as error:

@@ -25,8 +25,8 @@ FAULT_SECONDS = 8.0
 
 _MIN_MEMBERS = 3  # raft refuses a configuration with two members
 _COPIES = {"faults": 3, "failover": 2}  # in the deck; every other action is in it once
-_ACTIONS_ON_ALL_MEMBERS = ("faults", "failover", "edit", "rolling-edit", "reload", "reboot", "stranger")
-_ACTIONS_THAT_POWER_OFF = ("reinstall", "reinstall-quorum", "replace", "recover", "reboot", "snapshot")
+_ACTIONS_ON_ALL_MEMBERS = ("faults", "failover", "edit", "rolling-edit", "reload", "reboot", "stranger", "apply")
+_ACTIONS_THAT_POWER_OFF = ("reinstall", "reinstall-quorum", "replace", "recover", "reboot", "snapshot", "apply")
 _ACTIONS_ON_A_HOLDER = ("restart", "reinstall", "replace", "remove", "drain", "flush", "delete-interface")
 _ACTIONS_ONLY_ON_A_HOLDER = ("dead-vlan", "link-bounce", "delete-route")
 _NOT_WITH_VRRP = ("move", *PARTITIONS)  # VRRP has no move command, and allows a split brain in a partition

@@ -43,6 +43,7 @@ from kubevip_lab._rounds.many import FAULT_DESCRIPTIONS, Many, measure_many
 from kubevip_lab._subjects.api_server import FIRST_SERVICE, open_api_server
 from kubevip_lab._subjects.bird import ROUTER_ADDRESS, open_router
 from kubevip_lab._subjects.etcd_server import open_etcd_server
+from kubevip_lab._subjects.joined import prepare_joined
 from kubevip_lab._subjects.keepalived import USUAL_SECONDS, prepare_keepalived
 from kubevip_lab._subjects.kubevip import THIS_INSTALLATION, Store, prepare_kubevip
 from kubevip_lab._subjects.nginx import open_nginx
@@ -323,6 +324,8 @@ class _Setup:
         config_file = getattr(self.args, "config", None)  # only `lab up` has this option
         old_program = getattr(self.args, "upgrade_from", None)  # only `lab chaos` has this option
         timing = getattr(self.args, "timing", "default")  # `lab demo` lacks this option
+        if getattr(self.args, "init", False):  # only `lab chaos` has this option
+            return prepare_joined(network, layout, self.directory, timing)
         return prepare_kubevip(
             network,
             layout,

@@ -116,7 +116,18 @@ class Setup:
         """Replace a node's configuration, so that a running daemon never reads half of it; return its path."""
         draft = self.directory / f"{node}.new"
         draft.write_text(text)
-        return draft.replace(self.directory / f"{node}.yaml")
+        return draft.replace(self.find_file(node))
+
+    def find_file(self, node: str) -> Path:
+        """Return the path of a node's configuration."""
+        return self.directory / f"{node}.yaml"
+
+    def list_plugins(self, plan: Plan) -> list[str]:
+        """Return the plugins that the nodes load."""
+        plugins = [self.election, "arp", "checks" if plan.follows_nginx else "tcp", *plan.observers]
+        plugins += ["bgp"] if plan.is_routed else []
+        plugins += ["http", "nft"] if plan.more_balancers else []
+        return plugins
 
     def add_keys(self, node: str) -> None:
         """Make the certificate of a further node, if the nodes use certificates and it has none."""
@@ -130,13 +141,10 @@ class Setup:
     def make_daemon(self, plan: Plan, host: Host, program: tuple[str, ...]) -> Daemon:
         """Return the daemon of a node, not started."""
         node = host.name
-        arguments = [*program, "run", "--config", str(self.config or self.directory / f"{node}.yaml")]
+        arguments = [*program, "run", "--config", str(self.config or self.find_file(node))]
         arguments += ["--state-dir", str(self.directory / node), "--node", node]
         if self.config is None:  # a user's file may name any plugin
-            plugins = [self.election, "arp", "checks" if plan.follows_nginx else "tcp", *plan.observers]
-            plugins += ["bgp"] if plan.is_routed else []
-            plugins += ["http", "nft"] if plan.more_balancers else []
-            arguments += ["--plugins", ",".join(plugins)]
+            arguments += ["--plugins", ",".join(self.list_plugins(plan))]
         if self.keys is None and self.election == "raft":
             arguments.append("--insecure")
         # Unbuffered, so that the log of a killed process is complete.
