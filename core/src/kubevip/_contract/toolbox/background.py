@@ -68,12 +68,13 @@ def _run_with_pauses(work: Callable[[], T]) -> T:
 
 def _has_used_real_time() -> bool:
     """Return whether the process has asked for real time. It leaves real time for moments, but keeps this limit."""
+    is_limited = False
     if sys.platform == "linux":
         import resource
 
         soft_limit, _ = resource.getrlimit(resource.RLIMIT_RTTIME)
-        return soft_limit != resource.RLIM_INFINITY
-    return False
+        is_limited = soft_limit != resource.RLIM_INFINITY
+    return is_limited
 
 
 def _follow_main_thread() -> bool:
