@@ -54,10 +54,9 @@ def show(
     :raises KubevipError: as `Client.request`.
     """
     answer = part({"answer": Client(state_dir, timeout_seconds=_TIMEOUT_SECONDS).request("status")}, "answer")
-    is_old_daemon = "is_drained" not in answer  # it does not know the request for the other members
-    answers = (
-        {} if local or ready or is_old_daemon else ask_others(Client(state_dir, timeout_seconds=2 * _TIMEOUT_SECONDS))
-    )
+    answers: Mapping[str, object] = {}
+    if not (local or ready) and "is_drained" in answer:  # a daemon without that key cannot ask other members either
+        answers = ask_others(Client(state_dir, timeout_seconds=2 * _TIMEOUT_SECONDS))
     status = read_status(answer)
     others = Others.from_json(answers)
     problems = [*degraded(status), *list_problems(status, others)]

@@ -160,7 +160,11 @@ def _configure_apply(parser: argparse.ArgumentParser) -> None:
     source = parser.add_mutually_exclusive_group()
     source.add_argument("file", nargs="?", metavar="FILE", help="the new configuration; default: this node's own file")
     source.add_argument("--previous", action="store_true", help="restore the version before the last apply")
-    parser.add_argument("--force", action="store_true", help="overwrite local edits, and keep copies of them")
+    parser.add_argument(
+        "--force",
+        action="store_true",
+        help="overwrite local edits (copies are kept), or a version that this node lacks",
+    )
     parser.add_argument("--dry-run", action="store_true", help="validate and show the changes, but change nothing")
 
 

@@ -71,14 +71,18 @@ def check_free(address: IPAddress, interface: str) -> None:
 
 async def _find_owner(address: IPAddress, interface: str) -> str:
     """Return the MAC address of a machine that answers for `address`; "" if none does."""
-    no_filter = None if address.version == 4 else lambda opened: None
-    async with open_neighbour_sockets(interface, lambda descriptor: lambda: None, no_filter) as sockets:
+    filter_ipv6 = _accept_all if address.version == 6 else None
+    async with open_neighbour_sockets(interface, lambda descriptor: lambda: None, filter_ipv6) as sockets:
         for _ in range(PROBES):
             received = await sockets.ask([frames.probe(address, sockets.hardware_address)])
             for claim in (*received.replies, *received.others):
                 if claim.address == address and not claim.is_probe:
                     return frames.show(claim.hardware_address)
     return ""
+
+
+def _accept_all(opened: socket.socket) -> None:
+    """Attach no filter to a socket, which is open for only a second."""
 
 
 def check_configuration(staged: Installation, real: Installation) -> Survey:

@@ -140,8 +140,10 @@ class Installation:
         for pattern in _CLUSTER_STATE:
             for path in self.options.state_dir.glob(pattern):
                 _remove(path)
+        for name in (PKI_NAME, CA_KEY_NAME, COPIES):  # before the node stops counting as a member, in case of a crash
+            _remove(self.directory / name)
         self.config_file.replace(kept)
-        for path in (*self._list_identity(), self.directory / COPIES, self._marker):
+        for path in (self.directory / ROLE_NAME, self._marker):
             _remove(path)
         return kept
 

@@ -39,10 +39,12 @@ def _compare(old: object, new: object, path: str) -> Iterator[str]:
     if old == new:
         return
     inner: list[str] = []
+    old_entries = _label(old)
+    new_entries = _label(new)
     if isinstance(old, dict) and isinstance(new, dict):
         start = f"{path}." if path else ""
         inner += _compare_entries(cast("dict[str, object]", old), cast("dict[str, object]", new), start, "")
-    elif (old_entries := _label(old)) is not None and (new_entries := _label(new)) is not None:
+    elif old_entries is not None and new_entries is not None:
         inner += _compare_entries(old_entries, new_entries, f"{path}[", "]")
     yield from inner or [f"change {path or 'everything'}"]
 
