@@ -72,6 +72,13 @@ class Unit:
             self._settings[key] = f"{self._settings.get(key, '')} {value}" if key in _LISTS and value else value
         self.user = self._settings.get("User") or "root"
 
+    def find_account(self) -> pwd.struct_passwd:
+        """Return the account of the unit's user.
+
+        :raises KeyError: if the machine has no such user.
+        """
+        return pwd.getpwuid(int(self.user)) if self.user.isdigit() else pwd.getpwnam(self.user)
+
     def refuses_reading(self, path: Path, *, with_capabilities: bool) -> Obstacle | None:
         """Return why a file cannot be read under the unit. The daemon has its capabilities; its commands have none."""
         hidden = self._hides(path)
@@ -138,7 +145,7 @@ class Unit:
         is_new = wanted == _WRITE and not os.path.exists(real)
         last = real.parent if is_new else real  # to create a file is to write its directory
         with suppress(OSError, KeyError):  # the rest is not there yet, or the user is not
-            user = pwd.getpwuid(int(self.user)) if self.user.isdigit() else pwd.getpwnam(self.user)
+            user = self.find_account()
             groups = os.getgrouplist(user.pw_name, user.pw_gid)
             for step in (*reversed(last.parents), last):
                 status = step.stat()
@@ -166,6 +173,17 @@ def find_unit(instance: str, state_dir: Path | None, directories: Sequence[Path]
     drop_ins = {it.name: it for directory in reversed(directories) for it in directory.glob("kubevip.service.d/*.conf")}
     texts = (it.read_text(errors="replace") for it in (file, *(drop_ins[name] for name in sorted(drop_ins))))
     return Unit((line for text in texts for line in text.splitlines()), state_dir)
+
+
+def find_daemon_uid(instance: str = "default") -> int:
+    """Return the user for whom a command has to judge the owner of a file: for root, that is the user of the unit.
+
+    The daemon itself must not call this: a daemon that runs as root may not trust the files of the unit's user.
+    """
+    if os.geteuid() == 0 and (unit := find_unit(instance, None, DIRECTORIES)):
+        with suppress(KeyError):
+            return unit.find_account().pw_uid
+    return os.geteuid()
 
 
 def _is_in(path: Path, directories: Iterable[str]) -> bool:

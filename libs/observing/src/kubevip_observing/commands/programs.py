@@ -33,22 +33,24 @@ class UnsafeProgramError(CommandError):
     """Another user could change the program of a command."""
 
 
-def find_program(words: Sequence[str], environment: Mapping[str, str]) -> str:
+def find_program(words: Sequence[str], environment: Mapping[str, str], uid: int | None = None) -> str:
     """Return the path of a command's program. Does blocking file I/O.
 
+    :param uid: the user who will run the program; by default, that of this process.
     :raises CommandError: the program is missing or not executable.
     :raises UnsafeProgramError: another user could modify the program.
     """
+    owners = (0, os.geteuid() if uid is None else uid)
     try:
         program = shutil.which(words[0], path=environment.get("PATH", PATH))
         if program is None:
             raise CommandError(
                 f"{words[0]} is not executable" if os.path.exists(words[0]) else f"{words[0]} is missing"
             )
-        _refuse_writable(Path(program).absolute())
+        _refuse_writable(Path(program).absolute(), owners)
         script = find_script(program, words)
         if script:
-            _refuse_writable(script)
+            _refuse_writable(script, owners)
     except OSError as error:
         raise CommandError(f"{error.filename}: {error.strerror}") from error
     return program
@@ -60,11 +62,11 @@ def find_script(program: str, words: Sequence[str]) -> Path | None:
     return path if _INTERPRETER.fullmatch(Path(program).name) and "-c" not in words and os.path.isfile(path) else None
 
 
-def _refuse_writable(file: Path) -> None:
+def _refuse_writable(file: Path, owners: tuple[int, int]) -> None:
     """Raise `UnsafeProgramError` if another user could change the file, or any directory or symlink on its path."""
     for path in _steps_to(file):
         status = path.lstat()
-        if status.st_uid not in (0, os.geteuid()):
+        if status.st_uid not in owners:
             raise UnsafeProgramError(f"{file} is refused: user {status.st_uid} owns {path}; run: chown -h root {path}")
         # In a sticky directory such as /tmp, only an entry's owner can replace it. A symlink's mode is irrelevant.
         if path.is_symlink() or (path.is_dir() and status.st_mode & stat.S_ISVTX):

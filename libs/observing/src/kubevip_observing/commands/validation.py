@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from kubevip import Description, Place, Problem, Severity
 from kubevip.status import list_some
-from kubevip_netfilter.unit import find_unit
+from kubevip_netfilter.unit import find_daemon_uid, find_unit
 from kubevip_observing.commands.needs import REMEDY, find_obstacles
 from kubevip_observing.commands.programs import CommandError, UnsafeProgramError, find_program
 from kubevip_observing.commands.running import is_under_systemd
@@ -56,8 +56,9 @@ def describe(config: CommandsConfig, outlook: Outlook) -> Description:
 
 def _find_problems(words: Sequence[str], config: CommandsConfig, outlook: Outlook) -> Iterator[tuple[Severity, str]]:
     """Yield an error for an unsafe program, and warnings for a missing program or missing privileges."""
+    uid = None if outlook.asker == "daemon" else find_daemon_uid(outlook.instance)
     try:
-        find_program(words, config.environment)
+        find_program(words, config.environment, uid)
     except UnsafeProgramError as error:
         yield Severity.ERROR, str(error)
     except CommandError as error:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from kubevip.errors import how_to_install
 from kubevip_election_raft._config import DEFAULT_PKI
 from kubevip_election_raft._tls.keys import CERTIFICATE_FILE, FILES, Keys, KeysError, fingerprints, load_keys
+from kubevip_netfilter.unit import find_daemon_uid
 
 if TYPE_CHECKING:
     from kubevip.control import Client
@@ -115,7 +116,7 @@ def _show(args: argparse.Namespace, client: Client) -> int:
     problems = 0
     for each in directories:
         try:
-            keys = load_keys(each, None if is_of_one else each.name)
+            keys = load_keys(each, None if is_of_one else each.name, uid=find_daemon_uid())
         except KeysError as error:
             print(f"{each}: refused: {error}")
             problems += 1

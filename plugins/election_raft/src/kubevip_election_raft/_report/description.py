@@ -17,6 +17,7 @@ from kubevip_election_raft._membership.own_address import own_address
 from kubevip_election_raft._membership.own_keys import explain_missing_certificates
 from kubevip_election_raft._tls.keys import HiddenKeysError, KeysError, load_keys
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
+from kubevip_netfilter.unit import find_daemon_uid
 
 #: The longest outage of a graceful stop that the lab measures.
 STOP_MS = 15
@@ -114,8 +115,9 @@ def _problems_of_keys(config: RaftConfig, name: str, address: IPAddress | None, 
         path = "members"
     else:
         path = "join"
+    uid = None if outlook.asker == "daemon" else find_daemon_uid(outlook.instance)
     try:
-        keys = load_keys(config.pki_directory, name)
+        keys = load_keys(config.pki_directory, name, uid=uid)
     except KeysError as error:
         is_here = address is not None and bool(outlook.machine.device_of(address))
         severity = Severity.ERROR if is_here and not isinstance(error, HiddenKeysError) else Severity.WARNING

@@ -80,12 +80,13 @@ class Keys:
         return (f"{path}: anybody who reads it can vote as any member; keep it on no member",) if path.exists() else ()
 
 
-def load_keys(directory: Path, name: str | None, *, also_trusted: str = "") -> Keys:
+def load_keys(directory: Path, name: str | None, *, also_trusted: str = "", uid: int | None = None) -> Keys:
     """Return the keys of the member called `name`, or of any member if `name` is None. Reads files, so it may block.
 
     :param also_trusted: further CAs, PEM.
+    :param uid: the user who will use the keys; by default, that of this process.
     :raises NoKeysError: when there are none.
-    :raises KeysError: when they cannot be used, or others than root and this user can read or replace them.
+    :raises KeysError: when they cannot be used, or others than root and that user can read or replace them.
     """
     try:
         missing = [file for file in FILES if not (directory / file).exists()]
@@ -99,7 +100,7 @@ def load_keys(directory: Path, name: str | None, *, also_trusted: str = "") -> K
         )
     try:
         for file in FILES:
-            _validate_file(directory / file)
+            _validate_file(directory / file, os.geteuid() if uid is None else uid)
         server = _context(directory, is_server=True)
         client = _context(directory, is_server=False)
         certificate = (directory / CERTIFICATE_FILE).read_text()
@@ -153,12 +154,12 @@ def stat_signature(directory: Path) -> tuple[object, ...]:
     return tuple(stamps)
 
 
-def _validate_file(path: Path) -> None:
+def _validate_file(path: Path, uid: int) -> None:
     found = path.stat()
     if not stat.S_ISREG(found.st_mode) or found.st_size > LARGEST_FILE_BYTES:
         raise KeysError(f"{path}: this is no file, or too large for a key")
-    if found.st_uid not in (0, os.geteuid()):
-        raise KeysError(f"{path}: user {found.st_uid} owns it and can replace it: chown {os.geteuid()} {path}")
+    if found.st_uid not in (0, uid):
+        raise KeysError(f"{path}: user {found.st_uid} owns it and can replace it: chown {uid} {path}")
     mode = stat.S_IMODE(found.st_mode)
     if path.name == KEY_FILE and mode & 0o077:
         raise KeysError(f"{path}: others can read it (mode {mode:04o}): chmod 600 {path}, and renew it if they did")
