@@ -132,6 +132,13 @@ def test_kubevip_serves_when_pip_installs_its_commit_again(clone: Path, offline,
     assert serve(by_pip([source], tmp_path, variables), tmp_path) == "served"
 
 
+def test_install_completes_the_environment_of_a_failed_run(dist: Path, offline, tmp_path: Path) -> None:
+    """Without Debian's python3-venv, the first run ends with an environment that has no pip."""
+    run(sys.executable, "-m", "venv", "--without-pip", tmp_path / "env")
+    run(sys.executable, dist / "install", tmp_path / "env", "tcp", env=offline)
+    assert "kubevip-proxy-tcp" in run(tmp_path / "env/bin/kubevip", "plugins").stdout
+
+
 @pytest.mark.long
 def test_plugin_installs_without_the_root_distribution(dist: Path, offline, tmp_path: Path) -> None:
     kubevip = by_pip(["--find-links", dist, "kubevip-proxy-tcp"], tmp_path, offline)
@@ -141,7 +148,7 @@ def test_plugin_installs_without_the_root_distribution(dist: Path, offline, tmp_
 @pytest.mark.long
 @pytest.mark.netns
 def test_guide_installs_from_its_archive_and_takes_no_strangers_wheel(dist: Path, offline, tmp_path: Path) -> None:
-    """The commands of bare-metal.md, beside an index that has a later build of one of kubevip's names."""
+    """The commands of wheels.md, beside an index that has a later build of one of kubevip's names."""
     commands = re.findall(r"^[$#] (tar .*|dist/install /opt/kubevip/0.4.0 .*)$", GUIDE.read_text(), re.MULTILINE)
     assert len(commands) == 3
     builder, machine, index = (tmp_path / name for name in ("builder", "a machine", "index"))
