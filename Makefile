@@ -70,7 +70,7 @@ chart: setup     ## Write the Helm chart and the plain manifests into dist/
 test-machines: setup ## As root: packages, role and wheels on a virtual machine and in other root file systems; see tools/machines
 	@tools/machines/machines prepare
 	@$(PYTEST) --timeout 1800 --verbose --exitfirst $(ARGS) \
-		$(patsubst %,tests/machines/test_%.py,$(or $(TESTS),package role rpm roots bare_metal))
+		$(patsubst %,tests/machines/test_%.py,$(or $(TESTS),first_day package role rpm roots bare_metal))
 
 lint: setup      ## Run linters and type checkers
 	@$(MAKE) --no-print-directory --jobs=4 --output-sync check-style check-imports build/checked/mypy build/checked/pyright
@@ -109,8 +109,8 @@ deb:             ## Build only the .deb of make packages
 
 packages:        ## Build .deb, .rpm and .tar.gz into dist/; ARCHITECTURES="arm64 armhf" for other CPUs, EXTRAS=k8s adds extras
 	@tools/setup run
-	@tools/wheels dist >/dev/null
-	@$(BIN)/python tools/packages.py dist --formats $(or $(FORMATS),deb rpm tar) --architectures $(ARCHITECTURES) --extras "$(EXTRAS)"
+	@tools/wheels build/wheels >/dev/null
+	@$(BIN)/python tools/packages.py dist --wheels build/wheels --formats $(or $(FORMATS),deb rpm tar) --architectures $(ARCHITECTURES) --extras "$(EXTRAS)"
 
 release: setup   ## Write all files of a release into dist/release; ARGS goes to the image's builder
 	@tools/release dist/release $(ARGS)

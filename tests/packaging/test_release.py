@@ -8,7 +8,9 @@ import re
 import shutil
 import subprocess
 import sys
+import tomllib
 import zipfile
+from datetime import datetime
 from pathlib import Path
 
 import pytest
@@ -77,12 +79,25 @@ def test_one_file_gives_everything_version_and_addresses(release: Path) -> None:
     chart = yaml.safe_load(run("tar", "xzOf", release / f"kubevip-{VERSION}.tgz", "kubevip/Chart.yaml").stdout)
     assert (chart["version"], chart["appVersion"]) == (VERSION, VERSION)
     (package,) = release.glob(f"kubevip_{VERSION}_*.deb")
-    assert run("dpkg-deb", "--field", package, "Version", "Homepage").stdout == f"Version: {VERSION}\nHomepage: {URL}\n"
+    assert run("dpkg-deb", "--field", package, "Homepage").stdout == f"{URL}\n"
     for wheel in release.glob("*.whl"):
         name, version = wheel.name.split("-")[:2]
         assert version == (LATER_CORE if name == "kubevip_core" else VERSION)
         with zipfile.ZipFile(wheel) as files:
             assert f"Project-URL: Homepage, {URL}\n" in files.read(f"{name}-{version}.dist-info/METADATA").decode()
+
+
+def test_version_of_each_package_ends_with_the_time_of_its_build(release: Path) -> None:
+    """apt and rpm then take a later build for an upgrade, whatever has changed in it."""
+    versions = [run("dpkg-deb", "--field", *release.glob("*.deb"), "Version").stdout.strip()]
+    if shutil.which("rpm"):
+        query = ("rpm", "--dbpath", release.parent / "rpmdb", "--query", "--queryformat", "%{VERSION}+%{RELEASE}")
+        versions.append(run(*query, "--package", *release.glob("*.rpm")).stdout)
+    for version in versions:
+        built = datetime.strptime(f"{version} +0000", f"{VERSION}+%Y%m%d%H%M%S %z").timestamp()
+        assert int((release / "constraints.txt").stat().st_mtime) <= built <= (release / "SHA256SUMS").stat().st_mtime
+    for older, newer in ((VERSION, versions[0]), (versions[0], f"{VERSION}.1")):
+        run("dpkg", "--compare-versions", older, "lt", newer)
 
 
 def test_components_include_all_that_the_package_brings(release: Path) -> None:
@@ -103,6 +118,8 @@ def test_package_has_unit_manual_and_completion(release: Path, tmp_path: Path) -
     assert "\nExecReload=/usr/bin/kubevip reload --upgrade\n" in unit
     assert f'"kubevip {VERSION}"' in run("zcat", tmp_path / "usr/share/man/man8/kubevip.8.gz").stdout
     assert "raft" in (tmp_path / "usr/share/bash-completion/completions/kubevip").read_text()
+    examples = {it.name for it in (tmp_path / "usr/share/doc/kubevip/examples").iterdir()}
+    assert {"config.yaml", "prometheus-rules.yaml", "grafana-dashboard.json"} <= examples
     (build,) = re.findall(r"^build=(.*)", run("dpkg-deb", "--info", *release.glob("*.deb"), "postinst").stdout, re.M)
     (tmp_path / "usr/lib/kubevip/package").rename(tmp_path / "usr/lib/kubevip" / build)
     python = (*CHROOT, tmp_path, f"/usr/lib/kubevip/{build}/bin/python")
@@ -135,6 +152,31 @@ def empty_root(release: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
 def test_archive_fails_over_in_an_empty_root(empty_root: Path) -> None:
     status = fail_over(empty_root, f"{CURRENT}/bin/kubevip")
     assert (status["version"], status["fence"]) == (VERSION, "nft")
+
+
+@pytest.mark.netns
+def test_archive_has_every_command_of_the_guides_for_machines(empty_root: Path) -> None:
+    extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["entry-points"]["kubevip.extras"]
+    of_plugins = {name.removeprefix("command.") for name in extras if name.startswith("command.")}
+    texts = [page.read_text() for page in (ROOT / "README.md", *ROOT.glob("docs/how-to/*/*.md"))]
+    text = "".join(text for text in texts if "kubectl" not in text or "bare-metal.md" in text)
+    used = of_plugins.intersection(re.findall(r"(?:`|[$#] )kubevip ([\w-]+)", text))
+    assert {"init", "apply", "import"} < used
+    listed = run(*CHROOT, empty_root, f"{CURRENT}/bin/python", "-m", "kubevip", "completion", "bash").stdout
+    for_kubernetes = {name for name in used if extras[f"command.{name}"] == "cloud_provider"}
+    assert used - for_kubernetes - set(re.findall(r"[\w-]+", listed)) == set()
+
+
+@pytest.mark.netns
+def test_archive_loads_a_plugin_that_the_guides_command_has_installed(empty_root: Path, offline, tmp_path) -> None:
+    guide = (ROOT / "docs/how-to/extend/first-plugin.md").read_text()
+    command = re.search(r"^\| a package .*`python3 (.*)`", guide, re.MULTILINE)[1]
+    shutil.copytree(ROOT / "templates/plugin", tmp_path / "plugin")
+    name = tomllib.loads((tmp_path / "plugin/pyproject.toml").read_text())["project"]["name"]
+    run(sys.executable, *command.replace(" /", f" {empty_root}/").split(), cwd=tmp_path / "plugin", env=offline)
+    listed = run(*CHROOT, empty_root, f"{CURRENT}/bin/python", "-m", "kubevip", "plugins").stdout
+    shutil.rmtree(empty_root / "usr/local")
+    assert name in listed
 
 
 @pytest.mark.netns
@@ -190,12 +232,10 @@ def test_release_refuses_a_version_without_notes(tmp_path: Path) -> None:
     assert f"CHANGELOG.md lists no changes for {VERSION}" in done.stderr
 
 
-@pytest.mark.parametrize(("heading", "most"), [("Three machines", 12), ("Two machines", 6)])
-def test_manual_begins_with_few_commands(heading: str, most: int, tmp_path: Path) -> None:
+def test_list_of_members_takes_few_commands(tmp_path: Path) -> None:
     """bash counts them, with each turn of a loop; here none of the programs exists, and none runs another."""
     page = (ROOT / "docs/how-to/install/bare-metal.md").read_text()
-    assert re.findall(r"^## (.*)", page, re.MULTILINE)[:3] == ["Prerequisites", "Three machines", "Two machines"]
-    section = page.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+    section = page.partition("\n## Use a list of members\n")[2].partition("\n## ")[0]
     block = "".join(re.findall(r"```console\n(.*?)```", section, re.DOTALL))
     script = "\n".join(re.findall(r"^[$>] (.*)", block, re.MULTILINE)).replace(".venv/bin/", "")
     assert not re.search(r"&&|\||\$\(|;(?! do)", script.replace("cat >kubevip.deb &&", ""))  # ssh brings the package
@@ -206,7 +246,7 @@ def test_manual_begins_with_few_commands(heading: str, most: int, tmp_path: Path
     run("bash", "-ec", counting + script, cwd=tmp_path)
     ran = (tmp_path / "ran").read_text().split()
     assert "ssh" in ran
-    assert len(ran) <= most
+    assert len(ran) <= 11
 
 
 def test_compose_file_of_the_manual_is_the_example() -> None:

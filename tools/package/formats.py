@@ -4,7 +4,8 @@ import gzip
 import hashlib
 import os
 import shutil
-from email.utils import formatdate
+from datetime import UTC, datetime
+from email.utils import format_datetime
 from pathlib import Path
 from string import Template
 
@@ -17,6 +18,11 @@ FILES = Path(__file__).with_name("files")
 MAINTAINER = f"{os.getenv('DEBFULLNAME', 'the kubevip authors')} <{os.getenv('DEBEMAIL', 'nobody@kubevip.invalid')}>"
 #: gzip's level, from 1 (fast) to 9 (small).
 COMPRESSION = os.getenv("COMPRESSION", "6")
+
+_EPOCH = os.getenv("SOURCE_DATE_EPOCH")
+_BUILD_TIME = datetime.fromtimestamp(int(_EPOCH), UTC) if _EPOCH else datetime.now(UTC)
+#: Part of each package's version. A later build may have a security fix, so apt and rpm have to see it as an upgrade.
+_BUILD_NUMBER = f"{_BUILD_TIME:%Y%m%d%H%M%S}"
 
 _RPM_ARCHITECTURES = {"amd64": "x86_64", "arm64": "aarch64", "armhf": "armv7hl"}
 _SUMMARY = "virtual IP addresses and load balancing"
@@ -44,6 +50,8 @@ def write_shared_files(native: Runtime, share: Path) -> None:
     }
     for path, arguments in printed.items():
         _write(share / path, run(native.directory / "bin/python", "-I", "-B", "-m", "kubevip", *arguments.split()))
+    for name in ("prometheus-rules.yaml", "grafana-dashboard.json"):
+        _write(share / "doc/kubevip/examples" / name, (ROOT / "examples" / name).read_text())
     _write(share / "doc/kubevip/NEWS.gz", (ROOT / "CHANGELOG.md").read_text())
     _write(share / "doc/kubevip/copyright", (ROOT / "LICENSE").read_text() + _THIRD_PARTIES)
 
@@ -65,9 +73,9 @@ class Formats:
     def write_deb(self) -> Path:
         """Write the package for Debian and Ubuntu."""
         root = self._make_root("dpkg", "lib/systemd/system")
-        epoch = os.getenv("SOURCE_DATE_EPOCH")
-        date = formatdate(float(epoch) if epoch else None).replace("-0000", "+0000")
-        changes = f"kubevip ({VERSION}) unstable; urgency=medium\n\n  * See NEWS.gz.\n\n -- {MAINTAINER}  {date}\n"
+        version = f"{VERSION}+{_BUILD_NUMBER}"
+        date = format_datetime(_BUILD_TIME)
+        changes = f"kubevip ({version}) unstable; urgency=medium\n\n  * See NEWS.gz.\n\n -- {MAINTAINER}  {date}\n"
         _write(root / "usr/share/doc/kubevip/changelog.gz", changes)
         _write(root / "usr/share/lintian/overrides/kubevip", (FILES / "lintian-overrides").read_text())
         files = _list_files(root)
@@ -78,7 +86,7 @@ class Formats:
         _write(root / "DEBIAN/postrm", (FILES / "deb-postrm").read_text(), 0o755)
         fields = {
             "Package": "kubevip",
-            "Version": VERSION,
+            "Version": version,
             "Architecture": self._runtime.architecture,
             "Maintainer": MAINTAINER,
             "Installed-Size": sum(it.stat().st_size // 1024 + 1 for it in files),
@@ -101,7 +109,7 @@ class Formats:
         (root / "usr/share/zsh/vendor-completions").rename(root / "usr/share/zsh/site-functions")
         spec = Template((FILES / "kubevip.spec").read_text()).substitute(
             version=VERSION,
-            digest=self._build.rpartition("-")[2],
+            release=_BUILD_NUMBER,
             url=f"URL: {URL}" if URL else "",
             maintainer=MAINTAINER,
             summary=_SUMMARY,
@@ -141,6 +149,7 @@ class Formats:
         shutil.copytree(self._share, directory / "share")
         _write(directory / "share/kubevip.service", _read_unit())
         _write(directory / "share/kubevip.openrc", (FILES / "kubevip.openrc").read_text(), 0o755)
+        _write(directory / "share/kubevip.logrotate", (FILES / "kubevip.logrotate").read_text())
         (root / "kubevip/current").symlink_to(self._build)
         package = self._make_room(f"kubevip-{VERSION}-linux-{self._runtime.architecture}.tar.gz")
         options = ("--owner=0", "--group=0", "--numeric-owner", "--sort=name", f"-Igzip -n{COMPRESSION}")

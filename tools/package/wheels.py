@@ -8,9 +8,11 @@ from pathlib import Path
 from package.debian import run
 from package.runtime import SITE, Runtime
 
-#: All that a machine can use without a Kubernetes cluster, except Envoy, `listen` and the lab.
+#: All that a machine can use without a Kubernetes cluster. `aws`, `envoy` and `lab` are left out for their size, and
+#: `listen` because scapy is under the GPL.
 EXTRAS = (
-    "raft,keys,arp,bgp,tcp,http,nft,apiserver,dhcp,etcd,vrrp,import,firewall,checks,exec,webhook,metrics,web,cluster"
+    "cluster,raft,keys,vrrp,etcd,arp,bgp,cloud,dhcp,tcp,http,nft,"
+    "apiserver,import,firewall,checks,exec,webhook,metrics,web"
 )
 
 _MACHINES = {"amd64": "x86_64", "arm64": "aarch64", "armhf": "armv7l"}

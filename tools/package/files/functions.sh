@@ -4,6 +4,7 @@
 set -e
 home=/usr/lib/kubevip
 build=@BUILD@
+config=/etc/kubevip/config.yaml
 
 switch_to_this_build() {
     if [ ! -d "$home/$build" ]; then
@@ -40,15 +41,21 @@ start_or_upgrade() {
         ! is_allowed restart || systemctl --no-block restart kubevip
         ;;
     *)
-        if [ "$was_installed" = yes ] || ! systemctl --quiet is-enabled kubevip || ! is_allowed start; then
+        if [ "$is_new" = no ] || [ ! -e "$config" ] || ! systemctl --quiet is-enabled kubevip || ! is_allowed start; then
             return
-        elif [ -e /etc/kubevip/config.yaml ] && /usr/bin/kubevip check; then
+        elif /usr/bin/kubevip check; then
             systemctl --no-block start kubevip
         else
-            echo "kubevip: not started. Write a valid /etc/kubevip/config.yaml, then run \`systemctl start kubevip\`."
+            echo "kubevip: not started. Correct $config, then run \`systemctl start kubevip\`."
         fi
         ;;
     esac
+}
+
+print_first_steps() {
+    echo "kubevip is installed. To share an unused address among your machines, run this on the first one:"
+    echo "    kubevip init ADDRESS"
+    echo "It prints the command for the others. For a configuration of your own, see /usr/share/doc/kubevip/examples."
 }
 
 warn_of_older_installation() {
@@ -63,8 +70,8 @@ warn_of_older_installation() {
 }
 
 activate_this_build() {
-    was_installed=no
-    [ ! -e "$home/current" ] || was_installed=yes
+    is_new=yes
+    [ ! -e "$home/current" ] || is_new=no
     switch_to_this_build
     enable_unit
     if [ -d /run/systemd/system ]; then
@@ -72,6 +79,7 @@ activate_this_build() {
         start_or_upgrade
     fi
     remove_unused_builds
+    [ "$is_new" = no ] || [ -e "$config" ] || print_first_steps
     warn_of_older_installation
 }
 
@@ -79,12 +87,20 @@ refuse_while_kubevip_runs() {
     for process in $(grep -lsz '^/usr/lib/kubevip/[^/]*/bin/python' /proc/[0-9]*/cmdline | cut -d/ -f3); do
         if [ "$(stat -Lc %d:%i "/proc/$process/root" 2>/dev/null)" = "$(stat -c %d:%i /)" ]; then # not in a container
             echo "kubevip: process $process still runs from /usr/lib/kubevip. Stop it, then remove the package." >&2
+            case $state_before in
+            active | activating | reloading) systemctl --no-block start kubevip ;; # the package stays, so undo the stop
+            esac
             exit 1
         fi
     done
 }
 
-clean_up_after_stop() {
+stop_and_clean_up() { # PROGRAM: systemctl, or Debian's wrapper of it
+    state_before=inactive
+    if [ -d /run/systemd/system ]; then
+        state_before=$(systemctl is-active kubevip || true)
+        "$1" stop kubevip.service || true
+    fi
     refuse_while_kubevip_runs
     /usr/bin/kubevip cleanup || echo "kubevip: addresses or tables may be left, for the reason above" >&2
     rm -rf "${home:?}/current" "${home:?}/next" "${home:?}"/[0-9]*

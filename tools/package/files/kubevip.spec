@@ -5,8 +5,7 @@
 
 Name: kubevip
 Version: $version
-# The digest lets rpm tell two builds of one version apart.
-Release: 1.$digest
+Release: $release
 Summary: $summary
 License: MIT
 Packager: $maintainer
