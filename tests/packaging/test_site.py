@@ -23,7 +23,7 @@ def checkout(tmp_path: Path) -> Path:
     for name in ("docs", "examples"):
         shutil.copytree(ROOT / name, tmp_path / name)
     (tmp_path / "tools").mkdir()
-    for name in ("README.md", "CONTRIBUTING.md", "CHANGELOG.md", "LICENSE", "tools/site"):
+    for name in ("README.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md", "LICENSE", "tools/site"):
         shutil.copy(ROOT / name, tmp_path / name)
     (tmp_path / ".venv").symlink_to(ROOT / ".venv")
     return tmp_path
