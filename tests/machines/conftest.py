@@ -1,14 +1,17 @@
 """Tests on a virtual machine with Debian 12's own kernel and systemd. `make test-machines` runs them, as root.
 
-The tests of a file build on each other. KEEP_MACHINES=1 leaves the nodes up.
+The tests of a file build on each other. KEEP_MACHINES=1 leaves the nodes up. MACHINES_PACKAGES names a directory with
+the packages of this checkout, which saves their build.
 """
 
 import os
 from contextlib import ExitStack, contextmanager
+from pathlib import Path
 
 import pytest
-from tests.machines.fleet import LATER, Fleet, build_packages, build_released_package, only
+from tests.machines.fleet import LATER, Fleet, build_copy, build_packages, build_released_package, only
 from tests.machines.machines import MEMBERS, Machines
+from tests.packaging.conftest import copy_as_release
 
 from kubevip import __version__
 
@@ -51,6 +54,8 @@ def fleet(tmp_path_factory):
 @pytest.fixture(scope="session")
 def packages(tmp_path_factory):
     """A directory with the packages of this checkout."""
+    if built := os.environ.get("MACHINES_PACKAGES"):
+        return Path(built).resolve()
     return build_packages(tmp_path_factory.mktemp("packages"), __version__)
 
 
@@ -63,6 +68,15 @@ def later_packages(tmp_path_factory):
 @pytest.fixture(scope="session")
 def package(packages):
     return only(packages, "*.deb")
+
+
+@pytest.fixture(scope="session")
+def rebuilt_package(package, tmp_path_factory):
+    """A later build of the same version and size, as after a security fix of a library."""
+    folder = copy_as_release(tmp_path_factory.mktemp("rebuilt"), __version__)
+    changed = folder / "core/src/kubevip/errors.py"
+    changed.write_text(changed.read_text().replace("e", "E", 1))  # in the docstring
+    return only(build_copy(folder, "--formats deb"), "*.deb")
 
 
 @pytest.fixture(scope="session")

@@ -21,11 +21,10 @@ from tests.packaging.conftest import copy_as_release
 NODES = {"n1": "192.168.0.70", "n2": "192.168.0.71", "n3": "192.168.0.72"}
 #: The version to which tests upgrade.
 LATER = "99.0.0"
-#: The pair of the manual.
-ALIASES = {"lb1": "n1", "lb2": "n2"}
+FIRST_KIND = os.environ.get("MACHINES_FIRST", "guest")
 BALANCER = f"""\
 loadBalancers:
-- {{name: echo, type: tcp, port: 80, bindTo: [api], backends: [{{address: {CLIENT}, port: 7}}]}}
+- {{name: echo, type: tcp, port: 80, bindTo: [web], backends: [{{address: {CLIENT}, port: 7}}]}}
 """
 
 #: Sends on one connection and on ever new ones, until the file `stop` exists. Any loss ends it with an error.
@@ -51,24 +50,33 @@ def with_slow_timing(text: str) -> str:
 
 class Fleet(Machines):
     def boot(self) -> None:
-        self.tool(os.environ.get("MACHINES_FIRST", "guest"), "n1")
-        self.tool("container", "n2")
-        self.tool("container", "n3")
+        for node in NODES:
+            self.power_on(node)
         self.start("client", "socat TCP-LISTEN:7,fork,reuseaddr PIPE", "echo.log")
         self._set_up_ssh()
         for name in (".venv", "ansible"):
             (self.folder / name).symlink_to(ROOT / name)
         (self.folder / "dist").mkdir()
 
+    def power_on(self, node: str) -> None:
+        self.tool(FIRST_KIND if node == "n1" else "container", node)
+
+    def reinstall(self, node: str) -> None:
+        self.tool("erase", node)
+        self.power_on(node)
+        self._authorize_key(node)
+
+    def _authorize_key(self, node: str) -> None:
+        self.sh(node, "mkdir -p /root/.ssh; cat >/root/.ssh/authorized_keys", (self.folder / "id.pub").read_text())
+
     def _set_up_ssh(self) -> None:
         """Give the administrator a key, and an ssh and an scp that know the nodes by name."""
         subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", self.folder / "id"], check=True)
         for node in NODES:
-            self.sh(node, "mkdir -p /root/.ssh; cat >/root/.ssh/authorized_keys", (self.folder / "id.pub").read_text())
-        hosts = NODES | {alias: NODES[node] for alias, node in ALIASES.items()}
+            self._authorize_key(node)
         (self.folder / "ssh_config").write_text(
             f"IdentityFile {self.folder}/id\nUserKnownHostsFile {self.folder}/known\nStrictHostKeyChecking accept-new\n"
-            + "".join(f"Host {name}\n  HostName {address}\n" for name, address in hosts.items())
+            + "".join(f"Host {name}\n  HostName {address}\n" for name, address in NODES.items())
         )
         (self.folder / "bin").mkdir()
         for name in ("ssh", "scp", "sftp"):
@@ -94,7 +102,7 @@ class Fleet(Machines):
     def move_to(self, node: str) -> None:
         def has_moved() -> bool:
             if self.holders() != [node]:
-                self.sh("n2", f"kubevip move api {node}")
+                self.sh("n2", f"kubevip move web {node}")
             return self.holders() == [node]
 
         eventually(has_moved, f"the address on {node}")
@@ -125,11 +133,15 @@ class Fleet(Machines):
 
 
 def build_packages(folder, version: str, options: str = "", debian: str = ""):
-    """Return a directory with the packages of this checkout, under that version.
+    """Return a directory with the packages of this checkout, under that version."""
+    return build_copy(copy_as_release(folder, version), options, debian)
+
+
+def build_copy(folder, options: str, debian: str = ""):
+    """Return a directory with the packages of the checkout in `folder`.
 
     :param debian: the release whose Python they get; by default that of this machine.
     """
-    copy_as_release(folder, version)
     variables = os.environ | {"COMPRESSION": "1"}
     if debian:
         (folder / "sources.list").write_text(f"deb {find_mirror()} {debian} main\n")
@@ -145,8 +157,7 @@ def build_released_package(folder):
     commit = re.search(r"^RELEASED := (\w+)", (ROOT / "Makefile").read_text(), re.MULTILINE)[1]
     subprocess.run(f"git -C {ROOT} archive {commit} | tar -x", shell=True, cwd=folder, check=True)
     (folder / ".venv").symlink_to(ROOT / ".venv")
-    subprocess.run("tools/wheels dist >/dev/null && tools/deb/build dist", shell=True, cwd=folder, check=True)
-    return only(folder / "dist", "*.deb")
+    return only(build_copy(folder, "--formats deb"), "*.deb")
 
 
 def find_mirror() -> str:

@@ -85,7 +85,7 @@ class Machines:
     def move_to(self, node: str) -> None:
         def has_moved() -> bool:
             if self.holders() != [node]:
-                self.sh("n2", f"{KUBEVIP} move api {node} --state-dir {self.folder}/n2")
+                self.sh("n2", f"{KUBEVIP} move web {node} --state-dir {self.folder}/n2")
             return self.holders() == [node]
 
         eventually(has_moved, f"the address on {node}")

@@ -37,7 +37,7 @@ firewall-cmd() {
 }
 """
 IN_THE_KERNEL = """\
-- {name: kernel, type: tcp, proxy: nft, port: 80, bindTo: [api], backends: [{address: 192.168.0.71, port: 6444}]}
+- {name: kernel, type: tcp, proxy: nft, port: 80, bindTo: [web], backends: [{address: 192.168.0.71, port: 6444}]}
 """
 
 
@@ -115,7 +115,7 @@ def test_manual_opens_firewalld_and_starts_the_unit(machines):
     machines.sh("n1", *documented("6. Start kubevip", page="wheels"))
     machines.move_to("n1")
     assert_all_is_well(machines)
-    eventually(lambda: systemd_says(machines) == f"holds api ({VIP})", "the line of systemctl status")
+    eventually(lambda: systemd_says(machines) == f"holds web ({VIP})", "the line of systemctl status")
 
 
 def test_doctor_names_a_port_that_was_closed_later(machines):
@@ -172,7 +172,7 @@ SCRIPTS = """\
 observers:
   exec: {command: [/root/notify.sh], arguments: keepalived, timeout: 2m%s}
 groups:
-  api:
+  web:
     healthCheck:
     - {type: exec, command: [ping, -c1, 192.168.0.71], interval: 30s, timeout: 25s}
     - {type: process, pidFile: /srv/db/server.pid, interval: 5s, timeout: 4s}
@@ -267,7 +267,7 @@ def test_daemon_and_ping_work_without_root(machines):
     (settings,) = documented("Run without root", "ini")
     machines.sh("n1", "cat >/etc/systemd/system/kubevip.service.d/override.conf; systemctl daemon-reload", settings)
     check = "{type: exec, command: [ping, -c1, 192.168.0.71], interval: 30s, timeout: 25s}"
-    machines.configure(f"{machines.config}groups: {{api: {{healthCheck: {check}}}}}\n")
+    machines.configure(f"{machines.config}groups: {{web: {{healthCheck: {check}}}}}\n")
     machines.sh("n1", *documented("Run without root"))
     machines.move_to("n1")
     assert_all_is_well(machines, 6443, 80)

@@ -1,4 +1,4 @@
-"""The Debian package on fresh machines: the first commands of bare-metal.md, upgrades, and removal."""
+"""The Debian package on fresh machines: with a list of members as in bare-metal.md, upgrades, and removal."""
 
 import re
 import subprocess
@@ -32,13 +32,20 @@ def test_lintian_accepts_the_package(package):
 
 def test_manual_gives_three_machines_an_address_with_keys(fleet, package):
     fleet.offer(package)
-    commands = "\n".join(documented("Three machines"))
+    commands = "\n".join(documented("Use a list of members"))
     fleet.at_desk(with_slow_timing(commands))
     fleet.wait_for_three_members()
     for node in NODES:
         assert fleet.status(node)["fence"] == "nft"
         assert fleet.sh(node, "systemctl is-enabled kubevip; dpkg --verify kubevip | grep -v /doc/ || :") == "enabled\n"
         assert "without keys" not in fleet.sh(node, "journalctl --unit kubevip --output cat")
+
+
+def test_later_build_of_the_same_version_takes_over(fleet, rebuilt_package):
+    before = fleet.sh("n3", KEEPER_PYTHON)
+    assert "NOT upgraded" not in install(fleet, "n3", rebuilt_package)
+    eventually(lambda: fleet.sh("n3", KEEPER_PYTHON) != before, "the keeper of the later build")
+    assert fleet.status("n3")["version"] == __version__
 
 
 def test_package_upgrades_under_a_client_that_loses_nothing(fleet, later_package):
@@ -92,6 +99,14 @@ def test_removal_fails_while_the_daemon_goes_on(fleet):
     fleet.sh("n3", "rm /usr/sbin/policy-rc.d; kubevip status --ready")
 
 
+def test_refused_removal_starts_the_daemon_again(fleet):
+    fleet.sh("n3", "systemd-run --unit stray /usr/lib/kubevip/current/bin/python -c 'import time; time.sleep(600)'")
+    with pytest.raises(CommandError, match="still runs from /usr/lib/kubevip"):
+        fleet.sh("n3", "apt-get remove -y kubevip")
+    fleet.sh("n3", "systemctl stop stray")
+    fleet.wait_for_three_members()
+
+
 def test_removal_leaves_no_address_and_no_table(fleet):
     fleet.move_to("n1")
     for node in NODES:
@@ -109,7 +124,7 @@ def test_removal_leaves_no_address_and_no_table(fleet):
 
 def test_package_replaces_the_released_one_under_a_client(fleet, released_package, package):
     fleet.offer(released_package)
-    fleet.at_desk("rm -rf keys\n" + with_slow_timing("\n".join(documented("Three machines"))))
+    fleet.at_desk("rm -rf keys\n" + with_slow_timing("\n".join(documented("Use a list of members"))))
     fleet.wait_for_three_members()
     for node in NODES:
         fleet.sh(node, "cat >>/etc/kubevip/config.yaml", BALANCER)
@@ -124,13 +139,12 @@ def test_package_replaces_the_released_one_under_a_client(fleet, released_packag
 
 def test_manual_gives_a_pair_an_address(fleet, package):
     """The machines keep their names, and an emulated one needs a longer interval."""
-    fleet.offer(package)
     file = re.search(r"```yaml\n(.*?)```", (ROOT / "docs/how-to/serve/two-nodes.md").read_text(), re.DOTALL)[1]
     file = file.replace("name: lb", "name: n").replace("    id: 51\n", "    id: 51\n    interval: 3s\n")
-    (fleet.folder / "config.yaml").write_text(file)
     for node in ("n1", "n2"):
         fleet.sh(node, "rm kubevip*.deb; systemctl start nginx")
-    fleet.at_desk("\n".join(documented("Two machines")))
+        install(fleet, node, package)
+        fleet.sh(node, "cat >/etc/kubevip/config.yaml; systemctl enable --now kubevip", file)
     eventually(lambda: all(fleet.status(node)["groups"] for node in ("n1", "n2")), "both daemons")
     fleet.wait_for_one_holder()
     (holder,) = fleet.holders()

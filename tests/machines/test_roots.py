@@ -34,6 +34,12 @@ rc-service kubevip reload
 ip address | grep -q 198.51.100.9/
 rc-service kubevip stop
 [ -z "$(ip -o address show to 198.51.100.9)" ]
+logrotate --force /etc/logrotate.d/kubevip
+[ -s /var/log/kubevip/kubevip.log.1.gz ] && [ ! -s /var/log/kubevip/kubevip.log ] || exit 1
+echo 'misspelt: 1' >>/etc/kubevip/config.yaml
+rm /var/lib/kubevip/last-good-*
+rc-service kubevip start
+while pgrep supervise >/dev/null; do sleep 1; done # it gives up
 """
 
 
@@ -54,7 +60,7 @@ def test_deb_fails_over_on_another_debian(release, package, tmp_path):
 
 
 def test_openrc_starts_upgrades_and_stops_the_archive(packages, later_packages, tmp_path):
-    root = make_root(tmp_path / "root", "bookworm", "--include=openrc,iproute2,mount")
+    root = make_root(tmp_path / "root", "bookworm", "--include=openrc,iproute2,mount,logrotate,procps")
     run("cp", only(packages, "*-linux-*"), root)
     run("cp", only(later_packages, "*-linux-*"), root / "later.tar.gz")
     unpack, _, start = documented("Any other Linux")

@@ -1,9 +1,9 @@
 # Boots the guests' Debian in containers of systemd-nspawn. They have systemd and dpkg, and share this machine's kernel.
 
-container() { # NODE
+container() { # NODE: its files last until `erase` or `down`
     local files=$STATE/$1 end=$((SECONDS + 300))
     member "$1"
-    mkdir "$files".{root,upper,work}
+    mkdir -p "$files".{root,upper,work}
     (
         enter_cgroup "$1"
         # shellcheck disable=SC2016
@@ -27,24 +27,43 @@ enter_cgroup() { # NODE: systemd takes over the cgroup that it starts in, so eac
     for hierarchy in /sys/fs/cgroup{,/systemd,/unified}; do
         [ -e "$hierarchy/cgroup.procs" ] || continue
         mkdir "$hierarchy/$PREFIX-$1"
-        echo "$hierarchy/$PREFIX-$1" >>"$STATE/cgroups"
+        echo "$hierarchy/$PREFIX-$1" >>"$STATE/$1.cgroups"
         echo 0 >"$hierarchy/$PREFIX-$1/cgroup.procs"
     done
 }
 
-run_in_container() { # NODE COMMAND
+run_in_container() { # NODE: its files last until `erase` or `down` COMMAND
     local init
     init=$(pgrep --parent "$(cat "$STATE/$1.pid")" --exact systemd)
     nsenter --all --target "$init" env -i HOME=/root PATH=/usr/local/bin:/usr/sbin:/usr/bin bash -lc "cd; ${*:2}"
 }
 
-remove_containers() { # after their processes were killed
+is_container() { [ -e "$STATE/$1.root" ]; } # NODE
+
+reboot_container() { # NODE
+    local end=$((SECONDS + 120))
+    run "$1" systemctl --no-block poweroff </dev/null || true # the shutdown may kill the command
+    while pgrep --parent "$(cat "$STATE/$1.pid")" >/dev/null; do
+        ((SECONDS < end)) || die "$1 did not shut down"
+        sleep 0.2
+    done
+    off_container "$1"
+    container "$1"
+}
+
+off_container() { # NODE: its namespace goes too, so that no address and no nftables table outlasts the power cut
+    unplug "$1"
+    remove_cgroups "$STATE/$1.cgroups"
+}
+
+remove_cgroups() { # LIST: after their processes were killed
     local cgroup end=$((SECONDS + 60))
-    [ -e "$STATE/cgroups" ] || return 0
+    [ -e "$1" ] || return 0
     while read -r cgroup; do
         until [ ! -d "$cgroup" ] || find "$cgroup" -depth -type d -delete 2>/dev/null; do
             ((SECONDS < end)) || die "$cgroup still has processes"
             sleep 0.2
         done
-    done <"$STATE/cgroups"
+    done <"$1"
+    rm "$1"
 }

@@ -4,11 +4,23 @@ plug() { # NAME LAST-BYTE: a namespace on the bridge
     local space=$PREFIX-$1
     ip netns add "$space"
     echo "$space" >>"$STATE/namespaces"
-    ip -n "$PREFIX-switch" link add "$1" type veth peer name eth0 netns "$space"
+    ip -n "$PREFIX-switch" link add "$1" type veth peer name eth0 address "52:54:00:00:01:$2" netns "$space"
     ip -n "$PREFIX-switch" link set "$1" master br0 up
     ip -n "$space" address add "$NET.$2/24" dev eth0
     ip -n "$space" link set eth0 up
     ip -n "$space" link set lo up
+}
+
+remove_namespace() { # NAMESPACE, with its processes
+    ip netns pids "$1" | xargs -r kill -9 2>/dev/null || true # a container's processes end with its first
+    ip netns delete "$1"
+}
+
+unplug() { # NAME
+    grep -qxF "$PREFIX-$1" "$STATE/namespaces" || return 0
+    ip -n "$PREFIX-switch" link delete "$1" # first, so that the node cannot say goodbye
+    remove_namespace "$PREFIX-$1"
+    sed -i "/^$PREFIX-$1\$/d" "$STATE/namespaces"
 }
 
 make_network() {
@@ -63,7 +75,7 @@ start_qemu() { # NODE
 run() { # NODE COMMAND: standard input goes to the command
     if [ -e "$STATE/$1.disk" ]; then
         python3 "$HERE/agent.py" "$STATE/$1.agent" "${*:2}"
-    elif [ -e "$STATE/$1.root" ]; then
+    elif is_container "$1"; then
         run_in_container "$@"
     else
         ip netns exec "$PREFIX-$1" bash -c "${*:2}"
@@ -104,19 +116,35 @@ pause() { tell_qemu "$1" stop; }
 
 resume() { tell_qemu "$1" cont; }
 
-off() { # NODE
+off_guest() { # NODE
     if is_running "$1"; then kill -9 "$(cat "$STATE/$1.pid")"; fi
     while is_running "$1"; do sleep 0.1; done
     rm -f "$STATE/$1.pid"
 }
 
+reboot_node() { # NODE
+    if is_container "$1"; then reboot_container "$1"; else reboot_guest "$1"; fi
+}
+
+off() { # NODE
+    if is_container "$1"; then off_container "$1"; else off_guest "$1"; fi
+}
+
+erase() { # NODE
+    last_byte "$1" >/dev/null
+    off "$1"
+    is_container "$1" || ip -n "$PREFIX-switch" link delete "$1"
+    rm -rf --one-file-system "${STATE:?}/$1".*
+}
+
 down() {
-    local space
+    local space list
     [ -e "$STATE/namespaces" ] || return 0
     while read -r space; do # qemu is in the switch's namespace
-        ip netns pids "$space" | xargs -r kill -9 2>/dev/null || true # a container's processes end with its first
-        ip netns delete "$space"
+        remove_namespace "$space"
     done <"$STATE/namespaces"
-    remove_containers
+    for list in "$STATE"/*.cgroups; do
+        remove_cgroups "$list"
+    done
     rm -rf "$STATE"
 }
