@@ -43,7 +43,7 @@ def described(monkeypatch: pytest.MonkeyPatch) -> Any:
             raft=SimpleNamespace(timer=SimpleNamespace(is_candidate=True)),
             timing=timing,
             leases=SimpleNamespace(holding_timing=timing, holder=timing),
-            non_voters=dict.fromkeys(guests),
+            non_voters={name: SimpleNamespace(is_witness=name == "n6") for name in guests},
             lost_disks=SimpleNamespace(list_reinstalled=list),
             overload=SimpleNamespace(is_active=is_slow, longest_seconds=0.1),
             outbox=SimpleNamespace(is_hung=lambda now: is_slow, is_on_probation=is_slow or has_hung),
@@ -107,6 +107,7 @@ def test_status_shows_guests_apart_from_the_quorum(described: Any) -> None:
     assert said["quorum"] == "3/3"
     assert states(said) == ["leader", "follower", "follower", "guest", "unreachable", "guest"]
     assert said["unreachable"] == ["n5"]
+    assert [row["name"] for row in said["members"] if row["is_witness"]] == ["n6"]
 
 
 def test_status_warns_of_overload_and_of_a_hung_disk(described: Any) -> None:
