@@ -37,3 +37,9 @@ def test_audit_lets_a_frozen_node_state_no_wrong_length(outage_ms, is_true):
     outages = [*find_outages(stretches, {"a": "web"})]
     records = [STARTED, HistoryRow(time=29.7, kind="daemon"), failover(outage_ms)]
     assert is_true != bool(find_untruth("n2", records, outages, {("n2", "web")}, since=0.0, thawed_at=[29.6]))
+
+
+@pytest.mark.parametrize(("stopped_at", "is_true"), [(30.4, True), (33.0, False)])
+def test_audit_may_miss_a_holder_that_stops_at_once(stopped_at, is_true):
+    records = [STARTED, failover((500.0,)), HistoryRow(time=stopped_at, kind="daemon")]
+    assert is_true != bool(find_untruth("n2", records, [], set(), since=0.0))

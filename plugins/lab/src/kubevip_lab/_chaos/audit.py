@@ -65,7 +65,8 @@ def find_untruth(
     """
     moves = [record for record in records if record.kind in ("failover", "move") and record.time >= since]
     for record in moves:
-        if any((record.holder, group) not in held for group in record.groups):
+        is_unseen = any((record.holder, group) not in held for group in record.groups)
+        if is_unseen and not (record.holder == node and _stops_at_once(records, record)):
             return f"{node} recorded `{record.message}`, but {record.holder} never answered"
 
     # A node cannot know the length of an outage that began before its start. It also records the end of a long freeze.
@@ -87,6 +88,11 @@ def find_untruth(
         if not near and is_durable and outage.seconds > NOTICE_SECONDS and not _mentions(records, outage):
             return f"{node} has no record of an outage of {outage.seconds:.1f} s of group {outage.group}"
     return ""
+
+
+def _stops_at_once(records: Iterable[HistoryRow], move: HistoryRow) -> bool:
+    """Return whether the node stopped right after `move`. It may have held the address between two of our requests."""
+    return any(record.kind == "daemon" and 0 <= record.time - move.time <= TOLERANCE_SECONDS for record in records)
 
 
 def _is_near(times: Iterable[float], outage: Outage) -> bool:
