@@ -130,7 +130,7 @@ def test_address_stays_with_a_healthy_api_server(tmp_path: Path) -> None:
         return seen
 
     seen = sandbox.call(body)
-    assert seen.pop("why nobody is fit") == f"health check: {rig.ca}: not there yet"
+    assert seen.pop("why nobody is fit") == f"health check: {rig.ca}: does not exist yet"
     assert seen.pop("why") == "health check: https://127.0.0.1:6443/readyz: 500"
     assert seen == {
         "held without any API server": True,

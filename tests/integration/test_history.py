@@ -30,16 +30,16 @@ DRAIN = Fault(
 #: For each fault: the start of the log line, and the cause. A group leaves an unfit or drained node at most once in ten
 #: seconds, so those two faults are far apart.
 EXPECTED = {
-    "nginx": ("WARNING failover failover", "{} is unfit"),
+    "nginx": ("WARNING failover", "{} is unfit"),
     "move": ("INFO failover planned move", "an operator ran `kubevip move`"),
     "term": ("INFO failover planned move", "{} stopped"),
-    "kill": ("WARNING failover failover", "{} died"),
-    "killall": ("WARNING failover failover", "{} is silent"),
-    "freeze": ("WARNING failover failover", "{} is silent"),
-    "partition": ("WARNING failover failover", "{} is silent"),
-    "poweroff": ("WARNING failover failover", "{} is silent"),
+    "kill": ("WARNING failover", "{} died"),
+    "killall": ("WARNING failover", "{} stopped responding"),
+    "freeze": ("WARNING failover", "{} stopped responding"),
+    "partition": ("WARNING failover", "{} stopped responding"),
+    "poweroff": ("WARNING failover", "{} stopped responding"),
     "drain": ("INFO failover planned move", "{} was drained"),
-    "cut": ("WARNING failover failover", "{} is silent"),
+    "cut": ("WARNING failover", "{} stopped responding"),
 }
 
 

@@ -50,7 +50,7 @@ def test_listener_takes_clients_at_its_address_alone_through_an_edit_and_an_upgr
         (["0.0.0.0", "127.0.0.1"], "tcp", 78, "listens on 127.0.0.1:80 already"),
         (["::1", "::"], "tcp", 78, "listens on [::]:80 already"),
         (["all", "0.0.0.0"], "tcp", 78, "listens on 0.0.0.0:80 already"),
-        (["203.0.113.9"], "tcp", 0, "no virtual IP and no address of this machine"),
+        (["203.0.113.9"], "tcp", 0, "neither a virtual IP nor an address of this machine"),
         ([["127.0.0.1", "::1"]], "tcp", 78, "an address of the node must be the only entry"),
         (["127.0.0.1"], "nft", 78, "the kernel balances on virtual IPs or on all"),
     ],

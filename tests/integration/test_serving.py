@@ -88,7 +88,7 @@ def test_standby_and_holder_notice_that_nobody_could_take_over(tmp_path):
             (holder,) = holders(lab)
             first, second = (node for node in lab.nodes if node != holder)
             eventually(lambda: status(subject, holder)["groups"][0]["has_spare"], "a spare")
-            for fault, words in (("set second down", "link second is down"), ("del second", "has no device second")):
+            for fault, words in (("set second down", "link second is down"), ("del second", "has no interface second")):
                 ip(first, f"link {fault}")
                 eventually(partial(says, first, words), words)
             subject.state[second] = subject.state[second].rename(tmp_path / "elsewhere")

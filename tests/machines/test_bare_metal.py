@@ -93,7 +93,7 @@ def test_plan_prints_the_commands_for_ufw(machines):
     with pytest.raises(CommandError):
         machines.sh("client", f"curl --silent --max-time 3 http://{OWN}:10000/")
     machines.sh("n1", "systemctl stop port")
-    assert "ok  firewall: no rule closes port 10000/tcp, port 6443/tcp" in machines.doctor()
+    assert "ok  firewall: no rule blocks port 10000/tcp, port 6443/tcp" in machines.doctor()
     machines.sh("n1", "ufw disable; nft flush ruleset")
 
 

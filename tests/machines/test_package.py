@@ -38,7 +38,7 @@ def test_manual_gives_three_machines_an_address_with_keys(fleet, package):
     for node in NODES:
         assert fleet.status(node)["fence"] == "nft"
         assert fleet.sh(node, "systemctl is-enabled kubevip; dpkg --verify kubevip | grep -v /doc/ || :") == "enabled\n"
-        assert "without keys" not in fleet.sh(node, "journalctl --unit kubevip --output cat")
+        assert "without certificates" not in fleet.sh(node, "journalctl --unit kubevip --output cat")
 
 
 def test_later_build_of_the_same_version_takes_over(fleet, rebuilt_package):

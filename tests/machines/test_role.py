@@ -104,7 +104,7 @@ def test_role_restarts_a_node_after_a_refused_upgrade(fleet, package):
     (fleet.folder / "config.yaml").write_text(CONFIG + "announcers: {address: {fence: 'off'}}\n")
     play(fleet, "--limit n3 -e kubevip_restart=true")
     fleet.offer(package)
-    with pytest.raises(CommandError, match="no upgrade"):
+    with pytest.raises(CommandError, match="the upgrade failed"):
         play(fleet, "--limit n3")
     play(fleet, "--limit n3 -e kubevip_restart=true")
     assert fleet.status("n3")["version"] == __version__

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 ROOT = Path(__file__).parents[2]
-LIGHT = "iniconfig\n"  # in place of all that development needs
+LIGHT = "iniconfig\n"  # instead of all that development needs
 
 pytestmark = [pytest.mark.packaging, pytest.mark.slow, pytest.mark.timeout(700)]
 

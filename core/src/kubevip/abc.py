@@ -495,7 +495,7 @@ class SupportsReasons(Protocol):
     """An election that can explain why this node knows of no holder for a group."""
 
     def why_nobody_leads(self, group: str) -> str:
-        """Return why `group` has no known holder, such as "only 1 of 3 members is heard, 2 are needed".
+        """Return why `group` has no known holder, such as "only 1 of 3 members is reachable, and a quorum needs 2".
 
         Give the reason in a few words, with numbers. If this node knows of nothing that is wrong, return "". The core
         may also ask about a group for which this node is not a candidate.

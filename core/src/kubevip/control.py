@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, cast
 
 from kubevip.errors import ControlError, NoDaemonError, NotPermittedError
 from kubevip.status import read_status
-from kubevip_keeper._state.place import instance_name, state_dir_path
+from kubevip_keeper._state.place import DEFAULT_INSTANCE, has_systemd_unit, instance_name, state_dir_path
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Generator
@@ -91,19 +91,24 @@ class Client:
                 connection.sendall(line)
                 answer = _read_line(connection)
         except TimeoutError as exc:
-            who = f"; its process, pid {pid}, may be stopped (kill -CONT {pid}), hang or be overloaded" if pid else ""
+            who = f"; its process, pid {pid}, may be stopped (kill -CONT {pid}), hung or overloaded" if pid else ""
             raise NoDaemonError(
                 f"the daemon at {self.path} has not answered within {self._timeout_seconds:g} s{who}"
             ) from exc
         except BlockingIOError as exc:  # the socket's backlog is full (unix(7))
             raise ControlError(f"the daemon at {self.path} is busy: too many clients wait; try again") from exc
         except (ConnectionError, FileNotFoundError, NotADirectoryError) as exc:
-            raise NoDaemonError(f"no daemon answers at {self.path}: {exc.strerror}; is `kubevip run` running?") from exc
+            raise NoDaemonError(f"no daemon answers at {self.path}: {exc.strerror}; {self._how_to_start()}") from exc
         except PermissionError as exc:
             raise NotPermittedError(f"{self.path}: {exc.strerror}; run as root or as the daemon's user") from exc
         except OSError as exc:
             raise ControlError(f"{self.path}: {exc.strerror}") from exc
         return _result(answer)
+
+    def _how_to_start(self) -> str:
+        is_default = str(self.path.parent) == state_dir_path(None, {}, DEFAULT_INSTANCE)  # the unit starts no other
+        command = "systemctl start kubevip" if is_default and has_systemd_unit() else "kubevip run"
+        return f"start it with `{command}`"
 
     def record_offline_command(self, command: str) -> None:
         """Record that this user has run `command`, which changed the daemon's state while the daemon was stopped.

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from kubevip_keeper._output.log import Log
 
-_NO_NOTICE = "the control process died, and peers are not told of it"
+_NO_NOTICE = "the control process died, and its peers were not notified"
 
 
 class Child:
@@ -167,16 +167,16 @@ class Child:
             for line in self._lines.feed(data):
                 self._apply_message(decode(line), became_ready)
         except LineError as exc:
-            self._log.error("replacing the control process, it breaks the protocol: %s pid=%d", exc, self.pid)
+            self._log.error("replacing the control process, because it violated the protocol: %s pid=%d", exc, self.pid)
             data = b""
             self.wills.miss()
             self.ask_to_stop()
         if not data:
             if self._has_unsent():
-                self._log.error("%s: it had not sent all its clean-up orders pid=%d", _NO_NOTICE, self.pid)
+                self._log.error("%s: it had not sent all its cleanup actions pid=%d", _NO_NOTICE, self.pid)
                 self.wills.miss()
             elif self._lines.partial:  # the cut line may have been a will
-                self._log.error("%s: its last clean-up order is cut short pid=%d", _NO_NOTICE, self.pid)
+                self._log.error("%s: its last cleanup action is truncated pid=%d", _NO_NOTICE, self.pid)
                 self.wills.miss()
             self._stop_reading()
         return bool(data)
@@ -204,7 +204,7 @@ class Child:
             try:
                 self.wills.leave(*protocol.read_will(will))  # pyright: ignore[reportUnknownArgumentType]
             except ValueError as exc:  # the other wills stay valid
-                self._log.error("a will is refused: %s", exc)
+                self._log.error("a cleanup action is refused: %s", exc)
                 self.wills.miss()
 
     def _has_unsent(self) -> bool:

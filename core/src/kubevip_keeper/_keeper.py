@@ -165,7 +165,7 @@ class Keeper:
             # The command's first four words are "python -P -m kubevip".
             become(program, self._command[4:], {**self._environment, **self._notify.variables}, state)
         except OSError as error:
-            self._log.error("%s cannot be run: %s; this keeper goes on", program, error.strerror)
+            self._log.error("%s cannot be run: %s; this keeper keeps running", program, error.strerror)
 
     def _clean_up_after(self, child: Child) -> bool:
         """End the child's remaining processes, and carry out its wills; return whether all that succeeded."""
@@ -176,7 +176,7 @@ class Keeper:
             )
         while not end_children(self._signals.wait, _LEFTOVER_SECONDS):
             self._obey_signals(None)
-            self._log.error("something that it left hangs in the kernel, waiting for its end pid=%d", child.pid)
+            self._log.error("waiting for a leftover process that hangs in the kernel pid=%d", child.pid)
             if self._stop_requests > 1:
                 return False  # which ends this process
         while child.read_messages(self._notify_ready):  # its last messages; no other process holds the pipe now

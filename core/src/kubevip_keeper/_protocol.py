@@ -66,9 +66,9 @@ def will_message(order: int, function: str, payload: bytes | None) -> dict[str, 
     """
     module, colon, name = function.partition(":")
     if not (colon and name.isidentifier() and all(part.isidentifier() for part in module.split("."))):
-        raise ValueError(f"a will names its function as 'package.module:function', not {function!r}")
+        raise ValueError(f"a cleanup action names its function as 'package.module:function', not {function!r}")
     if payload is not None and len(payload) > PAYLOAD_LIMIT:
-        raise ValueError(f"the will {function} leaves {len(payload)} bytes, more than {PAYLOAD_LIMIT}")
+        raise ValueError(f"the cleanup action {function} has {len(payload)} bytes, more than {PAYLOAD_LIMIT}")
     text = None if payload is None else binascii.b2a_base64(payload, newline=False).decode("ascii")
     return {"will": {"order": order, "function": function, "payload": text}}
 
@@ -82,9 +82,9 @@ def read_will(fields: dict[str, object]) -> tuple[int, str, bytes | None]:
     function = fields.get("function")
     text = fields.get("payload")
     if not isinstance(order, int) or isinstance(order, bool) or not isinstance(function, str):
-        raise ValueError("a will without an order or a function")
+        raise ValueError("a cleanup action without an order or a function")
     if text is not None and not isinstance(text, str):
-        raise ValueError(f"the will {function} has a payload that is no text")
+        raise ValueError(f"the cleanup action {function} has a payload that is not a string")
     payload = None if text is None else binascii.a2b_base64(text, strict_mode=True)
     will_message(order, function, payload)  # the same limits on both sides
     return order, function, payload

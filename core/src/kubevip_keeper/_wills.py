@@ -84,7 +84,9 @@ class Wills:
         if payload is not None:
             kept[order, function] = payload
         if len(kept) > COUNT_LIMIT or sum(map(len, kept.values())) > TOTAL_LIMIT:
-            raise ValueError(f"the will {function} is too much: {COUNT_LIMIT} wills, {TOTAL_LIMIT} bytes are kept")
+            raise ValueError(
+                f"the cleanup action {function} exceeds the limit of {COUNT_LIMIT} actions or {TOTAL_LIMIT} bytes"
+            )
         if payload is not None and (order, function) not in self._payloads:
             _prepare(function)
         self._payloads = kept
@@ -149,7 +151,7 @@ class _RunningWill:
                 if self._pid == 0:
                     _call_and_exit(function, payload, reported, allowed if is_notice else None)
         except OSError as exc:
-            self._problem = f"no process for it: {exc.strerror}"
+            self._problem = f"cannot start its process: {exc.strerror}"
         for fd in (reported, allowed):
             os.close(fd)
 
@@ -188,7 +190,9 @@ class _RunningWill:
     def leave_out(self, log: Log) -> None:
         """End the will's process before it has notified the peers."""
         self._end()
-        log.error("%s: left out, as cleaning up failed function=%s order=%d", self._action, self._function, self._order)
+        log.error(
+            "%s: skipped, because the cleanup failed function=%s order=%d", self._action, self._function, self._order
+        )
 
     def _read_report(self, words: tuple[bytes, ...], seconds: float) -> bool:
         """Read the will's report until it begins with one of `words`, or ends, or the time is over."""
@@ -208,7 +212,7 @@ class _RunningWill:
     def _explain(self, seconds: float) -> str:
         if not self._has_ended:
             return f"not done within {seconds:g} s"
-        return self._report.removeprefix(_ENOUGH).decode(errors="replace") or "its process ended without a word"
+        return self._report.removeprefix(_ENOUGH).decode(errors="replace") or "its process exited without a result"
 
     def _end(self) -> None:
         """Kill the will's process, done or not. It is reaped with the other leftover processes.

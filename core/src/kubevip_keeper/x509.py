@@ -101,6 +101,6 @@ def _elements(data: bytes) -> Iterator[tuple[int, bytes]]:
             length = int.from_bytes(data[position : position + count])
             position += count
         if position + length > len(data):
-            raise ValueError("the certificate is cut off")
+            raise ValueError("the certificate is truncated")
         yield tag, data[position : position + length]
         position += length

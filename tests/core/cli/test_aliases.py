@@ -120,3 +120,19 @@ def test_status_is_shown_again_until_interrupted(monkeypatch: pytest.MonkeyPatch
     with pytest.raises(KeyboardInterrupt):
         status.watch(look)
     assert len(looks) == 3
+
+
+@pytest.mark.parametrize("has_unit", [True, False])
+def test_advice_to_start_fits_the_installation(has_unit, tmp_path, monkeypatch, capsys) -> None:
+    monkeypatch.setattr("kubevip_keeper._state.place.BOOTED_BY_SYSTEMD", str(tmp_path))
+    monkeypatch.setattr("kubevip_keeper._state.place.UNIT_DIRECTORIES", (str(tmp_path),))
+    monkeypatch.setattr("kubevip.control.state_dir_path", lambda *_: str(tmp_path))
+    if has_unit:
+        (tmp_path / "kubevip.service").touch()
+    advice = "`systemctl start kubevip`" if has_unit else "`kubevip run`"
+    assert main(["start"]) == 2
+    assert advice in capsys.readouterr().err
+    assert main(["status", "--state-dir", str(tmp_path)]) == 69
+    assert advice in capsys.readouterr().err
+    assert main(["status", "--state-dir", str(tmp_path / "of another instance")]) == 69
+    assert "`kubevip run`" in capsys.readouterr().err

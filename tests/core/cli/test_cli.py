@@ -482,7 +482,7 @@ def test_run_exits_with_1_when_its_control_socket_is_taken(
     )
     assert found.returncode == 1  # 77 and 78 would keep it down for good
     assert "kubevip: control socket" in found.stderr
-    assert "something else is there; remove it" in found.stderr
+    assert "the path exists and is not a socket; remove it" in found.stderr
     assert "Traceback" not in found.stderr
 
 
@@ -512,7 +512,7 @@ sys.exit(main(sys.argv[1:]))
         "-c", code, "run", "--config", str(tmp_path / "config.yaml"), "--state-dir", str(tmp_path), "--node", "n1"
     )
     assert found.returncode == -signal.SIGALRM
-    assert "the keeper is gone" in found.stderr
+    assert "the keeper has exited" in found.stderr
 
 
 def test_plugin_adds_a_command(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:

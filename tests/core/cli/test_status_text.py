@@ -163,7 +163,8 @@ def test_status_lists_everything_that_is_degraded() -> None:
     assert degraded(sample()) == [
         "last configuration refused 10:20:11: config.yaml:23: loadBalancers[0].port: expected an integer 1-65535, got "
         "70000",
-        "election raft: member n3 has other members, groups, virtual IPs or load balancers in its file (9b77e310)",
+        "election raft: member n3 has different members, groups, virtual IPs or load balancers in its "
+        "configuration (9b77e310)",
         "listener shop: 192.168.0.82:8080 down 4m: connect refused",
     ]
 
@@ -175,7 +176,8 @@ def test_status_check_prints_all_that_it_counts() -> None:
     assert render(sample(), check=True) == "\n".join(
         [
             EXPECTED,
-            "degraded: election raft: member n3 has other members, groups, virtual IPs or load balancers in its file "
+            "degraded: election raft: member n3 has different members, groups, virtual IPs or load "
+            "balancers in its configuration "
             "(9b77e310)",
             "degraded: listener shop: 192.168.0.82:8080 down 4m: connect refused",
         ]
@@ -255,7 +257,7 @@ def test_status_names_the_members_that_it_waits_for() -> None:
         },
     }
     line = (
-        "no quorum, so this node holds no address: 1 more member is needed of "
+        "no quorum, so this node holds no address: 1 more member is needed from "
         "n1 at 192.168.0.70:10000 (wrong CA), n3 at 192.168.0.72:10000 (refused)"
     )
     assert render(status).splitlines()[1] == line
@@ -359,7 +361,7 @@ def test_node_is_not_ready_when_it_waits() -> None:
     }
     status = status_of(evolve(SNAPSHOT, services=(*SNAPSHOT.services, closed)), {("election", "raft"): waiting})
     assert unready(status) == [
-        "no quorum, so this node holds no address: 1 more member is needed of n2 at 192.0.2.2:10000 (no answer)",
+        "no quorum, so this node holds no address: 1 more member is needed from n2 at 192.0.2.2:10000 (no answer)",
         "proxy tcp is waiting: no right",
     ]
 
@@ -367,7 +369,7 @@ def test_node_is_not_ready_when_it_waits() -> None:
 def test_status_is_degraded_when_a_member_is_not_heard() -> None:
     status = healthy()
     status["elections"][0]["members"][2]["state"] = "unreachable"
-    assert degraded(status) == ["election raft: member n3 at 192.168.0.72:10000 is not heard"]
+    assert degraded(status) == ["election raft: member n3 at 192.168.0.72:10000 is not responding"]
 
 
 def test_status_says_why_a_member_is_not_heard() -> None:
@@ -377,8 +379,8 @@ def test_status_says_why_a_member_is_not_heard() -> None:
     members[2]["problem"] = "wrong CA"
     members[2]["state"] = "unreachable"
     assert degraded(status) == [
-        "election raft: member n2 at 192.168.0.71:10000 is heard and cannot be spoken to (no answer)",
-        "election raft: member n3 at 192.168.0.72:10000 is not heard (wrong CA)",
+        "election raft: member n2 at 192.168.0.71:10000 can reach this node, but this node cannot reach it (no answer)",
+        "election raft: member n3 at 192.168.0.72:10000 is not responding (wrong CA)",
     ]
     assert "unreachable: wrong CA" in render(status)
 
@@ -538,7 +540,7 @@ def test_status_of_anycast_speaks_of_this_node_alone(holder: str | None, shown: 
 def test_status_notes_an_election_that_is_not_exclusive() -> None:
     services = (ServiceStatus(kind="election", name="pair", provider="vrrp", state="open"),)
     status = status_of(Snapshot(node="n1", services=services), {("election", "pair"): {"is_exclusive": False}})
-    assert "note: election pair is not exclusive: a partition can leave two holders" in render(status)
+    assert "note: election pair is not exclusive: a network partition can cause split brain" in render(status)
     assert degraded(status) == []
 
 

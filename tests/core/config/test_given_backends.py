@@ -101,5 +101,5 @@ def test_file_that_names_no_such_source_is_refused():
 
 
 def test_entry_of_a_source_takes_no_other_key():
-    with pytest.raises(ConfigError, match="source stands alone"):
+    with pytest.raises(ConfigError, match="source excludes the other keys"):
         read(FILE.replace("source: catalogue", "source: catalogue, port: 80"))

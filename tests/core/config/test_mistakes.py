@@ -86,7 +86,7 @@ MISTAKES: dict[str, tuple[dict[str, str], list[str]]] = {
     ),
     "space behind a colon": (
         {"{name: n1, address: 192.0.2.1}": "{name: n1, address:192.0.2.1}"},
-        ['6: elections.raft.members[0].address: a space is missing behind "address:"'],
+        ['6: elections.raft.members[0].address: a space is missing after "address:"'],
     ),
     "one member twice": (
         {"name: n2": "name: n1"},
@@ -122,7 +122,7 @@ MISTAKES: dict[str, tuple[dict[str, str], list[str]]] = {
         {"port: 6444}]\n": "port: 6444}]\n- {name: kube-apiserver, type: tcp, port: 81, bindTo: all, backends: []}\n"},
         [
             "19: loadBalancers[1].name: loadBalancers[0] is called 'kube-apiserver' already",
-            "19: loadBalancers[1].backends: backends lists nothing: there is nothing to balance over",
+            "19: loadBalancers[1].backends: backends is empty: add at least one backend",
         ],
     ),
     "two of a kind": (
@@ -202,8 +202,9 @@ ACCEPTED: dict[str, tuple[dict[str, str], str]] = {
     ),
     "one digit too many": (
         {"port: 6444": "port: 64440"},
-        "18: loadBalancers[0].backends: warning: servers seldom listen on port 64440: from 49152 on ports are for "
-        "clients; is there a digit too many?",
+        "18: loadBalancers[0].backends: warning: servers seldom listen on port 64440: from 49152 "
+        "upwards, ports are for "
+        "clients; check for an extra digit",
     ),
 }
 

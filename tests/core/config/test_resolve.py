@@ -217,7 +217,7 @@ def test_resolver_leaves_out_items_when_a_provider_is_missing() -> None:
         "c.yaml:6: election: group 'apps' is left out: it needs election 'consul'",
         "c.yaml:11: group: virtual IP 'app' is left out: it needs group 'apps'",
         "c.yaml:21: bindTo[0]: virtual IP 'app' is left out",
-        "c.yaml:21: bindTo: load balancer 'shop' is left out: none of its virtual IPs is there",
+        "c.yaml:21: bindTo: load balancer 'shop' is left out: none of its virtual IPs exists",
     ]
     assert [str(problem) for problem in found.causes] == told(found)[:1]
 
@@ -416,8 +416,8 @@ def test_first_source_wins_when_two_use_one_name() -> None:
     found = resolved(first, second)
     assert [(it.name, str(it.address)) for it in found.vips] == [("api", "192.168.0.75"), ("more", "192.168.0.77")]
     assert told(found) == [
-        "c.yaml:40: election 'raft' is configured already, at c.yaml:2, which wins",
-        "c.yaml:42: name: virtual IP 'api' is configured already, at c.yaml:10, which wins",
+        "c.yaml:40: election 'raft' is already configured at c.yaml:2, and that entry applies",
+        "c.yaml:42: name: virtual IP 'api' is already configured at c.yaml:10, and that entry applies",
     ]
     assert (found.digest, found.node_name, len(found.members)) == ("11111111", "n", 1)
     assert ("source", "file") in names(found)

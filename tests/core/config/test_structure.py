@@ -133,7 +133,7 @@ def test_structure_reads_every_type() -> None:
         ({"timing": {}}, 'timing: missing required key "heartbeat"'),
         ({"members": {}}, "members: expected a list, got a mapping"),
         ({"members": "n1"}, 'members: expected a list, got "n1"'),
-        ({"members": ["n1"]}, "members[0]: expected a mapping, got a string"),
+        ({"members": ["n1"]}, "members[0]: expected a mapping like {name: ..., address: ...}, got a string"),
         ({"mode": "ARP"}, 'mode: expected one of arp, got "ARP"'),
         ({"size": True}, "size: expected one of 1, got true"),
         ({"level": "mid"}, 'level: expected one of low, high, got "mid"'),

@@ -221,7 +221,7 @@ def test_survey_leaves_out_what_a_running_kubevip_holds(config: Path, monkeypatc
     assert [[str(own) for own in machine.interfaces[0].addresses] for machine in seen] == [["192.0.2.1/24"]]
 
 
-BROADCAST = "192.0.2.11 is the broadcast address of the subnet of e0: no machine can have it"
+BROADCAST = "192.0.2.11 is the broadcast address of the subnet of e0: no machine can use it"
 
 
 @pytest.mark.parametrize(

@@ -247,7 +247,7 @@ async def test_server_works_at_a_path_longer_than_an_address(tmp_path: Path) -> 
     async with serve(folder / "control.sock", echo):
         assert (folder / "control.sock").is_socket()
         assert await in_thread(lambda: Client(folder).request("status"))
-        with pytest.raises(ControlError, match="another daemon answers there"):
+        with pytest.raises(ControlError, match="another daemon is listening on it"):
             async with serve(folder / "control.sock", echo):
                 pass
     with pytest.raises(NoDaemonError):
@@ -259,7 +259,7 @@ async def test_server_replaces_the_socket_of_a_dead_process(tmp_path: Path) -> N
     path = tmp_path / "control.sock"
     with socket.socket(socket.AF_UNIX) as dead:
         dead.bind(str(path))
-    with pytest.raises(NoDaemonError, match="is `kubevip run` running"):
+    with pytest.raises(NoDaemonError, match="start it with `kubevip run`"):
         await in_thread(lambda: Client(tmp_path).request("status"))
     async with serve(path, echo):
         assert await in_thread(lambda: Client(tmp_path).request("status"))
@@ -269,7 +269,7 @@ async def test_server_replaces_the_socket_of_a_dead_process(tmp_path: Path) -> N
 async def test_server_leaves_the_socket_of_a_living_process(tmp_path: Path) -> None:
     path = tmp_path / "control.sock"
     async with serve(path, echo):
-        with pytest.raises(ControlError, match="another daemon answers there"):
+        with pytest.raises(ControlError, match="another daemon is listening on it"):
             async with serve(path, echo):
                 pass
         assert await in_thread(lambda: Client(tmp_path).request("status"))
@@ -279,7 +279,7 @@ async def test_server_leaves_the_socket_of_a_living_process(tmp_path: Path) -> N
 async def test_server_leaves_a_file_that_is_no_socket(tmp_path: Path) -> None:
     path = tmp_path / "control.sock"
     path.write_text("mine")
-    with pytest.raises(ControlError, match="something else is there"):
+    with pytest.raises(ControlError, match="is not a socket"):
         async with serve(path, echo):
             pass
     assert path.read_text() == "mine"

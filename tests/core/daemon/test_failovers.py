@@ -116,4 +116,4 @@ async def test_node_that_refuses_a_withdrawing_group_is_no_holder(caplog, tmp_pa
     assert [it for it in lines(caplog) if "failover" in it or "move" in it] == [
         "INFO failover: group api moved from n2 to n4, because n2 failed its health check or stopped"
     ]
-    assert caplog.text.count("nobody is known to hold") == 1
+    assert caplog.text.count("no node is known to hold") == 1

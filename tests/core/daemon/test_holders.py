@@ -88,7 +88,10 @@ async def test_node_that_never_gets_the_address_records_no_move(tmp_path):
         await sleep(30)
         assert node.status().vips[0].holder is None
         assert node.status().groups[0].fitness == 100  # no other node could do better
-        assert "n1 was elected, but has no address up" in next(it for it in node.events if it.name == "unheld").message
+        assert (
+            "n1 was elected, but has not assigned an address"
+            in next(it for it in node.events if it.name == "unheld").message
+        )
         node.report(Following(leader="n2"))
         await sleep(10)
         assert node.moves() == []

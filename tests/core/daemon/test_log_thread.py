@@ -93,7 +93,7 @@ def test_writer_never_waits_and_tells_what_was_lost(pipe: Pipe) -> None:
         time.sleep(0.001)  # noqa: TID251 -- there is no event loop
     for number in range(25):
         thread.handle(record("%d", number))
-    told = "15 lines were lost: nobody read them"
+    told = "15 log lines were dropped, because the log's reader was too slow"
     assert pipe.read_lines(told) == ["first", *map(str, range(10)), told]
     thread.handle(record("afterwards"))
     assert pipe.read_lines("afterwards") == ["afterwards"]

@@ -50,6 +50,11 @@ def test_record_is_a_line() -> None:
     assert line == "2026-11-22T10:15:02.123Z INFO raft leading group=api term=7"
 
 
+def test_line_does_not_repeat_its_component() -> None:
+    line = TextFormatter().format(record("failover: group web moved", name="kubevip.failover"))
+    assert line.endswith("Z INFO failover: group web moved")
+
+
 def test_log_escapes_control_characters() -> None:
     line = TextFormatter().format(record("from %s", "a\nb\x1b[2J\u2028é"))
     assert line.endswith("INFO raft from a\\nb\\x1b[2J\\u2028é")

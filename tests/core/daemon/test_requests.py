@@ -198,7 +198,7 @@ async def test_drained_node_is_unfit_until_that_is_undone(rig: Rig) -> None:
     async with rig.running():
         (standing,) = rig.reconciler._shared.group_states.values()
         await rig.ask("drain")
-        assert (standing.fitness.value.value, standing.fitness.reason) == (0, "drain: drained by hand")
+        assert (standing.fitness.value.value, standing.fitness.reason) == (0, "this node is drained")
         await rig.ask("drain", undo=True)
         assert (standing.fitness.value.value, standing.fitness.reason) == (100, "")
 
@@ -206,7 +206,7 @@ async def test_drained_node_is_unfit_until_that_is_undone(rig: Rig) -> None:
 async def test_move_to_a_drained_node_is_refused(rig: Rig) -> None:
     async with rig.running():
         await rig.ask("drain")
-        message = "group 'api': n1 is drained and would give it away; first kubevip drain --undo"
+        message = "group 'api': n1 is drained and would give it away; first run kubevip drain --undo"
         with pytest.raises(ControlError, match=f"^{re.escape(message)}$"):
             await rig.ask("move", group="api", to="n1")
         assert await rig.ask("move", group="api", to="n2") == "api is held by n2"

@@ -28,7 +28,7 @@ def log_of(addresses) -> UnheldGroupsLog:
 
 
 def alone() -> str:
-    return "only 1 of 3 members is heard, 2 are needed"
+    return "only 1 of 3 members is reachable, and a quorum needs 2"
 
 
 def well() -> str:
@@ -49,7 +49,9 @@ async def test_holder_says_what_it_gave_up_and_why(caplog: pytest.LogCaptureFixt
         log.follow("api", "n1", well)
         log.follow("api", None, alone, is_lost=True)
         await sleep(LOST_SECONDS + 0.3)
-        assert told(caplog) == ["WARNING group api: gave up 192.168.0.75: only 1 of 3 members is heard, 2 are needed"]
+        assert told(caplog) == [
+            "WARNING group api: gave up 192.168.0.75: only 1 of 3 members is reachable, and a quorum needs 2"
+        ]
         await sleep(11.2)
         log.follow("api", "n2", well)
         await sleep(1)
@@ -65,7 +67,7 @@ async def test_holder_says_who_has_it_when_another_was_faster(caplog: pytest.Log
         log.follow("web", "n2", well)
         await sleep(60)
         assert told(caplog) == [
-            "WARNING group web: gave up 192.168.0.76, 192.168.0.77, n2 has it now: its lease ran out before it was "
+            "WARNING group web: gave up 192.168.0.76, 192.168.0.77, n2 has it now: its lease expired before it was "
             "renewed"
         ]
         tg.cancel_scope.cancel()
@@ -92,7 +94,8 @@ async def test_follower_says_when_no_holder_is_known(caplog: pytest.LogCaptureFi
         log.forget("gone")
         await sleep(60)
         assert told(caplog) == [
-            "WARNING group api: nobody is known to hold 192.168.0.75: only 1 of 3 members is heard, 2 are needed"
+            "WARNING group api: no node is known to hold 192.168.0.75: only 1 of 3 members is reachable, "
+            "and a quorum needs 2"
         ]
         tg.cancel_scope.cancel()
 
@@ -111,7 +114,7 @@ async def test_thousand_groups_share_one_line(caplog: pytest.LogCaptureFixture) 
         await sleep(1)
         assert told(caplog) == [
             "WARNING groups g000, g001, g002 and 997 more: gave up 10.0.0.0, 10.0.0.1, 10.0.0.2 and 997 more: "
-            "only 1 of 3 members is heard, 2 are needed",
+            "only 1 of 3 members is reachable, and a quorum needs 2",
             "INFO groups g000, g001, g002 and 997 more: n3 holds 10.0.0.0, 10.0.0.1, 10.0.0.2 and 997 more "
             "now, after 10 s",
         ]

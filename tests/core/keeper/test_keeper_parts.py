@@ -162,7 +162,11 @@ def test_state_directory_error_names_the_remedy(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     ("code", "remedy"),
-    [(errno.ENOSPC, "free space there"), (errno.EDQUOT, "free space there"), (errno.EROFS, "mount it for writing")],
+    [
+        (errno.ENOSPC, "free some space there"),
+        (errno.EDQUOT, "free some space there"),
+        (errno.EROFS, "mount it for writing"),
+    ],
 )
 def test_disk_error_says_what_to_do(code: int, remedy: str) -> None:
     told = describe_trouble("/state", OSError(code, os.strerror(code)))
@@ -267,11 +271,11 @@ def test_wills_are_bounded_in_number_and_size() -> None:
     wills = Wills()
     for number in range(COUNT_LIMIT):
         wills.leave(number, "a:b", b"")
-    with pytest.raises(ValueError, match="too much"):
+    with pytest.raises(ValueError, match="exceeds the limit"):
         wills.leave(COUNT_LIMIT, "a:b", b"")
     wills.leave(0, "a:b", None)
     wills.leave(COUNT_LIMIT, "a:b", b"")
-    with pytest.raises(ValueError, match="too much"):
+    with pytest.raises(ValueError, match="exceeds the limit"):
         wills.leave(1, "a:b", bytes(TOTAL_LIMIT + 1))
 
 

@@ -150,7 +150,7 @@ def test_keeper_drops_a_statement_when_a_deed_failed(start: Callable[..., Daemon
     daemon.signal(signal.SIGTERM)
     assert daemon.ended() == 0
     assert ["will", "statement"] not in daemon.facts()
-    assert "left out, as cleaning up failed function=_kubevip_test_will:say order=100" in daemon.log()
+    assert "skipped, because the cleanup failed function=_kubevip_test_will:say order=100" in daemon.log()
 
 
 def test_keeper_kills_a_will_that_hangs(start: Callable[..., Daemon]) -> None:
@@ -220,7 +220,7 @@ def test_keeper_replaces_a_process_that_breaks_the_protocol(start: Callable[...,
     assert [fact[0] for fact in facts] == ["started", {"stop": True}, "stopping", "started"]
     daemon.signal(signal.SIGTERM)
     assert daemon.ended() == 0
-    assert "it breaks the protocol: a line is not a JSON object" in daemon.log()
+    assert "it violated the protocol: a line is not a JSON object" in daemon.log()
 
 
 def test_keeper_refuses_a_damaged_incarnation(start: Callable[..., Daemon], tmp_path: Path) -> None:

@@ -220,7 +220,7 @@ async def test_node_that_fails_counts_more_than_its_address() -> None:
     async with of_two() as fitness:
         fitness.refuse("vip api", "no such device", is_known_in_advance=True)
         fitness.report("drain", FAILED)
-        assert (fitness.value.value, fitness.reason) == (0, "drain: failed")
+        assert (fitness.value.value, fitness.reason) == (0, "failed")
         fitness.forget("drain")
         assert fitness.value.value == PARTLY_FIT
 
@@ -450,4 +450,4 @@ async def test_reason_says_that_only_a_delay_keeps_a_fault():
             reasons.append(fitness.reason)
             await fitness.value.wait_until(bool)
         tg.cancel_scope.cancel()
-    assert reasons == ["", *["vip api: waits after repeated failures; the last was: failed"] * 2]
+    assert reasons == ["", *["vip api: waiting after repeated failures; the last one was: failed"] * 2]

@@ -105,7 +105,7 @@ async def test_address_does_not_fail_because_its_tenure_ended(rig: Rig) -> None:
                 while tenure.remaining_seconds > 0:
                     await sleep(0.01)
             if tenure.remaining_seconds <= 0:
-                raise AnnounceError("the leadership ended meanwhile")
+                raise AnnounceError("this node lost the leadership in the meantime")
             yield
 
         rig.inner.announce = announce
@@ -392,7 +392,7 @@ async def test_log_blames_no_lease_for_a_reload(rig: Rig, caplog: pytest.LogCapt
         await rig.change(rig.resolved(API, generation=1), seconds=0.3)
         rig.election.lead("api", 100)
         await sleep(1)
-    assert caplog.messages == ["group api: lost 192.0.2.1 for a moment: election raft was closed, to be opened again"]
+    assert caplog.messages == ["group api: lost 192.0.2.1 for a moment: election raft is restarting"]
 
 
 def with_new_arp(resolved: Resolved) -> Resolved:

@@ -82,7 +82,9 @@ async def test_permanent_error_is_final_and_told(caplog: pytest.LogCaptureFixtur
     await thing.run(1e6)
     assert len(thing.started) == 1
     assert [str(error) for error in thing.failures] == ["no such device"]
-    assert [record.getMessage() for record in caplog.records] == ["vip api stopped for good: no such device"]
+    assert [record.getMessage() for record in caplog.records] == [
+        "vip api stopped, and will not be restarted: no such device"
+    ]
 
 
 async def test_permanent_error_beside_a_passing_one_is_tried_again() -> None:

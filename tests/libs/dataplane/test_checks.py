@@ -147,7 +147,7 @@ def test_backends_that_do_not_accept_are_down(make_bench: Callable[..., CheckBen
 def test_no_backend_passes_while_the_ca_file_is_missing(make_bench: Callable[..., CheckBench]) -> None:
     bench = make_bench(Server(), type="tls", caFile="/nowhere/ca.crt")
     bench.until(lambda: bench.told > 0)
-    assert [*bench.checker.down().values()] == ["the files for TLS with it cannot be used"]
+    assert [*bench.checker.down().values()] == ["the TLS files for this backend cannot be used"]
     assert "/nowhere/ca.crt cannot be used" in bench.checker.problem
 
 

@@ -302,7 +302,7 @@ async def test_standby_knows_that_it_could_not_serve(provider, tmp_path):
             certificate.write_text(Authority(tmp_path).issue("shop.example").read_text())
             await until(lambda: (rig.problem, rig.reports[-1].is_unusable), ("", False))
             standby.set_backends([replica])
-            await until(lambda: (rig.problem, rig.reports[-1].is_unusable), ("none of its 1 backends answers", True))
+            await until(lambda: (rig.problem, rig.reports[-1].is_unusable), ("its only backend is down", True))
 
 
 async def test_thousand_first_checks_take_few_reports(tmp_path):

@@ -24,4 +24,4 @@ async def test_doctor_names_the_program_that_has_a_port() -> None:
         outlook = Outlook(node_name="n1", instance="test", machine=Machine(), load_balancers=balancers)
         bad, good = await examine(outlook)
     assert bad.fact.startswith(f"port {port} of load balancer 'web' is taken: ")
-    assert good.fact == f"nobody else has port {free}"
+    assert good.fact == f"no other program uses port {free}"

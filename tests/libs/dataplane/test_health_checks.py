@@ -97,7 +97,7 @@ async def test_ill_backend_gets_no_clients(provider: Any, config: object, tmp_pa
         assert (ill.is_up, ill.reason, well.is_up) == (False, "it answered 503", True)
         b.status = 500
         await answered_by(port, "")
-        assert reports[-1].problem == "none of its 2 backends answers"
+        assert reports[-1].problem == "all its 2 backends are down"
         a.status = b.status = 200
         await answered_by(port, "a", "b")
         assert reports[-1].problem == ""

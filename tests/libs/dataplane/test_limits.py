@@ -89,8 +89,8 @@ def test_client_is_turned_away_when_it_finds_no_room(make: Make) -> None:
     bench.advance(4.9)
     assert bench.is_quiet(second)
     bench.advance(0.2)
-    assert turned_away(bench, second, b"no backend had room within 5 s\n")
-    assert turned_away(bench, third, b"no backend had room within 5 s\n")
+    assert turned_away(bench, second, b"no backend had free capacity within 5 s\n")
+    assert turned_away(bench, third, b"no backend had free capacity within 5 s\n")
 
 
 def turned_away(bench: Bench, client: socket.socket, reason: bytes) -> bool:

@@ -136,7 +136,7 @@ async def test_names_tells_what_the_resolver_said(resolver: Resolver, error: Exc
     resolver.may_answer.set()
     async with following(SHOP) as seen:
         await until(lambda: seen)
-    assert seen == [((SHOP,), {"shop.example:80": f"its name is not known: {problem}"}, {}, frozenset())]
+    assert seen == [((SHOP,), {"shop.example:80": f"its name cannot be resolved: {problem}"}, {}, frozenset())]
 
 
 async def test_one_address_of_a_name_can_be_drained(resolver: Resolver) -> None:

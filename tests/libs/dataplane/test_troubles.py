@@ -45,7 +45,7 @@ def test_trouble_that_becomes_another_is_told_again() -> None:
     problem_log = ProblemTracker()
     problem_log.follow("web", FULL, 0.0)
     assert len(list(problem_log.due(1.0))) == 1
-    problem_log.follow("web", "none of its 2 backends answers", 5.0)
-    assert list(problem_log.due(6.0)) == [(logging.WARNING, "listener web: none of its 2 backends answers")]
+    problem_log.follow("web", "all its 2 backends are down", 5.0)
+    assert list(problem_log.due(6.0)) == [(logging.WARNING, "listener web: all its 2 backends are down")]
     problem_log.follow("web", "", 9.0)
     assert list(problem_log.due(20.0)) == [(logging.INFO, "listener web: clients are served again, after 9 s")]

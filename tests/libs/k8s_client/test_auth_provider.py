@@ -198,13 +198,13 @@ async def test_id_token_is_used_to_its_end_when_no_issuer_answers(tmp_path: Path
         (
             "gcp",
             {"access-token": "secret", "expiry": "2020-01-01T00:00:00Z"},
-            "the token ran out at 2020-01-01 00:00:00 UTC, and kubevip cannot renew it; let a command give the token "
+            "the token expired at 2020-01-01 00:00:00 UTC, and kubevip cannot renew it; let a command give the token "
             "(exec), such as gke-gcloud-auth-plugin",
         ),
         (
             "azure",
             {"access-token": "secret", "expires-on": "1577836800"},
-            "the token ran out at 2020-01-01 00:00:00 UTC, and kubevip cannot renew it; let a command give the token "
+            "the token expired at 2020-01-01 00:00:00 UTC, and kubevip cannot renew it; let a command give the token "
             "(exec), such as Azure's kubelogin",
         ),
         (
@@ -222,7 +222,7 @@ async def test_id_token_is_used_to_its_end_when_no_issuer_answers(tmp_path: Path
         (
             "oidc",
             {"id-token": "secret"},
-            "the id-token is no JWT, which has three parts with a dot between them; let a command give the token "
+            "the id-token is not a JWT, which has three parts with a dot between them; let a command give the token "
             "(exec), such as kubelogin",
         ),
     ],

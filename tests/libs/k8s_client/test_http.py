@@ -304,7 +304,7 @@ async def test_client_keeps_old_credentials_when_the_file_breaks(
         async with open_api(Access(kubeconfig=kubeconfig(tmp_path, server.port))) as api:
             await api.request("GET", "/version", timeout_seconds=5)
             (tmp_path / "kubeconfig").write_text("{")
-            await until(lambda: "goes on with what it read before" in caplog.text)
+            await until(lambda: "keeps using the previous ones" in caplog.text)
             assert await api.request("GET", "/version", timeout_seconds=5) == {}
 
 

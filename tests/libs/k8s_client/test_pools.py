@@ -110,7 +110,7 @@ def test_settings_of_a_namespace_come_before_the_global_ones():
         ("cidr-Shop", "10.0.0.0/24", 'no namespace can be called "Shop"'),
         ("allow-share-shop", "yes", 'expected true or false, got "yes"'),
         ("search-order", "down", 'expected asc or desc, got "down"'),
-        ("interface-shop", "eth0/1", "expected the name of a network device"),
+        ("interface-shop", "eth0/1", "expected the name of a network interface"),
     ],
 )
 def test_bad_value_gets_one_error_with_its_key(key, value, message):

@@ -238,7 +238,7 @@ async def test_health_is_degraded_while_the_fence_stays_shut(tmp_path: Path) -> 
                 tenure.renew(61)
                 await changed.wait()
                 running.cancel_scope.cancel()
-    reason = "192.0.2.1 is silent: its fence could not be opened in time; is this machine overloaded?"
+    reason = "192.0.2.1 is blocked: its fence could not be opened in time; is this machine overloaded?"
     assert healths == [Health(), Health(level=Level.DEGRADED, reason=reason), Health()]
 
 

@@ -209,8 +209,8 @@ async def test_status_tells_whether_there_is_a_fence(wire: Wire, tmp_path: Path)
         assert announcer.soonest_takeover_seconds == 0
     async with ADDRESS.open(AddressConfig(probes=0, fence=FencePolicy.OFF), recorded.host) as announcer:
         assert announcer.status() == {
-            "fence": "unfenced: switched off by the configuration",
-            "unfenced": "switched off by the configuration",
+            "fence": "unfenced: disabled in the configuration",
+            "unfenced": "disabled in the configuration",
             **quiet,
         }
         assert isinstance(announcer, SupportsTakeover)

@@ -162,7 +162,7 @@ async def test_announcer_leaves_an_address_of_another_program_alone(wire: Wire, 
 @pytest.mark.parametrize(
     ("setup", "interface", "message"),
     [
-        ("true", "e7", "api4: this machine has no device e7"),
+        ("true", "e7", "api4: this machine has no interface e7"),
         ("ip link add br0 type bridge; ip link set e0 master br0", "e0", "e0 is a member of the bridge br0"),
     ],
 )
@@ -192,7 +192,7 @@ async def test_error_says_how_to_switch_ipv6_on_for_a_device(wire: Wire, shell: 
     recorded = Recorded(tmp_path)
     async with ADDRESS.open(QUIET, recorded.host) as announcer:
         vip = attrs.evolve(VIP6, interface="e0")
-        with pytest.raises(AnnounceError, match=r"cannot be put on e0: .* \(IPv6 is switched off there"):
+        with pytest.raises(AnnounceError, match=r"cannot be added to e0: .* \(IPv6 is disabled there"):
             async with announcer.announce(vip, make_tenure(group="api", seconds=5.0), recorded.report):
                 raise AssertionError("entered")
 

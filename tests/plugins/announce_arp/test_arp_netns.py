@@ -260,7 +260,8 @@ async def test_health_says_that_answers_leave_elsewhere(wire: Wire, shell: Shell
             pass
     assert healths == [
         Health(
-            reason="e0 has no subnet with 10.7.0.100: it is found there, and answers leave by d0, the device of the "
+            reason="e0 has no subnet with 10.7.0.100: neighbours find it there, but replies leave through d0, "
+            "the interface of the "
             "default route; write the address with its prefix (10.7.0.100/24)"
         ),
         Health(),
@@ -380,7 +381,7 @@ async def test_announcer_pauses_while_the_address_is_gone(wire: Wire, shell: She
             assert taken(wire) == []
             assert healths == [
                 Health(),
-                Health(level=Level.DEGRADED, reason="10.9.0.100 is gone from its device"),
+                Health(level=Level.DEGRADED, reason="10.9.0.100 is gone from its interface"),
             ]
             shell("ip address add 10.9.0.100/32 dev e0")
             await sleep(0.1)

@@ -195,7 +195,7 @@ async def test_late_removal_event_is_no_warning(wire: Any, tmp_path: Any, caplog
             address._devices._notify_listeners(
                 AddressEvent(socket.if_nametoindex("e0"), VIPS[0].address, 32, True, False, 0)
             )
-    assert "somebody removed it" not in caplog.text
+    assert "another program removed it" not in caplog.text
 
 
 async def test_no_group_stays_at_the_gate_after_its_lease(wire: Any, shell: Any, tmp_path: Any) -> None:
@@ -247,7 +247,7 @@ async def test_announcer_raises_nothing_in_a_silenced_tenure(wire: Any, shell: A
         assert await address.raise_all([(vip, tenure)]) == {vip.name}
         assert await address.silence_all([tenure])
         assert not await address.raise_all([(vip, tenure)])
-        with pytest.raises(AnnounceError, match="the leadership ended meanwhile"):
+        with pytest.raises(AnnounceError, match="this node lost the leadership in the meantime"):
             async with address.announce(vip, tenure, lambda health: None):
                 pass
         assert f" {vip.address}/" not in shell("ip address show dev e0")

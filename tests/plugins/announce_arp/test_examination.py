@@ -36,7 +36,7 @@ def outlook(*addresses: str, default: str = "e0", **fields: Any) -> Outlook:
             {"e0/rp_filter": 1},
             "10.8.0.1/24",
             "e1",
-            ["rp_filter of e0 is 1 (strict), and the default route leads by e1"],
+            ["rp_filter of e0 is 1 (strict), and the default route uses e1"],
         ),
         ({"all/rp_filter": 1, "e0/rp_filter": 2}, "10.8.0.1/24", "e1", []),
         (
@@ -64,7 +64,7 @@ def test_doctor_knows_which_settings_do_harm(
 @pytest.mark.parametrize(
     ("holder", "is_good", "fact"),
     [
-        ("n2", True, "which has to be n2"),
+        ("n2", True, "and has to be n2"),
         ("n1", False, "another machine answers for 10.9.0.100"),
         (None, False, "knows no holder"),
     ],
@@ -92,4 +92,4 @@ async def test_doctor_says_that_the_fence_needs_raw_sockets(monkeypatch: pytest.
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     finding = (await _examination.examine_address(AddressConfig(), outlook("10.9.0.1/24")))[-1]
     assert finding.fact == "needs CAP_NET_RAW, which this process lacks"
-    assert finding.consequence.startswith("a process that hangs keeps its addresses")
+    assert finding.consequence.startswith("a hung process keeps its addresses")

@@ -283,7 +283,7 @@ def test_kernel_blames_others_only_for_removed_tables(is_renewal, is_removed, tm
 
 def test_probe_detects_a_kernel_whose_elements_never_end() -> None:
     fence, _ = make()
-    with pytest.raises(FenceError, match="does not run out"):
+    with pytest.raises(FenceError, match="does not expire"):
         fence.probe(lambda seconds: None)
 
 

@@ -62,7 +62,9 @@ def test_kernel_adds_nothing_after_a_freeze_between_two_sends(slow: Slow, tmp_pa
     outcome = make(slow, tmp_path).carry_out(Work(until={"api": 101.0}, put=PLACES))
     assert slow.sent == [MESSAGES_AT_ONCE]
     messages = {address: str(failure) for address, failure in outcome.failed.items()}
-    assert messages == {place.address: "the leadership ended meanwhile" for place in PLACES[MESSAGES_AT_ONCE:]}
+    assert messages == {
+        place.address: "this node lost the leadership in the meantime" for place in PLACES[MESSAGES_AT_ONCE:]
+    }
 
 
 @pytest.mark.parametrize("how", ["put", "refresh"])

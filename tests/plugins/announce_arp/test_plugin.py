@@ -48,14 +48,14 @@ def test_plan_names_device_addresses_lifetime_and_fence() -> None:
     assert found.problems == ()
     found = describe_address(AddressConfig(fence=FencePolicy.OFF), outlook(*VIPS, api4="ens18", api6="ens19"))
     addresses = "ens18 += 192.168.0.75/32, ens19 += 2001:db8::75/128"
-    assert found.lines == (f"{addresses} (lifetime 2 s, not fenced: no takeover within 500 ms)",)
+    assert found.lines == (f"{addresses} (lifetime 2 s, not fenced: no failover within 500 ms)",)
 
 
 @pytest.mark.parametrize(
     ("written", "default", "warning"),
     [
         ("192.168.0.75", "ens18", ""),
-        ("192.168.7.75", "ens18", "answers leave by ens18, the device of the default route"),
+        ("192.168.7.75", "ens18", "replies leave through ens18, the interface of the default route"),
         ("192.168.7.75/24", "ens18", ""),
         ("192.168.7.75", "ens19", "clients reach it only where a router sends it here"),
         ("192.168.7.75/24", "ens19", ""),
@@ -63,7 +63,7 @@ def test_plan_names_device_addresses_lifetime_and_fence() -> None:
         (
             "10.8.0.75/16",
             "ens18",
-            "10.8.0.0/16 is the subnet of ens20, too, so answers leave by ens20: put 10.8.0.75 on",
+            "10.8.0.0/16 is the subnet of ens20, too, so replies leave through ens20: put 10.8.0.75 on",
         ),
     ],
 )
@@ -96,7 +96,7 @@ def test_check_warns_of_a_missing_device() -> None:
     found = describe_address(AddressConfig(), outlook(vip))
     assert found.lines == ()
     assert [(problem.message, problem.severity) for problem in found.problems] == [
-        ("ens19 does not exist on this machine; n2 will not stand for web", Severity.WARNING)
+        ("ens19 does not exist on this machine; n2 cannot hold group web", Severity.WARNING)
     ]
 
 
@@ -165,10 +165,10 @@ def test_damaged_record_is_empty(tmp_path: Path, content: str) -> None:
         (Device(ifindex=1, name="e0", hardware_address=bytes(6)), "", ""),
         (Device(ifindex=1, name="e0", hardware_address=bytes(6), flags=0x1), "link e0 has no carrier", ""),
         (Device(ifindex=1, name="e0", hardware_address=bytes(6), flags=0), "link e0 is down", ""),
-        (Device(ifindex=1, name="lo", flags=0x10009), "", "a loopback device"),
-        (Device(ifindex=1, name="wg0", flags=0x10011), "", "a point-to-point device"),
-        (Device(ifindex=1, name="d0", flags=0x10081), "", "a NOARP device"),
-        (Device(ifindex=1, name="ib0", hardware_type=32), "", "not an Ethernet device"),
+        (Device(ifindex=1, name="lo", flags=0x10009), "", "a loopback interface"),
+        (Device(ifindex=1, name="wg0", flags=0x10011), "", "a point-to-point interface"),
+        (Device(ifindex=1, name="d0", flags=0x10081), "", "a NOARP interface"),
+        (Device(ifindex=1, name="ib0", hardware_type=32), "", "not an Ethernet interface"),
     ],
 )
 def test_device_says_what_it_is_good_for(device: Device, trouble: str, unfit: str) -> None:

@@ -87,7 +87,7 @@ def test_invalid_change_takes_nothing_away(valid, invalid):
         read_pools(metallb=it, last_valid=last_valid) for it in ([valid], [invalid], [invalid], [], [invalid])
     )
     assert before == spoilt == still != anew == read_pools()
-    assert "its last valid form counts" in str(still.problems[0])
+    assert "its last valid version applies" in str(still.problems[0])
 
 
 def test_advertisement_covers_pools_by_name_or_label():

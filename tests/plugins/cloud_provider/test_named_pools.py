@@ -106,7 +106,7 @@ def test_namespaces_share_only_when_both_agree():
         (named("10.0.0.0/24", serviceAllocation={"namespace": "shop"}), "namespace: unknown key"),
         (named("10.0.0.0/24", nodeSelectors=[{"zone": "a"}]), "expected selectors with matchLabels"),
         (named("10.0.0.0/24", nodeSelectors=selecting(rack=1)), "in quotes"),
-        (named("10.0.0.0/24", interfaces=["a b"]), "name of a network device"),
+        (named("10.0.0.0/24", interfaces=["a b"]), "name of a network interface"),
         ("[" * 5000, "is not YAML"),
         ("#" * 300_000, "is longer than"),
     ],

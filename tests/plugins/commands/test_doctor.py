@@ -69,7 +69,7 @@ def test_doctor_shows_consequence_and_remedy_of_what_is_wrong(tmp_path: Path) ->
         "      so: nobody hears it",
         "      do: oil it",
         "ok  announcer bell: it rings for 2 addresses",
-        "2 things to look after",
+        "2 problems found",
     ]
     assert lines[0].startswith("!!  daemon: no daemon answers at")
     assert status == 1
@@ -120,3 +120,49 @@ def test_doctor_notices_a_clock_that_is_behind(tmp_path: Path) -> None:
     os.utime(file, (4e9, 4e9))
     (finding,) = _clock(str(file))
     assert "was saved later" in finding.fact
+
+
+async def _find_nothing(config: Nothing, outlook: Outlook) -> Sequence[Finding]:
+    return []
+
+
+def diagnose_status(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, status: dict[str, Any]) -> list[str]:
+    monkeypatch.setattr("kubevip_commands._doctor.Client.request", lambda *_: status)
+    return diagnosis(tmp_path, _find_nothing)[0]
+
+
+@pytest.mark.parametrize("is_election_blocked", [True, False])
+def test_doctor_blames_the_firewall_for_a_blocked_election(tmp_path, monkeypatch, is_election_blocked) -> None:
+    blocked = Finding(fact="ufw blocks a port", consequence="no packet arrives", remedy="open it")
+    monkeypatch.setattr("kubevip_commands._doctor.firewall.examine", lambda _: [(blocked, is_election_blocked)])
+    election = {"name": "raft", "members": [{"name": "n2", "address": "192.0.2.2", "state": "unreachable"}]}
+    lines = diagnose_status(tmp_path, monkeypatch, {"elections": [election], "vips": [{"name": "web"}]})
+    assert lines[0] == "!!  firewall: ufw blocks a port"
+    assert lines[-1] == ("1 problem found" if is_election_blocked else "3 problems found")
+    assert "member n2 at 192.0.2.2 is not responding" in "".join(lines)
+
+
+def test_doctor_advises_no_recovery_behind_a_firewall(tmp_path, monkeypatch) -> None:
+    blocked = Finding(fact="ufw blocks a port", consequence="no packet arrives", remedy="open it")
+    monkeypatch.setattr("kubevip_commands._doctor.firewall.examine", lambda _: [(blocked, True)])
+    missing = {"for": 1, "members": [{"name": "n2", "address": "192.0.2.2"}]}
+    election = {"name": "raft", "waiting": "waiting", "missing": missing, "warnings": ["run kubevip raft recover"]}
+    report = "\n".join(diagnose_status(tmp_path, monkeypatch, {"elections": [election]}))
+    assert "so: no quorum" in report
+    assert "recover" not in report
+
+
+def test_doctor_reports_a_mistyped_backend_once(tmp_path, monkeypatch) -> None:
+    backend = {"name": "shpo:80", "is_up": False, "reason": "its name cannot be resolved"}
+    listener = {"name": "shop", "on": "192.0.2.7:80", "backends": [backend], "problem": "p", "warning": "w"}
+    status = {
+        "listeners": [listener, {"name": "other", "on": "*:81", "problem": "its port is in use"}],
+        "vips": [{"name": "web", "address": "192.0.2.7", "group": "web", "holder": "n1"}],
+        "groups": [{"name": "web", "problem": "listener shop: p"}],
+    }
+    lines = diagnose_status(tmp_path, monkeypatch, status)
+    assert [line for line in lines if line.startswith("!!")] == [
+        "!!  daemon: listener shop: shpo:80 down: its name cannot be resolved",
+        "!!  daemon: listener other on *:81: its port is in use",
+    ]
+    assert "      so: group web: listener shop: p" in lines

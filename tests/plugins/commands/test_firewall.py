@@ -175,7 +175,7 @@ def test_doctor_and_plan_name_each_kind_of_port(tmp_path: Path) -> None:
             commands = advice.plan_commands(surveyed)
             assert f"\nto open it  {commands[0]}\n" in render_plan(surveyed, commands)
             run("\n".join(commands))
-            assert "ok  firewall: no rule closes port 10000/tcp" in diagnose(surveyed)[0]
+            assert "ok  firewall: no rule blocks port 10000/tcp" in diagnose(surveyed)[0]
 
     call(body)
 
@@ -192,7 +192,7 @@ def test_doctor_sums_up_a_thousand_closed_addresses(tmp_path: Path) -> None:
     def body() -> list[str]:
         with machine(tmp_path, config) as (_, surveyed):
             run(by_nft("tcp dport 22 accept"))
-            return [it.fact for it in advice.examine(surveyed)]
+            return [it.fact for it, _ in advice.examine(surveyed)]
 
     assert call(body) == ["the chain inet t c blocks port 80/tcp to 10.77.4.0, 10.77.4.1, 10.77.4.2 and 997 more"]
 

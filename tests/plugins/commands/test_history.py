@@ -46,8 +46,8 @@ async def test_fault_of_a_thousand_groups_is_one_record(tmp_path):
                 history.notify(Event(name="fitness", message="", fields={"group": f"g{number}", **fields}))
     assert [it.message for it in read_records(tmp_path / FILE_NAME) if it.kind == "health"] == [
         "n1 is unfit for groups g0, g1, g2 and 997 more: no link",
-        "n1 can again hold groups g0, g1, g2 and 997 more",
-        "n1 is drained, and avoids groups g0, g1, g2 and 997 more",
+        "n1 is healthy again for groups g0, g1, g2 and 997 more",
+        "n1 is drained from groups g0, g1, g2 and 997 more",
     ]
 
 

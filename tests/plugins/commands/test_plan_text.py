@@ -28,7 +28,7 @@ from kubevip_commands._preview import WIDTH, render_check, render_plan, render_r
 
 MISSING = Problem(
     place=Place(file="config.yaml", line=18, path=("virtualIPs", 2, "interface")),
-    message="ens19 does not exist on this machine; n2 will not stand for web",
+    message="ens19 does not exist on this machine; n2 cannot hold group web",
     severity=Severity.WARNING,
 )
 BAD = Problem(place=Place(file="config.yaml", line=20, path=("loadBalancers", 0, "port")), message="is taken")
@@ -117,7 +117,7 @@ while leading web   nothing on this machine
 always      80/tcp on every address -> 192.168.0.81:8080 (worker)
 agents      dns  on every node
 firewall    in 10000/tcp from 192.168.0.70 192.168.0.72; in 6443/tcp to the VIPs
-warning     config.yaml:18: virtualIPs[2].interface: ens19 does not exist on this machine; n2 will not stand for web"""
+warning     config.yaml:18: virtualIPs[2].interface: ens19 does not exist on this machine; n2 cannot hold group web"""
     )
 
 
@@ -131,7 +131,7 @@ def test_plan_leaves_out_what_there_is_not() -> None:
 
 def test_plan_says_that_a_witness_holds_nothing() -> None:
     shown = render_plan(survey(answers=(answer(Kind.ELECTION, "raft", "votes", holds_nothing=True),)))
-    assert "\nwhile leading api   never here: this node votes, and holds nothing\n" in shown
+    assert "\nwhile leading api   never on this node, which is a witness\n" in shown
 
 
 def test_plan_marks_errors() -> None:
@@ -156,7 +156,7 @@ def test_plan_wraps_many_addresses_between_words() -> None:
 def test_check_ends_with_a_summary() -> None:
     assert render_check(survey()).splitlines() == [
         "config.yaml:18: virtualIPs[2].interface: warning: ens19 does not exist on this machine; "
-        "n2 will not stand for web",
+        "n2 cannot hold group web",
         "ok: config.yaml: native, 2 groups, 3 virtual IPs, 2 load balancers. Node n2 (ens18 192.168.0.71/24), "
         "instance default.",
     ]
@@ -167,9 +167,7 @@ def test_check_ends_with_a_summary() -> None:
 
 
 def test_check_names_the_node_when_this_machine_is_none() -> None:
-    assert render_check(survey(is_here=False, problems=())).endswith(
-        "This machine is none of the members; checked as n2."
-    )
+    assert render_check(survey(is_here=False, problems=())).endswith("This machine is not a member; checked as n2.")
 
 
 @pytest.mark.parametrize(("problems", "end"), [((BAD,), "1 problem"), ((BAD, BAD), "2 problems")])

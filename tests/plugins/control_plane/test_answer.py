@@ -65,11 +65,11 @@ def test_answer_has_status_and_reason(received: bytes, problem: str) -> None:
     "received", [b"HTTP/1.1 2", b"SSH-2.0-OpenSSH_9.6\r\n", b"HTTP/1.1 200 " + b"x" * 300, b"\x00" * 300]
 )
 def test_reader_refuses_what_is_not_an_answer(received: bytes) -> None:
-    assert ask(Server(received)).endswith("is no answer of an API server")
+    assert ask(Server(received)).endswith("is not a response of an API server")
 
 
 def test_reader_knows_another_protocol_by_its_first_bytes() -> None:
-    assert ask(server := Server(b"SSH-2.0-OpenSSH_9.6", size=7)).endswith("is no answer of an API server")
+    assert ask(server := Server(b"SSH-2.0-OpenSSH_9.6", size=7)).endswith("is not a response of an API server")
     assert server.unread
 
 

@@ -118,7 +118,7 @@ async def test_check_waits_for_a_late_ca(tmp_path: Path, authority: Authority) -
     late = tmp_path / "late.crt"
     async with server.running():
         check = ApiServerCheck(ApiServerConfig(port=Port(server.port), ca_file=late))
-        assert await reason(check) == f"{late}: not there yet"
+        assert await reason(check) == f"{late}: does not exist yet"
         late.write_bytes(authority.ca.read_bytes())
         assert (await check.probe(HERE)).is_good
 
@@ -149,7 +149,7 @@ async def test_check_keeps_the_duties_of_a_check(tmp_path: Path, authority: Auth
         ({"path": "/a\r\nX: y"}, "path: expected an absolute path"),
         ({"serverName": "a\r\nb"}, "serverName: expected a host name"),
         ({"certFile": "/x"}, "certFile and keyFile: set both or none"),
-        ({"certFile": "/x", "keyFile": "/y"}, "caFile: set it, too, beside certFile"),
+        ({"certFile": "/x", "keyFile": "/y"}, "caFile: set it together with certFile"),
         ({"port": 0}, "port"),
     ],
 )

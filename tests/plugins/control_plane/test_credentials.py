@@ -43,7 +43,7 @@ def test_first_file_that_appears_is_used(tmp_path: Path) -> None:
     first = tmp_path / "1" / "ca.crt"
     second = tmp_path / "2" / "ca.crt"
     credentials = Credentials([TlsFiles(ca=first), TlsFiles(ca=second)])
-    with pytest.raises(CredentialsError, match=f"{first}, {second}: not there yet"):
+    with pytest.raises(CredentialsError, match=f"{first}, {second}: does not exist yet"):
         credentials.read()
     Authority(second.parent)
     late = credentials.read().context

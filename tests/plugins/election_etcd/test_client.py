@@ -112,7 +112,7 @@ async def refused(url: str) -> str:
 
 async def test_client_names_the_endpoint_that_refuses(etcd_server: Member) -> None:
     assert "Connection refused" in await refused(f"http://127.0.0.1:{free_port()}")
-    assert "does it have https?" in await refused(etcd_server.url.replace("http", "https"))
+    assert "does it use https?" in await refused(etcd_server.url.replace("http", "https"))
 
 
 @pytest.mark.parametrize("answer", [b"HTTP/1.1 400 Bad Request\r\n\r\n", b"\xff" * 100_000])

@@ -42,7 +42,7 @@ def test_endpoint_is_read_from_its_url(url: str, host: str, port: int) -> None:
         ({"endpoints": [URL, "etcd"]}, "endpoints", 'got "etcd"'),
         ({"endpoints": "https://[::1"}, "endpoints", "expected a URL"),
         ({"endpoints": f"{URL}/v3"}, "endpoints", "expected a URL"),
-        ({"endpoints": "https://me:secret@etcd"}, "endpoints", "a password has no place in a URL"),
+        ({"endpoints": "https://me:secret@etcd"}, "endpoints", "a URL must not contain a password"),
         ({"endpoints": [URL, "http://localhost"]}, "endpoints", "expected https for all endpoints, or for none"),
         ({"endpoints": URL, "ttl": "2500ms"}, "ttl", "whole seconds"),
         ({"endpoints": URL, "ttl": "0s"}, "ttl", "at least one"),

@@ -174,7 +174,7 @@ def test_move_is_refused_to_a_node_that_would_give_it_away() -> None:
     for node, said in (("n1", "n1"), ("n2", "n2 25"), ("n3", "n3 0")):
         store.join(node, said)
     assert store.mine.refusal("n1") == ""
-    assert "cannot hold all of it" in store.mine.refusal("n2")
+    assert "cannot hold all its addresses" in store.mine.refusal("n2")
     assert "is unfit for it, or drained" in store.mine.refusal("n3")
     assert store.mine.refusal("n4") == "n4 is not a candidate for it"
 

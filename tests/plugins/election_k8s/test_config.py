@@ -28,7 +28,7 @@ def test_usual_time_spans_are_accepted(spans: tuple[float, float, float]) -> Non
     [
         ((5, 5, 1), "leaseDuration"),
         ((5, 6, 1), "leaseDuration"),
-        ((2.5, 2, 1), "leaseDuration: a Lease counts whole seconds"),
+        ((2.5, 2, 1), "leaseDuration: a Lease lasts whole seconds"),
         ((5, 1.2, 1), "renewDeadline"),
         ((5, 3, 0), "retryPeriod"),
         ((0, 0, 0), "leaseDuration"),
@@ -77,7 +77,7 @@ def test_plan_says_that_each_group_has_a_lease() -> None:
 
 def test_plan_warns_of_a_missing_kubeconfig(tmp_path: Path) -> None:
     (problem,) = describe_lease(LeaseConfig(kubeconfig=tmp_path / "admin.conf"), outlook()).problems
-    assert "admin.conf is not there" in problem.message
+    assert "admin.conf does not exist" in problem.message
 
 
 def test_server_setting_has_to_be_a_url() -> None:

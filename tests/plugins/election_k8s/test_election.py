@@ -85,7 +85,7 @@ async def test_release_by_the_keeper_is_not_planned(server, tmp_path):
         first.node.way.is_cut = True
         server.edit(LEASE, holderIdentity="", leaseDurationSeconds=1)
         cause = (await second.leads()).cause
-        assert (cause.why, cause.is_planned) == ("n1 let go", False)
+        assert (cause.why, cause.is_planned) == ("n1 released the Lease", False)
 
 
 async def test_holder_names_itself_when_it_gets_its_lease_back(server: Leases, tmp_path: Path) -> None:
@@ -96,7 +96,7 @@ async def test_holder_names_itself_when_it_gets_its_lease_back(server: Leases, t
         await sleep(2)
         cause = (await n1.stand().leads()).cause
         assert cause is not None
-        assert (cause.why, cause.kind) == ("nobody else took it", "returned")
+        assert (cause.why, cause.kind) == ("no other node took it", "returned")
 
 
 async def test_restarted_node_does_not_call_itself_silent(server: Leases, tmp_path: Path) -> None:
@@ -125,7 +125,7 @@ async def test_outage_counts_from_the_end_of_the_lease(server: Leases, tmp_path:
         again = await first.leads()
         assert again.term == 3
         assert again.cause is not None
-        assert (again.cause.why, again.cause.kind) == ("its lease had run out", "returned")
+        assert (again.cause.why, again.cause.kind) == ("its lease had expired", "returned")
         assert again.cause.silent_since == pytest.approx(ended)
         assert again.cause.stood_at == pytest.approx(current_time(), abs=0.1)
 
@@ -169,7 +169,7 @@ async def test_lost_holder_is_succeeded_within_six_seconds(server: Leases, tmp_p
         silent_since = first.held_until
         assert current_time() - silent_since >= 1.9  # the time to withdraw
         assert taken.cause is not None
-        assert (taken.cause.why, taken.cause.kind) == ("n1 is silent", "lost")
+        assert (taken.cause.why, taken.cause.kind) == ("n1 stopped responding", "lost")
         first.node.way.is_cut = False
         assert await first.follows() == Following(leader="n2")
 

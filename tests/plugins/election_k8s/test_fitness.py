@@ -62,7 +62,7 @@ class Ground:
     @asynccontextmanager
     async def prepare(self, vip: VirtualIP) -> AsyncGenerator[None]:
         if vip.name in self.unready:
-            raise AnnounceError(f"virtual IP {vip.name}: this machine has no device eth9")
+            raise AnnounceError(f"virtual IP {vip.name}: this machine has no interface eth9")
         yield
 
     @asynccontextmanager

@@ -47,8 +47,8 @@ async def test_node_takes_no_more_leases_than_the_api_bears(
         assert len(node.way.requests) - before <= 10 * 32
         status: Any = node.election.status()
         assert (status["leases"], status["held"]) == (30, len(held))
-        (said,) = (it.getMessage() for it in caplog.records if "want a Lease each" in it.getMessage())
-        assert said.startswith("30 groups want a Lease each, and the API can renew ")
+        (said,) = (it.getMessage() for it in caplog.records if "need a Lease each" in it.getMessage())
+        assert said.startswith("30 groups need a Lease each, and the API can renew ")
         assert said in status["warnings"]
         node.way.latency = 0.001
         await sleep(20)

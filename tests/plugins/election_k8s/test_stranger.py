@@ -56,4 +56,4 @@ def test_status_says_how_to_elect_by_a_lease_again_that_raft_has() -> None:
 def test_status_warns_of_a_stranger_with_the_remedy(record: Record, said: str) -> None:
     warning = warning_about(LEASE, record)
     assert warning.startswith(f"Lease kube-system/lock {said}")
-    assert warning.endswith("If it is gone for good, delete the Lease")
+    assert warning.endswith("If that holder will not come back, delete the Lease")

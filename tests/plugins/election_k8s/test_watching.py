@@ -98,4 +98,4 @@ async def test_missing_right_to_watch_is_told_once(caplog: pytest.LogCaptureFixt
     assert (watch.problem, caplog.messages) == ("403 Forbidden: cannot watch leases", [broken])
     caplog.clear()
     watch = await follow(Quiet(dead_at=began + 1e9, permitted_at=current_time() + 30), 60)
-    assert (watch.problem, caplog.messages) == ("", [broken, "watches the Leases again"])
+    assert (watch.problem, caplog.messages) == ("", [broken, "watching the Leases again"])

@@ -135,7 +135,7 @@ def test_member_refuses_a_peer_without_a_certificate(keys: Path) -> None:
     context.check_hostname = False
     context.load_verify_locations(keys / "n1" / "ca.crt")
     asking = TlsChannel(context, is_server=False)
-    assert meet(asking, server(keys / "n2")) == ("it wants a certificate", "no certificate")
+    assert meet(asking, server(keys / "n2")) == ("it requires a certificate", "no certificate")
 
 
 def test_older_versions_of_tls_are_refused(keys: Path) -> None:
@@ -174,13 +174,13 @@ def test_channel_answers_nothing_to_other_protocols(keys: Path, noise: bytes) ->
     serving = server(keys / "n2")
     with pytest.raises(ChannelError, match="no TLS"):
         serving.shake(noise)
-    with pytest.raises(ChannelError, match="it has keys"):
+    with pytest.raises(ChannelError, match="it uses TLS"):
         PlainChannel().open(serving.outgoing())
 
 
 def test_member_without_keys_is_told_that_the_other_has_some(keys: Path) -> None:
     plain = PlainChannel()
-    with pytest.raises(ChannelError, match="it has keys, and this member was told to do without"):
+    with pytest.raises(ChannelError, match="it uses TLS, but this member runs without certificates"):
         plain.open(b"\x15\x03\x01\x00\x02\x02\x46")
     assert PlainChannel().open(b"\x00\x00\x00\x02{}") == b"\x00\x00\x00\x02{}"
 
@@ -249,7 +249,7 @@ def test_limit_of_a_handshake_is_of_all_its_bytes(keys: Path, monkeypatch: pytes
     monkeypatch.setattr(channel_module, "LARGEST_HANDSHAKE_BYTES", 100)
     asking = client(keys / "n1")
     asking.shake(b"")
-    with pytest.raises(ChannelError, match="an endless handshake"):
+    with pytest.raises(ChannelError, match="the handshake does not end"):
         server(keys / "n2").shake(asking.outgoing())
 
 

@@ -68,7 +68,7 @@ def test_plan_says_what_is_wrong_and_where() -> None:
     assert RAFT.describe is not None
     stranger = RAFT.describe(config(insecure=True), outlook("n9"))
     assert [(it.place.path, it.message) for it in stranger.problems] == [
-        (("members",), "node n9 is none of n1 n2 n3; name it with --node")
+        (("members",), "node n9 is not one of n1 n2 n3; name it with --node")
     ]
     elsewhere = RAFT.describe(config(insecure=True), outlook("n1"))
     assert [(it.place.path, it.severity) for it in elsewhere.problems] == [
@@ -88,6 +88,9 @@ def test_plan_judges_the_keys_of_this_machine(tmp_path: Path) -> None:
     assert "nowhere: there are no keys (ca.crt, tls.crt, tls.key): make them anywhere with" in none.message
     assert "`kubevip raft keys init --members n1,n2,n3 --out keys` and copy keys/n2 there" in none.message
 
+    (nested,) = RAFT.describe(config(pki=keys), outlook()).problems
+    assert nested.message.endswith(f"they are one directory too deep; run `mv {keys}/n2/* {keys}/`")
+
     (keys / "n2" / "tls.key").chmod(0o644)
     (bad,) = RAFT.describe(config(pki=keys / "n2"), outlook()).problems
     assert "others can read it (mode 0644): chmod 600" in bad.message
@@ -106,7 +109,7 @@ def test_plan_warns_of_a_ca_key_on_a_member(tmp_path: Path) -> None:
     shutil.copy(keys / "_ca" / "ca.key", keys / "n2")
     (warning,) = RAFT.describe(config(pki=keys / "n2"), outlook()).problems
     assert warning.severity is Severity.WARNING
-    assert "keep it on no member" in warning.message
+    assert "do not keep it on a member" in warning.message
 
 
 def test_check_warns_when_the_file_differs_from_saved_members(
@@ -125,7 +128,7 @@ def test_check_warns_when_the_file_differs_from_saved_members(
     assert warning.message == (
         "the members in the file of n2 differ from the cluster's members, which apply: "
         "n1 is at 192.168.0.90:10000, the file "
-        "says 192.168.0.70:10000; n2 is a witness, the file says otherwise; n3 is in the file, but no member"
+        "says 192.168.0.70:10000; n2 is a witness, but the file says otherwise; n3 is in the file, but not a member"
     )
     assert storage.path.read_bytes() == before
     for other in (outlook("n1", state_dir=tmp_path), outlook(state_dir=tmp_path / "none")):
@@ -150,7 +153,7 @@ def test_keys_that_cannot_be_meant_are_refused(options: dict[str, Any], complain
         ((), "at least one"),
         (tuple(evolve(member(n), witness=True) for n in (1, 2, 3)), "all are witnesses"),
         ((member(1), member(2)), "two cannot fail over.*add a third member.*witness.*`vrrp`"),
-        ((member(1), member(2), member(2)), "n2 is there more than once"),
+        ((member(1), member(2), member(2)), "n2 is listed more than once"),
         ((member(1), member(2), MemberConfig(name="x", address=member(1).address)), "address of more than one member"),
         ((member(1), member(2), MemberConfig(name="x", address=ip_address("2001:db8::1"))), "one family"),
     ],
@@ -215,7 +218,7 @@ def test_promise_is_never_below_four_syncs(sync: float, promise: float) -> None:
 
 @pytest.mark.parametrize("cluster", ["", "a\nb", "x" * 254])
 def test_cluster_that_no_frame_could_carry_is_refused(cluster: str) -> None:
-    with pytest.raises(ValueError, match="expected 1 to 253 characters that print"):
+    with pytest.raises(ValueError, match="expected 1 to 253 printable characters"):
         config(cluster=cluster)
 
 

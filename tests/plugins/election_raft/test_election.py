@@ -195,7 +195,7 @@ async def test_move_to_a_member_that_stands_for_nothing_is_refused(tmp_path: Pat
         await rig.stands[second].ended.wait()
         await sleep(0.2)  # the leader hears of it with the next heartbeats
         with pytest.raises(
-            ElectionError, match=f"group 'api' cannot move to {second}: {second} is no candidate for any group"
+            ElectionError, match=f"group 'api' cannot move to {second}: {second} is not a candidate for any group"
         ):
             await rig.elections[third].move("api", second)
 

@@ -92,7 +92,7 @@ def test_recovery_begins_a_later_epoch_each_time() -> None:
     ("saved", "keep", "refusal"),
     [
         (OLD, ("n2",), "this is n1, which has to be among those that are kept"),
-        (OLD, ("n1", "n9"), r"n9: no member \(members: n1, n2, n3\)"),
+        (OLD, ("n1", "n9"), r"n9: not a member \(members: n1, n2, n3\)"),
         (Saved(), ("n1",), "never had a leader"),
     ],
 )
@@ -258,7 +258,7 @@ def test_recover_begins_an_epoch_and_keeps_the_old_state(
     assert count_of(saved.hard_state.epoch) == 1
     assert [record.name for record in members_of(saved)] == ["n1", "n3"]
     assert (tmp_path / "raft" / "state.epoch-0").read_bytes() == before
-    assert "goes on with n1, n3; given up: n2" in capsys.readouterr().out
+    assert "continues with n1, n3; removed: n2" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(("keep", "is_warned"), [("n1", True), ("n1,n3", False)])

@@ -34,6 +34,6 @@ async def test_doctor_tells_which_members_can_be_reached(tmp_path: Path) -> None
     assert told[f"127.0.0.1:{ports[0]}/tcp is free for this member"] == ""
     assert told[f"n2 listens at 127.0.0.1:{ports[1]}"] == ""
     silent = told[f"n3 at 127.0.0.1:{ports[2]} does not answer: connection refused"]
-    assert silent == "2 of 3 members are heard, 2 are needed"
+    assert silent == "2 of 3 members are reachable, and a quorum needs 2"
     assert any(fact.startswith(f"a sync of {tmp_path} takes") for fact in told)
     assert os.listdir(tmp_path) == []

@@ -142,7 +142,7 @@ def test_earlier_release_votes_in_no_group_with_guests() -> None:
         return node.tick(now)
 
     group.do("n1", add)
-    assert refusals == ["n3 has to run this release first: it may not know members that do not vote"]
+    assert refusals == ["n3 has to run this release first: it may not support non-voting members"]
     assert group["n1"].roster.check_compatibility(outdated) == ""
     group.meet("n1", "n3")
     group.do("n1", add)
@@ -171,7 +171,7 @@ def test_guest_goes_on_when_all_voters_are_lost_for_good() -> None:
     state = saved.snapshot.state
     assert [record.name for record in state.members] == ["n4"]
     assert [record.name for record in state.guests] == ["n5"]
-    with pytest.raises(ValueError, match="n9: no member"):
+    with pytest.raises(ValueError, match="n9: not a member"):
         recovered(group.members["n4"].disk, own="n4", keep=["n4", "n9"], rng=Random(1))
 
 

@@ -102,11 +102,11 @@ def test_files_that_hold_something_else_are_refused(keys: Path, text: str) -> No
 
 def test_keys_are_refused_when_no_file_or_too_large(keys: Path) -> None:
     (keys / "n1" / "ca.crt").write_bytes(b"#" * (256 * 1024 + 1))
-    with pytest.raises(KeysError, match=r"ca\.crt: this is no file, or too large for a key"):
+    with pytest.raises(KeysError, match=r"ca\.crt: this is not a regular file, or is too large for a key"):
         load_keys(keys / "n1", "n1")
     (keys / "n1" / "ca.crt").unlink()
     (keys / "n1" / "ca.crt").mkdir()
-    with pytest.raises(KeysError, match="no file"):
+    with pytest.raises(KeysError, match="not a regular file"):
         load_keys(keys / "n1", "n1")
 
 
@@ -114,7 +114,7 @@ def test_encrypted_key_is_refused_and_asks_nobody(keys: Path) -> None:
     path = keys / "n1" / "tls.key"
     key = load_pem_private_key(path.read_bytes(), None)
     path.write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, BestAvailableEncryption(b"secret")))
-    with pytest.raises(KeysError, match="the key is encrypted, and nobody is there to type a password"):
+    with pytest.raises(KeysError, match="the key is encrypted, and the daemon cannot ask for a password"):
         load_keys(keys / "n1", "n1")
 
 
@@ -124,7 +124,7 @@ def test_certificate_is_refused_when_no_peer_would_accept_it(tmp_path: Path) -> 
     with pytest.raises(KeysError, match=r"no peer would accept it: no CA in ca\.crt has signed it"):
         load_keys(other, "n1")
     for_one_side = make_own(tmp_path / "server", "n1", usages=[ExtendedKeyUsageOID.SERVER_AUTH])
-    with pytest.raises(KeysError, match="for both sides of a connection"):
+    with pytest.raises(KeysError, match="for both client and server authentication"):
         load_keys(for_one_side, "n1")
     expired = make_own(tmp_path / "expired", "n1", last=datetime(2001, 1, 1, tzinfo=UTC))
     with pytest.raises(KeysError, match="it has expired; renew it"):
@@ -144,7 +144,7 @@ def test_keys_warn_when_they_include_the_ca_key(tmp_path: Path) -> None:
     folder = make_own(tmp_path / "own", "n1")
     (folder / "ca.key").touch()
     (key,) = load_keys(folder, "n1").warnings
-    assert "ca.key: anybody who reads it can vote as any member; keep it on no member" in key
+    assert "ca.key: anybody who reads it can vote as any member; do not keep it on a member" in key
 
 
 def test_secrets_do_not_show(keys: Path) -> None:

@@ -41,7 +41,7 @@ def test_init_makes_a_folder_for_each_member_and_one_for_the_ca(
         assert load_keys(folder / name, name).names == (name,)
     assert sorted(path.name for path in (folder / "_ca").iterdir()) == ["ca.crt", "ca.key"]
     said = capsys.readouterr().out
-    assert f"{folder}/n2: for n2; its files belong into /etc/kubevip/pki there" in said
+    assert f"{folder}/n2: for n2; its files belong in /etc/kubevip/pki there" in said
     assert f"{folder}/_ca: this CA signs certificates: keep it safe, and away from members" in said
 
 
@@ -79,8 +79,8 @@ def test_renewed_keys_are_new_and_of_the_same_ca(out: str) -> None:
     [
         (("init", "--members", "n1,n2,n3"), "there are keys already; `add` makes some for one more member"),
         (("add", "n2"), "n2 has keys already; `renew n2` replaces them"),
-        (("add", "../n9"), "'../n9' is no name of a node"),
-        (("add", "_ca"), "'_ca' is no name of a node"),
+        (("add", "../n9"), "'../n9' is not a valid node name"),
+        (("add", "_ca"), "'_ca' is not a valid node name"),
         (("renew", "n9"), "n9 has no keys; `add n9` makes some"),
         (("renew", "--ca", "n1"), "--ca is about all members: name none"),
     ],
@@ -126,7 +126,7 @@ def test_show_tells_whose_keys_they_are_and_needs_no_name(out: str, capsys: pyte
     assert run("show", out) == 0
     lines = capsys.readouterr().out.splitlines()
     assert [line.partition(", SHA-256")[0] for line in lines[::2]] == [
-        f"{out}/{name}: {name}, valid for ever" for name in ("n1", "n2", "n3")
+        f"{out}/{name}: {name}, valid forever" for name in ("n1", "n2", "n3")
     ]
     assert len(set(lines[1::2])) == 1
     assert run("show", f"{out}/n1") == 0

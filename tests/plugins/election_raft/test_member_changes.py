@@ -46,7 +46,7 @@ async def test_group_is_held_while_members_are_changed(tmp_path: Path) -> None:
         address = {member.name: str(member.address) for member in rig.config.members}
         asked = rig.elections[others[0]]
         said = str(await asked.request("remove", {"name": others[1]}))
-        assert said.startswith(f"{others[1]} is no member any more. ")
+        assert said.startswith(f"{others[1]} is no longer a member. ")
         assert "are left, and two cannot fail over: add a third member, or a witness" in said
         await until(lambda: asked.status()["quorum"] == "2/2")
         assert address[others[1]].encode() not in rig.wills[others[0]]  # it gets no goodbye when that one dies
@@ -82,11 +82,11 @@ async def test_member_removes_itself_when_asked_to(tmp_path: Path) -> None:
         follower = next(name for name in rig.stands if name != leader)
         for name in (follower, leader):
             with fail_after(5):
-                assert f"{name} is no member any more" in str(
+                assert f"{name} is no longer a member" in str(
                     await rig.elections[name].request("remove", {"name": name})
                 )
             await until(lambda name=name: membership_of(rig.elections[name]) is Membership.REMOVED)
-            assert "is no member any more" in str(await rig.elections[name].request("remove", {"name": name}))
+            assert "is no longer a member" in str(await rig.elections[name].request("remove", {"name": name}))
             with pytest.raises(
                 ElectionError, match=f"{name} is not accepted as a member by the others: run this on another member"
             ):
@@ -165,11 +165,14 @@ async def test_interrupted_replacement_goes_on_when_it_is_repeated(
 
         async def only_remove(member: MemberRecord, *, is_removal: bool, may_be_so: bool = False) -> None:
             if not is_removal:
-                raise ElectionError("nobody leads at the moment")
+                raise ElectionError("the cluster has no leader at the moment")
             await change(member, is_removal=True, may_be_so=may_be_so)
 
         monkeypatch.setattr(rig.elections[asked]._leader_requests, "change", only_remove)
-        again = "n3 is removed, but not added again yet: nobody leads at the moment; run the same command again"
+        again = (
+            "n3 is removed, but not added again yet: the cluster has no leader at the moment; run the same "
+            "command again"
+        )
         with pytest.raises(ElectionError, match=again):
             await rig.elections[asked].request("replace", {"name": "n3"})
         assert "n3 can join again" in str(await rig.elections[other].request("replace", {"name": "n3"}))
@@ -335,7 +338,7 @@ async def test_status_warns_when_the_file_differs_from_the_group(tmp_path: Path)
                 f"the members in the file of n1 {counts} n4 is a member, but not in the file"
             ]
             assert election.status()["warnings"] == [
-                f"the members in the file of n4 {counts} n4 is a witness, the file says otherwise"
+                f"the members in the file of n4 {counts} n4 is a witness, but the file says otherwise"
             ]
             await sleep(2 * TIMING.promise)
             assert not stand.holds

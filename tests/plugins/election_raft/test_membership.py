@@ -134,7 +134,7 @@ def test_own_address_is_beside_the_virtual_one(devices: dict[str, list[str]], be
         ({"first": True}, "first: belongs to a cluster that finds its members itself"),
         ({"ca_key": Path("/ca.key")}, "caKey: belongs to"),
         ({"join": VIP, "insecure": True}, "join: excludes insecure"),
-        ({"join": VIP, "address": VIP}, "address: expected an own address of this machine"),
+        ({"join": VIP, "address": VIP}, "address: expected an address of this machine"),
         ({"join": VIP, "ca_key": Path("/ca.key"), "pki": Path("/pki")}, "caKey: excludes pki"),
         ({"join": VIP, "ca_key": Path("ca.key")}, "expected an absolute path"),
     ],
@@ -150,7 +150,9 @@ def test_plan_says_how_the_group_is_found() -> None:
     config = RaftConfig(join=VIP, ca_key=Path("/nowhere/ca.key"))
     found = RAFT.describe(config, outlook)
     assert found.lines[0] == "n2 joins the cluster at 192.168.0.75, listens 192.168.0.71:10000/tcp (mTLS)"
-    assert [(it.place.path, it.message) for it in found.problems] == [(("caKey",), "/nowhere/ca.key: not there yet")]
+    assert [(it.place.path, it.message) for it in found.problems] == [
+        (("caKey",), "/nowhere/ca.key: does not exist yet")
+    ]
     assert RAFT.sockets is not None
     assert list(RAFT.sockets(config)) == [Socket(address=VIP, port=Port(10000))]
     by_file = RAFT.describe(RaftConfig(group_file=Path("/nowhere/group.json")), outlook)
@@ -163,7 +165,7 @@ def test_plan_says_how_the_group_is_found() -> None:
 def test_group_file_says_how_to_find_the_group(tmp_path: Path) -> None:
     file = tmp_path / "group.json"
     config = RaftConfig(group_file=file)
-    with pytest.raises(AwaitedFileError, match="not there yet; the agent `k8s-group` writes it"):
+    with pytest.raises(AwaitedFileError, match="does not exist yet; the agent `k8s-group` writes it"):
         discovery_of(config)
     said = {"address": "192.168.0.70", "join": ["192.168.0.71"], "first": True, "ca_key": "/k", "zone": "a"}
     file.write_text(json.dumps(said))

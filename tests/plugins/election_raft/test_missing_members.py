@@ -18,11 +18,11 @@ def test_missing_member_is_told_of_once_and_its_return() -> None:
     roll = MissingMembers(0.0)
     assert list(roll.find_changes({"n2": 0.9, "n3": 0.9}, 1.0)) == []
     assert list(roll.find_changes({"n2": 9.9, "n3": 0.9}, 10.0)) == [
-        (logging.WARNING, "n3 is not heard: 2 of 3 members are heard, 2 are needed")
+        (logging.WARNING, "n3 is not responding: 2 of 3 members are reachable, and a quorum needs 2")
     ]
     assert list(roll.find_changes({"n2": 10.9, "n3": 0.9}, 11.0)) == []
     assert list(roll.find_changes({"n2": 11.9, "n3": 11.9}, 12.0)) == [
-        (logging.INFO, "n3 is heard again: 3 of 3 members are heard, 2 are needed")
+        (logging.INFO, "n3 is responding again: 3 of 3 members are reachable, and a quorum needs 2")
     ]
 
 
@@ -31,7 +31,7 @@ def test_member_that_was_never_heard_has_time_to_start() -> None:
     never = {"n2": -math.inf, "n3": -math.inf}
     assert list(roll.find_changes(never, 100.0 + MISSING_SECONDS)) == []
     assert list(roll.find_changes(never, 101.0 + MISSING_SECONDS)) == [
-        (logging.WARNING, "n2, n3 are not heard: 1 of 3 members is heard, 2 are needed")
+        (logging.WARNING, "n2, n3 are not responding: 1 of 3 members is reachable, and a quorum needs 2")
     ]
 
 

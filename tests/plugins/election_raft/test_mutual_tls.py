@@ -164,7 +164,7 @@ async def test_members_with_and_without_keys_do_not_meet_and_say_why(port: int, 
     one = member("n1", port, keys)
     two = Peer("n2", port)
     async with one.running(), two.running():
-        await until(lambda: two.problem("n1") == "it has keys, and this member was told to do without")
+        await until(lambda: two.problem("n1") == "it uses TLS, but this member runs without certificates")
         await until(lambda: one.problem("n2") == "refused")
     assert one.received == two.received == []
 

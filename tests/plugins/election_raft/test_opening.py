@@ -109,7 +109,7 @@ async def test_status_tells_who_is_there_and_who_is_waited_for(tmp_path: Path) -
                 for name, endpoint in zip(("n2", "n3"), endpoints, strict=True)
             ),
         ]
-        with pytest.raises(ElectionError, match="nobody leads at the moment"):
+        with pytest.raises(ElectionError, match="the cluster has no leader at the moment"):
             await election.move("api", "n2")
 
 

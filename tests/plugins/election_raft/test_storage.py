@@ -361,7 +361,7 @@ def test_member_counts_only_on_state_that_the_disk_has(used: Storage, monkeypatc
         fsync(file)
 
     monkeypatch.setattr(os, "fdatasync", fail)
-    with pytest.raises(ElectionError, match="a vote that is not on disk is not given"):
+    with pytest.raises(ElectionError, match="this member cannot vote until it can save its vote"):
         used.save(THIRD)
     monkeypatch.setattr(os, "fsync", sync)
     assert reopened(used).open() == NEW

@@ -77,10 +77,10 @@ def test_4_1_next_member_change_waits_for_one_promise() -> None:
     group.advance(2 * P)
     change(group, "n5", is_removal=True)
     change(group, "n5", is_removal=True)
-    assert change(group, "n4", is_removal=True) == "another change of the members is still under way"
+    assert change(group, "n4", is_removal=True) == "another membership change is still in progress"
     group.stabilize()
     group.advance(P - 0.001)
-    assert change(group, "n4", is_removal=True) == "another change of the members is still under way"
+    assert change(group, "n4", is_removal=True) == "another membership change is still in progress"
     group.advance(0.002)
     assert change(group, "n4", is_removal=True) == "its groups have to move to others first"
 
@@ -100,7 +100,7 @@ def test_4_1_member_change_waits_for_the_longest_promise() -> None:
     change(group, "n5", is_removal=True)
     group.stabilize()
     group.advance(0.5 - 0.001)
-    assert change(group, "n4", is_removal=True) == "another change of the members is still under way"
+    assert change(group, "n4", is_removal=True) == "another membership change is still in progress"
     group.advance(0.002)
     assert change(group, "n4", is_removal=True) == "its groups have to move to others first"
 
@@ -125,7 +125,7 @@ def test_holder_with_longer_promises_is_succeeded_later() -> None:
 def test_4_1_new_leader_waits_a_promise_before_member_changes() -> None:
     group = Group(3)
     group.elect()
-    assert change(group, "n3", is_removal=True) == "another change of the members is still under way"
+    assert change(group, "n3", is_removal=True) == "another membership change is still in progress"
     assert change(group, "n3", is_removal=True, at="n2") == "n2 does not lead"
 
 

@@ -412,7 +412,7 @@ async def test_error_names_an_address_or_port_that_cannot_be_used() -> None:
         holder.bind(("127.0.0.1", 0))
         holder.listen()
         taken = holder.getsockname()[1]
-        with pytest.raises(ElectionError, match=f"127.0.0.1:{taken}/tcp: the port is taken"):
+        with pytest.raises(ElectionError, match=f"127.0.0.1:{taken}/tcp: the port is in use"):
             with listening(Endpoint(address=ip_address("127.0.0.1"), port=taken), 1):
                 pass
 

@@ -50,12 +50,12 @@ def test_bad_keys_are_refused(keys, message) -> None:
     ("keys", "vips", "severity", "message"),
     [
         ({"id": 1}, (VIP, DB), Severity.ERROR, "one router elects for one group"),
-        ({"routers": [{"id": 1, "group": "web"}]}, (VIP, DB), Severity.ERROR, "no router is for group 'db'"),
+        ({"routers": [{"id": 1, "group": "web"}]}, (VIP, DB), Severity.ERROR, "no router is configured for group 'db'"),
         ({"id": 1, "version": 2, "interface": "e0"}, (VIP6,), Severity.ERROR, "version 2 has no IPv6"),
         ({"id": 1, "interface": "e9"}, (VIP,), Severity.WARNING, "e9 does not exist"),
-        ({"id": 1, "addresses": ["10.0.0.7"]}, (VIP,), Severity.WARNING, "10.0.0.7 is no virtual IP"),
+        ({"id": 1, "addresses": ["10.0.0.7"]}, (VIP,), Severity.WARNING, "10.0.0.7 is not a virtual IP"),
         ({"id": 1, "peers": ["10.0.0.1"]}, (VIP,), Severity.WARNING, "all peers are addresses of this machine"),
-        ({"id": 1, "members": [{"name": "lb1"}]}, (VIP,), Severity.WARNING, "none of the members (lb1)"),
+        ({"id": 1, "members": [{"name": "lb1"}]}, (VIP,), Severity.WARNING, "not one of the members (lb1)"),
         ({"id": 1, "members": CLOSE, "weight": 2}, (VIP,), Severity.WARNING, "a failed check moves nothing"),
         ({"id": 1, "version": 2, "password": "123456789"}, (VIP,), Severity.WARNING, "first 8 bytes"),
         ({"id": 1, "version": 2, "passwordFile": "/no/file"}, (VIP,), Severity.ERROR, "/no/file cannot be used"),
@@ -91,4 +91,6 @@ def test_plan_says_that_the_election_is_not_exclusive(tmp_path, capsys) -> None:
         "virtualIPs: [{name: web, address: 192.0.2.75, group: web}]\n"
     )
     assert main(["plan", str(file), "--plugins", "vrrp,arp"]) == 0
-    assert "not exclusive: a partition can leave two holders. The safe way is raft" in capsys.readouterr().out
+    assert (
+        "not exclusive: a network partition can cause split brain. To prevent that, use raft" in capsys.readouterr().out
+    )

@@ -84,7 +84,7 @@ async def test_lease_ends_before_a_backup_takes_over(tmp_path, keys, priority) -
         valid_until = first.reports[-1].valid_until
         await sleep(4 * config.interval_seconds + 1)
         cause = second.reports[-1].cause
-        assert (cause.kind, cause.why) == ("lost", "n1 is silent")
+        assert (cause.kind, cause.why) == ("lost", "n1 stopped responding")
         assert config.interval_seconds / 2 < cause.stood_at - valid_until <= 1.51 * config.interval_seconds
 
 

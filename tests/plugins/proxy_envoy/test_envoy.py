@@ -199,13 +199,13 @@ async def test_envoy_is_started_again_when_it_is_killed(tmp_path: Path) -> None:
         await answered_by(port, b"a")
         pid = proxy.status()["envoy"]  # type: ignore[attr-defined]
         os.kill(pid, signal.SIGKILL)
-        await until(lambda: any("Envoy ended (SIGKILL)" in report.problem for report in reports))
+        await until(lambda: any("Envoy exited (SIGKILL)" in report.problem for report in reports))
         await answered_by(port, b"a")
         assert reports[-1].problem == ""
 
 
 async def test_missing_program_is_named(tmp_path: Path) -> None:
-    with pytest.raises(ProxyError, match="/none is no program that can be run"):
+    with pytest.raises(ProxyError, match="/none is not an executable program"):
         async with ENVOY.open(EnvoyConfig(program=tmp_path / "none"), make_host(tmp_path)):
             pass
 

@@ -19,7 +19,7 @@ POST = b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\nhi"
     [
         (b"GET / HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n", 400, "both"),
         (b"GET / HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\nContent-Length: 1\r\n\r\n", 400, "given twice"),
-        (b"GET / HTTP/1.1\r\nHost: x\r\nA: b\r\n c\r\n\r\n", 400, "goes on in the next line"),
+        (b"GET / HTTP/1.1\r\nHost: x\r\nA: b\r\n c\r\n\r\n", 400, "continues on the next line"),
         (b"GET / HTTP/1.1\nHost: x\n\n", 400, "does not end with CRLF"),
         (b"GET / HTTP/1.1\r\nHost : x\r\n\r\n", 400, "white space before the colon"),
         (b"GET / HTTP/1.1\r\nHost: x\r\nA: \0\r\n\r\n", 400, "not allowed"),
@@ -27,7 +27,7 @@ POST = b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\nhi"
         (b"PUT / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: gzip\r\n\r\n", 501, "Transfer-Encoding"),
         (b"GET / HTTP/1.1\r\n\r\n", 400, "no Host"),
         (b"GET / HTTP/1.1\r\nHost: x\r\nHost: y\r\n\r\n", 400, "given twice"),
-        (b"GET http://y:z/ HTTP/1.1\r\nHost: x\r\n\r\n", 400, "no host"),
+        (b"GET http://y:z/ HTTP/1.1\r\nHost: x\r\n\r\n", 400, "Host is invalid"),
         (b"PUT / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n10000000000000005\r\n", 400, "too long"),
         (b"CONNECT x:443 HTTP/1.1\r\nHost: x\r\n\r\n", 501, "forward proxies"),
         (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", 505, "version"),

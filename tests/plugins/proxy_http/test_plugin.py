@@ -58,7 +58,7 @@ def test_plan_refuses_options_at_their_line(tmp_path: Path) -> None:
 @pytest.mark.process
 def test_plan_refuses_a_route_to_nowhere(tmp_path: Path) -> None:
     planned = _plan(tmp_path / "config.yaml", ORIGINAL + "  http: {routes: [{path: /a, backends: ['10.0.0.1:80']}]}\n")
-    expected = "loadBalancers[0].http.routes[0].backends[0]: 10.0.0.1:80 is no backend of this load balancer"
+    expected = "loadBalancers[0].http.routes[0].backends[0]: 10.0.0.1:80 is not a backend of this load balancer"
     assert expected in planned.stdout + planned.stderr
 
 

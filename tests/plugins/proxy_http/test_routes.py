@@ -118,7 +118,7 @@ def test_fields_are_set_and_removed_in_both_directions(make_bench):
 @pytest.mark.parametrize(
     ("given", "said"),
     [
-        ({"set": {"A b": "c"}}, "expected the name of a field"),
+        ({"set": {"A b": "c"}}, "expected the name of a header"),
         ({"set": {"A": "b\r\nC: d"}}, "line break"),
         ({"set": {"A": "b", "a": "c"}}, "twice"),
         ({"set": {"Content_Length": 1}}, "cannot be changed"),

@@ -36,9 +36,9 @@ def test_plan_prints_what_backends_need(tmp_path):
 @pytest.mark.parametrize(
     ("changed", "problem"),
     [
-        ({"backends": [{"address": "192.0.2.81", "port": 8080}]}, "backends[0]: direct return keeps the port"),
-        ({"backends": [{"address": "198.51.100.1", "port": 80}]}, "direct return crosses no router"),
-        ({"bindTo": "all"}, "bindTo: direct return needs an address that backends can have"),
+        ({"backends": [{"address": "192.0.2.81", "port": 8080}]}, "backends[0]: direct server return keeps the port"),
+        ({"backends": [{"address": "198.51.100.1", "port": 80}]}, "direct server return crosses no router"),
+        ({"bindTo": "all"}, "bindTo: direct server return needs an address that backends can have"),
         ({"nft": {"direct": True, "balance": "roundRobin"}}, "with `direct` all nodes choose a backend by a hash"),
     ],
     ids=["port", "router", "unbound", "turns"],

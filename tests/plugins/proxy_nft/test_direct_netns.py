@@ -149,7 +149,7 @@ def test_status_names_a_backend_that_lacks_the_address(protocol, version):
             await until_used(at, protocol, version, "a", "b")
             with at.backends["a"].entered():
                 run("ip", "link", "set", "e0", "down")
-            await until(lambda: [it.reason for it in reports[-1].backends], ["it does not answer any more", ""])
+            await until(lambda: [it.reason for it in reports[-1].backends], ["it stopped responding", ""])
             await until_used(at, protocol, version, "b")
             if protocol == "tcp":
                 await until_reset(kept)
@@ -239,8 +239,8 @@ def test_status_names_each_backend_that_cannot_return():
 
     assert play(act) == [
         f"its server does not listen on {VIPS[4]}",
-        "it is behind a router, and direct return needs it on a segment of this node",
-        f"direct return keeps the port, {PORT}",
+        "it is behind a router, and direct server return needs it on a segment of this node",
+        f"direct server return keeps the port, {PORT}",
     ]
 
 
@@ -343,7 +343,7 @@ def test_kernel_without_dup_refuses_only_direct_return(monkeypatch):
     monkeypatch.setattr(rules.to, "duplicate", lambda word: rules.nft.expression("missing"))
 
     async def act(at, proxy):
-        with pytest.raises(ProxyError, match=r"the kernel cannot return directly .* nft_dup_ipv4"):
+        with pytest.raises(ProxyError, match=r"the kernel does not support direct server return .* nft_dup_ipv4"):
             async with proxy.serve(direct("tcp", 4, at.return_directly("a")), ignore):
                 pass
         await until(lambda: proxy.status()["problem"], "")

@@ -219,7 +219,7 @@ def test_node_that_forwards_nothing_says_so() -> None:
             return said[-1].problem
 
     assert play(act) == (
-        "the kernel passes nothing on to backends on other machines, because net.ipv4.ip_forward is 0: "
+        "the kernel does not forward packets to backends on other machines, because net.ipv4.ip_forward is 0: "
         "sysctl -w net.ipv4.ip_forward=1"
     )
 

@@ -12,10 +12,10 @@ HTTP = {"type": "http", "proxy": "envoy"}
 @pytest.mark.parametrize(
     ("changed", "is_refused", "problem"),
     [
-        ({"backends": ["127.0.0.1:5335"]}, True, "no client to a loopback address"),
-        ({"backends": ["localhost:5335", *NEAR]}, False, "no client to a loopback address"),
-        ({"backends": ["[::1]:5335"], "bindTo": "all"}, True, "no client to ::1"),
-        ({"backends": ["[2001:db8::81]:53"]}, True, "cannot lead clients over IPv4"),
+        ({"backends": ["127.0.0.1:5335"]}, True, "cannot forward clients to a loopback address"),
+        ({"backends": ["localhost:5335", *NEAR]}, False, "cannot forward clients to a loopback address"),
+        ({"backends": ["[::1]:5335"], "bindTo": "all"}, True, "cannot forward clients to ::1"),
+        ({"backends": ["[2001:db8::81]:53"]}, True, "cannot forward clients over IPv4"),
         ({"bindTo": ["v4", "v6"]}, False, "ok: "),
         ({"nft": {"singleBackend": True}}, True, "only a health check switches"),
         ({"nft": {"sourceAddress": "192.0.2.75", "masquerade": False}}, True, "backends see the client"),

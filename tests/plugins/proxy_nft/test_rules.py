@@ -72,7 +72,7 @@ def test_change_costs_what_it_changes() -> None:
 @pytest.mark.parametrize(
     ("backend", "reason"),
     [
-        (Backend(address="fd00::1", port=80), "clients come over IPv4: the kernel leads them to such backends only"),
+        (Backend(address="fd00::1", port=80), "clients come over IPv4: the kernel forwards them to such backends only"),
         (
             Backend(address="127.0.0.1", port=80),
             why_no_loopback(ip_address("127.0.0.1"), is_routed=False),

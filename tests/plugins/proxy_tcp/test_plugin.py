@@ -103,7 +103,7 @@ def test_plan_refuses_a_balancer_of_itself() -> None:
     )
     (problem,) = TCP.describe(TcpConfig(), _outlook(loop)).problems
     assert problem.place.path == ("backends", 1)
-    assert problem.message == "192.168.0.75:6443 is this load balancer itself: name what it balances"
+    assert problem.message == "192.168.0.75:6443 is this load balancer itself: name a backend server instead"
 
 
 @pytest.mark.process

@@ -84,7 +84,7 @@ async def test_proxy_names_the_process_that_has_its_port(proxy: Proxy) -> None:
     place = f"{listener.address}:{listener.port}"
     assert str(caught.value) == (
         f"load balancer 'test' cannot listen on {place}/tcp: another load balancer of this kubevip listens on {place}; "
-        "stop that or choose another port"
+        "stop it or choose another port"
     )
 
 
@@ -97,7 +97,7 @@ async def test_proxy_names_the_process_that_has_the_port_everywhere(proxy: Proxy
     with other:
         port = int(other.stdout.readline())
         try:
-            with pytest.raises(ProxyError, match=rf"\(pid {other.pid}\) listens on \*:{port}; stop that"):
+            with pytest.raises(ProxyError, match=rf"\(pid {other.pid}\) listens on \*:{port}; stop it"):
                 async with proxy.serve(_listener(port=port), Reports()):
                     pass
         finally:
@@ -290,9 +290,9 @@ async def test_health_tells_of_connections_and_backends(proxy: Proxy, server: Se
         taken.close()
         await reports.until(lambda health: health.connections == 0)
         serving.set_backends([_backend(gone)])
-        await reports.until(lambda health: health.problem == "none of its 1 backends answers")
+        await reports.until(lambda health: health.problem == "its only backend is down")
         serving.set_backends([])
-        await reports.until(lambda health: health.problem == "it has no backends: clients are turned away")
+        await reports.until(lambda health: health.problem == "it has no backends: clients are refused")
 
 
 async def test_listener_finds_backends_by_name(proxy: Proxy, server: Server) -> None:
@@ -304,7 +304,7 @@ async def test_listener_finds_backends_by_name(proxy: Proxy, server: Server) -> 
         await reports.until(
             lambda health: (
                 (server.host, "localhost") in [(one.backend.address, one.backend.host) for one in health.backends]
-                and health.backends[-1].reason.startswith("its name is not")
+                and health.backends[-1].reason.startswith("its name cannot be resolved")
             )
         )
         _is_served(listener, server)

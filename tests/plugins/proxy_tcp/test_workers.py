@@ -78,7 +78,7 @@ async def test_pool_replaces_a_worker_that_hangs(server: Server) -> None:
             with client:
                 _has_ended(client)
             _is_served(listener, server)
-            assert any("killed: it did not answer any more" in health.problem for health in reports.all)
+            assert any("killed: it stopped responding" in health.problem for health in reports.all)
             (replacement,) = _pids(proxy)
             await sleep(0.8)  # three pings, which it answers
             assert _pids(proxy) == [replacement]

@@ -227,7 +227,7 @@ loadBalancers:
         'c.yaml:2: virtualIps: unknown key; if it means "virtualIPs", merge it into that key',
         'c.yaml:3: groups.a b: expected a name (1-63 of a-z, 0-9, ".", "_", "-"), got "a b"',
         'c.yaml:3: groups.a b.elektion: unknown key, did you mean "election"?',
-        'c.yaml:5: virtualIPs[0].address: expected a prefix length of 1-32 behind the "/", got "33"',
+        'c.yaml:5: virtualIPs[0].address: expected a prefix length of 1-32 after the "/", got "33"',
         'c.yaml:6: virtualIPs[1].interfaces: unknown key, did you mean "interface"?',
         "c.yaml:8: virtualIPs[3].name: virtualIPs[2] is called ok already",
         "c.yaml:10: loadBalancers[0].port: expected an integer 1-65535, got 70000",
@@ -284,7 +284,7 @@ def test_reader_refuses_loopback_when_other_members_are_away() -> None:
 )
 def test_reader_refuses_what_is_no_name_of_an_interface(interface: str) -> None:
     (problem,) = problems_of(variant(("virtualIPs", 0, "interface"), interface))
-    assert "virtualIPs[0].interface: expected the name of a network device" in problem
+    assert "virtualIPs[0].interface: expected the name of a network interface" in problem
 
 
 @pytest.mark.parametrize("port", [0, 65536, -1, "0", True, None, 80.0])
@@ -302,7 +302,7 @@ def test_reader_refuses_what_is_no_port(path: tuple[str | int, ...], port: objec
         (("virtualIPs", 0), "v", "virtualIPs[0].address: expected an IPv4 or IPv6 address"),
         (("virtualIPs", 0, "name"), "all", 'virtualIPs[0]: a virtual IP cannot be called "all"'),
         (("virtualIPs", 0, "name"), "a b", "virtualIPs[0].name: expected a name"),
-        (("virtualIPs", 0, "announce"), [], "virtualIPs[0]: announce lists nothing"),
+        (("virtualIPs", 0, "announce"), [], "virtualIPs[0]: announce is empty"),
         (("virtualIPs", 0, "announce"), ["arp", "arp"], "virtualIPs[0].announce[1]: arp is listed twice"),
         (("virtualIPs", 0, "announce"), [{"a": {}, "b": {}}], "virtualIPs[0].announce[0]: expected the name of"),
         (("virtualIPs", 0, "announce"), [{"a": 5}], "virtualIPs[0].announce[0].a: expected a mapping of options"),
@@ -316,12 +316,12 @@ def test_reader_refuses_what_is_no_port(path: tuple[str | int, ...], port: objec
         (("loadBalancers", 0, "type"), ..., 'loadBalancers[0]: missing required key "type"'),
         (("loadBalancers", 0, "bindTo"), ..., 'loadBalancers[0]: missing required key "bindTo"'),
         (("loadBalancers", 0, "bindTo"), [], "loadBalancers[0].bindTo: expected names of virtual IPs, or all"),
-        (("loadBalancers", 0, "bindTo"), ["v", "all"], "loadBalancers[0].bindTo: all stands alone"),
+        (("loadBalancers", 0, "bindTo"), ["v", "all"], "loadBalancers[0].bindTo: all must be the only entry"),
         (("loadBalancers", 0, "bindTo"), ["v", "v"], "loadBalancers[0].bindTo: names a virtual IP twice"),
         (("loadBalancers", 0, "tcp"), 5, "loadBalancers[0].tcp: expected a mapping of options"),
         (("loadBalancers", 0, "http"), {}, "loadBalancers[0].http: unknown key"),
         (("loadBalancers", 0, "drain"), 10, "loadBalancers[0].drain: expected a duration"),
-        (("loadBalancers", 0, "backends"), [], "loadBalancers[0].backends: backends lists nothing"),
+        (("loadBalancers", 0, "backends"), [], "loadBalancers[0].backends: backends is empty"),
         (("loadBalancers", 0, "backends", 0), {"port": 1}, "backends[0]: expected one of address, url, members"),
         (("loadBalancers", 0, "backends", 0, "url"), "http://a", "backends[0]: expected one of address, url, members"),
         (("loadBalancers", 0, "backends", 0, "weight"), 257, "backends[0]: expected a weight of 0-256, got 257"),

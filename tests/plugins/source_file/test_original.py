@@ -313,7 +313,7 @@ def test_variables_make_a_load_balancer_when_there_is_none() -> None:
         ({"vip_localpeer": "a"}, "environment: vip_localpeer.address: expected an IPv4 or IPv6 address"),
         ({"vip_peers": "b:10.0.0.2:0"}, "environment: vip_peers[0].port: expected an integer 1-65535, got 0"),
         ({"lb_backends": "10.0.0.7"}, 'environment: lb_backends[0].port: expected an integer 1-65535, got "10.0.0.7"'),
-        ({"vip_interface": "a/b"}, "environment: vip_interface: expected the name of a network device"),
+        ({"vip_interface": "a/b"}, "environment: vip_interface: expected the name of a network interface"),
         ({"vip_packet": "true"}, "environment: vip_packet: Packet (Equinix Metal) ended its service"),
     ],
 )
@@ -332,7 +332,7 @@ def test_reader_says_what_replaces_an_obsolete_variable() -> None:
     [
         (variant(vip="10.0.0.9/33"), "vip: expected a prefix length"),
         (variant(vip="224.0.0.1"), "vip: 224.0.0.1 is a multicast address"),
-        (variant(interface="a" * 16), "interface: expected the name of a network device"),
+        (variant(interface="a" * 16), "interface: expected the name of a network interface"),
         (variant(localPeer=...), "remotePeers: localPeer is missing"),
         (variant(localPeer=..., remotePeers=...), "vip: a virtual IP needs localPeer and remotePeers, or singleNode"),
         (variant(localPeer={"id": "a"}), 'localPeer: missing required key "address"'),
@@ -365,14 +365,14 @@ def test_reader_says_what_replaces_an_obsolete_variable() -> None:
             balancer(bindToVip=False, backends=...) + "addPeersAsBackends: true\n",
             "addPeersAsBackends needs backendPort",
         ),
-        (balancer(backends=...), "loadBalancers[0]: there are no backends to balance over"),
+        (balancer(backends=...), "loadBalancers[0]: there are no backends"),
         (balancer(backends=[{"address": "10.0.0.5"}]), 'loadBalancers[0].backends[0]: missing required key "port"'),
         (balancer(backends=[plain("host")]), "loadBalancers[0].backends[0].address: expected an IPv4 or IPv6 address"),
         (balancer(backends=[plain(), plain()]), "loadBalancers[0].backends[1]: 10.0.0.5:80 is a backend already"),
         (balancer(backends=[{"url": "http://a:81", "port": 80}]), "backends[0].port: port 80 contradicts port 81"),
         (balancer(backends=[{"url": "http://u:p@a"}]), "backends[0].url: expected a URL like"),
         (balancer(http={}), "loadBalancers[0].http: is for type: http"),
-        (balancer(name="a\nb"), "loadBalancers[0].name: expected a name of up to 200 characters that print"),
+        (balancer(name="a\nb"), "loadBalancers[0].name: expected a name of up to 200 printable characters"),
         (
             variant(vip=..., loadBalancers=[{"type": "tcp", "port": 1, "bindToVip": True, "backends": [plain()]}]),
             "loadBalancers[0].bindToVip: there is no vip to bind to",
@@ -388,7 +388,8 @@ def test_reader_names_the_place_of_bad_input(text: str, problem: str) -> None:
 def test_reader_tells_all_problems_at_once() -> None:
     text = "vip: x\nsingleNode: 1\nloadBalancers: [{type: tcp, port: 0}, {type: 5}]\n"
     assert problems_of(text) == [
-        'c.yaml:1: vip: expected an IPv4 or IPv6 address, got "x"',
+        'c.yaml:1: vip: expected an IPv4 or IPv6 address, got "x" (a host name is not allowed here; write its '
+        "address, like 192.168.0.70)",
         "c.yaml:2: singleNode: expected true or false, got 1",
         "c.yaml:3: loadBalancers[0].port: expected an integer 1-65535, got 0",
         "c.yaml:3: loadBalancers[1].type: expected a string, got 5 (quote it)",

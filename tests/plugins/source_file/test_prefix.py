@@ -41,7 +41,7 @@ def test_address_may_have_a_prefix(form: str, written: str, address: str, length
 @pytest.mark.parametrize(
     ("written", "why"),
     [
-        ("192.168.0.75/33", 'expected a prefix length of 1-32 behind the "/", got "33"'),
+        ("192.168.0.75/33", 'expected a prefix length of 1-32 after the "/", got "33"'),
         ("192.168.0.75/0", "expected a prefix length of 1-32"),
         ("192.168.0.75/", 'got "nothing"'),
         ("192.168.0.75/255.255.255.0", "(write /24)"),

@@ -99,7 +99,7 @@ CHAIN = "a0: &a0 [x]\n" + "".join(f"a{n}: &a{n} [*a{n - 1}]\n" for n in range(1,
 @pytest.mark.parametrize(
     ("data", "problem"),
     [
-        (BOMB, "c.yaml:6: more than 400,000 values, aliases counted as what they stand for"),
+        (BOMB, "c.yaml:6: more than 400,000 values, with aliases expanded"),
         (CHAIN, f"c.yaml:{MAX_DEPTH}: nested deeper than {MAX_DEPTH} levels by alias *a{MAX_DEPTH - 2}"),
         ("[" * 100_000, f"c.yaml:1: nested deeper than {MAX_DEPTH} levels"),
         ("- " * 10_000, f"c.yaml:1: nested deeper than {MAX_DEPTH} levels"),

@@ -50,7 +50,7 @@ def test_check_accepts_a_correct_section(source: str, tmp_path: Path, capsys: py
         ("{lease: foo}", 'config.yaml:2: sources.k8s.lease: expected "NAMESPACE/NAME"'),
         ("{namespaces: [Bad_Name]}", "config.yaml:2: sources.k8s.namespaces: expected names of namespaces"),
         ('{configMap: "x y"}', "config.yaml:2: sources.k8s.configMap: expected the name of a ConfigMap"),
-        ('{interface: "a/b"}', "config.yaml:2: sources.k8s.interface: expected the name of a network device"),
+        ('{interface: "a/b"}', "config.yaml:2: sources.k8s.interface: expected the name of a network interface"),
         (
             "{announce: [address, nosuch]}",
             "config.yaml:2: sources.k8s.announce[1]: no plugin provides the announcer 'nosuch'",

@@ -46,7 +46,7 @@ def test_kubeconfig_stands_for_the_services_of_its_cluster(plugins: str, balance
         ({"vip_singlenode": "true"}, "environment: vip_singlenode: belongs to a configuration file"),
         ({"vip_arp": "maybe"}, 'environment: vip_arp: expected true or false, got "maybe"'),
         ({"vip_configmap": "a b"}, "environment: vip_configmap: expected the name of a ConfigMap"),
-        ({"vip_interface": "a/b"}, "environment: vip_interface: expected the name of a network device"),
+        ({"vip_interface": "a/b"}, "environment: vip_interface: expected the name of a network interface"),
     ],
 )
 def test_control_plane_variables_are_refused(variables: dict[str, str], problem: str) -> None:

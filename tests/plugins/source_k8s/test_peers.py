@@ -62,7 +62,7 @@ async def test_annotations_of_kube_vip_add_peers():
     ("bad", "problem"),
     [
         ({"peer_ip": "router"}, "expected an IPv4 or IPv6 address"),
-        ({"peer_ip": "10.1.0.1,224.0.0.1"}, "no plain address"),
+        ({"peer_ip": "10.1.0.1,224.0.0.1"}, "not a plain unicast address"),
         ({"peer_asn": "0"}, "peer-asn: expected the number of an AS"),
         ({"bgp_pass": "hunter2!"}, "bgp-pass: expected a text in base64"),
     ],

@@ -96,7 +96,7 @@ def test_annotation_names_the_interface() -> None:
 def test_service_is_refused_a_wrong_interface(name: str) -> None:
     found = request(service(annotations={"serviceInterface": name}))
     assert found.interface == "auto"
-    assert "expected the name of a network device" in found.problems[0].message
+    assert "expected the name of a network interface" in found.problems[0].message
 
 
 def test_service_is_refused_an_address_outside_the_networks() -> None:
@@ -187,7 +187,7 @@ def test_service_lists_the_networks_of_its_clients(value: dict[str, Any], source
 def test_service_lets_nobody_in_when_networks_cannot_be_enforced(network: str, knows_clients: bool) -> None:
     found = request(with_sources(network), balances=True, knows_clients=knows_clients)
     assert found.ports == ()
-    assert "so nobody is let in" in str(found.problems[0])
+    assert "so all clients are refused" in str(found.problems[0])
 
 
 @pytest.mark.parametrize("spoilt", [{"spec": None}, {"spec": []}, {"metadata": 5}, {}])

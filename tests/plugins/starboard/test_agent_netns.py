@@ -135,7 +135,7 @@ def test_agent_says_once_that_it_has_no_right() -> None:
         hold("10.1.0.9")
         os.seteuid(65534)
         put(cluster, "plndr", cidr_default="10.1.0.8/29")
-        reason = "no right to change the packet filter: give kubevip the capability CAP_NET_ADMIN"
+        reason = "no permission to change the packet filter: give kubevip the capability CAP_NET_ADMIN"
         await until(partial(list, said), [Health(level=Level.DEGRADED, reason=reason)])
         await anyio.sleep(0.2)
         os.seteuid(0)

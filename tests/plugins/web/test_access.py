@@ -101,7 +101,7 @@ def test_plan_says_where_the_page_is(tmp_path: Path, capsys: pytest.CaptureFixtu
     assert main(["plan", str(file)]) == 0
     assert capsys.readouterr().out.splitlines()[1:] == [
         "observers   web  serves a page at http://[::]:2114/",
-        "firewall    in 2114/tcp from people who look at the page, and from the other members",
+        "firewall    in 2114/tcp from the users of the page, and from the other members",
     ]
     file.write_text('apiVersion: kubevip/v1\nobservers: {web: {listen: "0.0.0.0:2114"}}\n')
     assert main(["check", str(file)]) != 0

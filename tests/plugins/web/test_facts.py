@@ -106,7 +106,7 @@ def test_load_balancer_without_any_backend_is_urgent() -> None:
     found = seen(status(listeners=[listener(0, some), listener(1, none)])).problems
     assert [(it.is_urgent, it.remedy.partition(".")[0]) for it in found] == [
         (True, "Clients get no answer until a backend is up"),
-        (False, "1 of 2 backends serve the clients meanwhile"),
+        (False, "1 of 2 backends are up"),
     ]
 
 

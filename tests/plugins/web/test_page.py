@@ -63,7 +63,7 @@ def test_page_has_all_facts() -> None:
         "171 ms",
         "1 of 2 up",
         "192.0.2.21:80",
-        "1,234 since it listens",
+        "1,234 accepted in total",
         "192.0.2.72:10000",
         "44 ms ago",
         "kubevip 0.1.0 · up 1 d 1 h",

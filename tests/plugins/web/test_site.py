@@ -104,7 +104,7 @@ async def test_people_sign_in_with_the_token(caplog: pytest.LogCaptureFixture) -
         answer, text = await ask(port, "/sign-in")
         assert (answer.status, 'name="token"' in text, "192.0.0.1" in text) == (200, True, False)
         answer, text = await ask(port, "/sign-in", form={"token": f"{TOKEN}x"})
-        assert (answer.status, "This is not the token" in text, answer.headers["Set-Cookie"]) == (401, True, None)
+        assert (answer.status, "The token is wrong" in text, answer.headers["Set-Cookie"]) == (401, True, None)
         answer, _ = await ask(port, "/sign-in", form={"token": TOKEN})
         assert (answer.status, answer.headers["Location"]) == (303, "/")
         cookie = answer.headers["Set-Cookie"].partition(";")[0]
@@ -138,7 +138,7 @@ async def test_page_answers_odd_requests() -> None:
         assert (await ask(port, Host="evil.example"))[0].status == 403
         assert (await ask(port, f"/?{'&'.join('q=1' for _ in range(99))}"))[0].status == 200
         text = (await ask(port, "/?q=%3Cb%3E%FF&all"))[1]
-        assert "0 of 1 fit the filter" in text
+        assert "0 of 1 match the filter" in text
 
 
 @pytest.mark.process

@@ -19,7 +19,7 @@ from kubevip._config.options import LOG_FORMATS, LOG_LEVELS, options_from
 from kubevip.errors import ConfigError, KubevipError, NoDaemonError, NotPermittedError, PluginError
 from kubevip.status import redact
 from kubevip_keeper._exit_status import BAD_RESULT, NO_DAEMON, NOT_PERMITTED, REFUSED, USAGE
-from kubevip_keeper._state.place import PlaceError
+from kubevip_keeper._state.place import PlaceError, has_systemd_unit
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
@@ -103,10 +103,19 @@ def _why_unknown(command: str, known: Collection[str]) -> str:
     from kubevip._plugins.spelling import did_you_mean
     from kubevip.errors import how_to_install
 
+    if command in ("start", "stop", "restart"):
+        return f"there is no command {command!r}; {_how_to_control(command)}"
     extra = extra_with("command", command) or command
     if extra in installable():
         return f"the command {command!r} is not installed; {how_to_install(extra)}"
     return f"there is no command {command!r}{did_you_mean(command, known)}"
+
+
+def _how_to_control(verb: str) -> str:
+    """Return how to start, stop or restart the daemon in this installation."""
+    if has_systemd_unit():
+        return f"run `systemctl {verb} kubevip`"
+    return "`kubevip run` runs the daemon until Ctrl-C or SIGTERM, and `kubevip sample unit` prints a systemd unit"
 
 
 def _refuse_arguments(parser: argparse.ArgumentParser, unknown: Sequence[str]) -> NoReturn:

@@ -42,14 +42,14 @@ def upgrade(client: Client) -> str:
         if "unknown request" not in str(error):  # an old daemon sends no error code, only this text
             raise
         client.request("reload")
-        raise ControlError("the version that runs is too old for an upgrade without downtime: restart it") from None
+        raise ControlError("the running version is too old for an upgrade without downtime: restart it") from None
     try:
         message = client.request("upgrade", {"software": installed_software(), "program": sys.executable})
     except HungUpError:  # the daemon hangs up when it becomes the new version
         message = _wait_for_successor(client, before)  # the new version reads the file by itself
     except ControlError as error:
         client.request("reload")
-        raise ControlError(f"no upgrade, kubevip {before['version']} goes on: {error}") from None
+        raise ControlError(f"the upgrade failed, and kubevip {before['version']} keeps running: {error}") from None
     else:
         client.request("reload", {"wait": True})
     return str(message)

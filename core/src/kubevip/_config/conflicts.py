@@ -84,7 +84,7 @@ def _flatten_parts(snapshots: Sequence[Desired]) -> list[Desired]:
 
 
 def _taken(what: str, name: str, places: Places) -> str:
-    return f"{what} {name!r} is configured already, at {places.root}, which wins"
+    return f"{what} {name!r} is already configured at {places.root}, and that entry applies"
 
 
 class Listeners:

@@ -355,7 +355,7 @@ class _Resolver:
 
             if balancer.bind_to and not bound:
                 # With an empty `bind_to`, the load balancer would listen on every address of the node.
-                why = "none of its virtual IPs is there"
+                why = "none of its virtual IPs exists"
                 self._leave_out("load balancer", balancer.name, why, balancer.places, "bindTo", is_consequence=True)
             elif proxied is not None and not self._is_incomplete("load balancer", balancer.name):
                 obstacle = why_unservable(proxied) or listeners.add(proxied, passes_on=self._passes_on(proxied))

@@ -224,7 +224,7 @@ def _find_unusable_addresses(vips: Iterable[VirtualIP], node: str, machine: Mach
         broadcasts = machine.broadcast_on(vip.address)
         if broadcasts:
             yield vip.places.problem(
-                f"{vip.address} is the broadcast address of the subnet of {broadcasts}: no machine can have it",
+                f"{vip.address} is the broadcast address of the subnet of {broadcasts}: no machine can use it",
                 "address",
             )
         if machine.is_own(vip.address):
@@ -325,7 +325,7 @@ def _describe(instance: ResolvedInstance, outlook: Outlook) -> Description:
     try:
         description: Description = Description() if describe is None else describe(instance.config, outlook)
     except OSError as error:
-        why = f"this user may not see what it needs, so it is not checked: {error.filename}: {error.strerror}"
+        why = f"not checked, because this user lacks a permission: {error.filename}: {error.strerror}"
         description = Description(problems=(instance.places.problem(why, severity=Severity.WARNING),))
     else:
         description = evolve(description, problems=tuple(_locate_problem(it, instance) for it in description.problems))

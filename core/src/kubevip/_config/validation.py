@@ -102,8 +102,8 @@ def _warn_about_ports(desired: Desired) -> Iterator[Problem]:
     for balancer in desired.load_balancers:
         for port in dict.fromkeys(it.port for it in balancer.backends if it.port >= FIRST_DYNAMIC_PORT):
             message = (
-                f"servers seldom listen on port {port}: from {FIRST_DYNAMIC_PORT} on ports are for clients; is there a "
-                "digit too many?"
+                f"servers seldom listen on port {port}: from {FIRST_DYNAMIC_PORT} upwards, ports are for clients; "
+                "check for an extra digit"
             )
             yield balancer.places.problem(message, "backends", severity=Severity.WARNING)
 

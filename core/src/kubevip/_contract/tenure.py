@@ -37,7 +37,7 @@ class Cause:
         "moved",  # by `kubevip move`
         "upgraded",  # this node's previous version held it
         "preferred",  # the group went back to a preferred node
-        "balanced",  # this node held less than others
+        "balanced",  # this node held fewer groups than the others
         "stopped",  # the holder stopped, or let the group go
         "drained",  # the holder was drained
         "restarted",  # the holder's process was restarted
@@ -49,7 +49,7 @@ class Cause:
     )
 
     why: str
-    """The reason in a few words for people, such as "n3 is silent"."""
+    """The reason in a few words for people, such as "n3 stopped responding"."""
     kind: str = "other"
     """The reason for programs: one of the words in `KINDS`."""
     silent_since: float | None = None

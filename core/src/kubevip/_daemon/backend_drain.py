@@ -87,13 +87,15 @@ class BackendDrain:
         self.drained.change(found, is_drained=is_drained)
         with move_on_after(SAVE_SECONDS) as saving:
             await self._saved.wait_until(lambda text: text == self.drained.text.value)
-        sentences = [f"{_list(found)}: {'drained; open connections go on' if is_drained else 'enabled'}"]
+        sentences = [f"{_list(found)}: {'drained; open connections continue' if is_drained else 'enabled'}"]
         if is_drained and is_active:
             sentences[0] += ", except with singleBackend, which resets them"
         if is_unconfirmed:
             sentences.append("Only the holder can tell whether a backend's host name has this address; see its status")
         if not self.drained.is_shared:
-            sentences.append("No election passes this on: run the command on every node that may hold the address")
+            sentences.append(
+                "No election tells the other nodes: run the command on every node that may hold the address"
+            )
         if saving.cancelled_caught:
             sentences.append(f"{self._path} could not be written: this node may forget it at a restart")
         return ". ".join(sentences)

@@ -76,7 +76,7 @@ def parse_request(line: bytes, uid: int = 0) -> Request:
     if not isinstance(verb, str) or not verb:
         raise ControlError("the request is refused: it has no verb")
     if given is not None and not isinstance(given, dict):
-        raise ControlError(f"the request {verb!r} is refused: its args are no object")
+        raise ControlError(f"the request {verb!r} is refused: its args are not an object")
     args = cast("dict[str, object]", given or {})  # JSON knows string keys only
     named = message.get("user")
     user = named[:MAX_USER_LENGTH] if isinstance(named, str) and named else f"uid {uid}"
@@ -145,12 +145,12 @@ def _remove_stale(path: Path, address: str) -> None:
     except FileNotFoundError:
         return
     if not stat.S_ISSOCK(mode):
-        raise ControlError(f"control socket {path}: something else is there; remove it")
+        raise ControlError(f"control socket {path}: the path exists and is not a socket; remove it")
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
         probe.setblocking(False)
         result = probe.connect_ex(address)
     if result != errno.ECONNREFUSED:
-        raise ControlError(f"control socket {path}: another daemon answers there")
+        raise ControlError(f"control socket {path}: another daemon is listening on it")
     path.unlink()
 
 
@@ -251,7 +251,7 @@ async def _handle_request(
         return {"error": str(exc)}
     except Exception:  # a plugin may answer, and one broken request must not end the daemon
         _logger.exception("a request failed verb=%s kind=%s name=%s", request.verb, request.kind, request.name)
-        return {"error": f"{request.verb}: internal error; the daemon's log has it"}
+        return {"error": f"{request.verb}: internal error; see the daemon's log"}
 
 
 def _uid_of(connection: socket.socket) -> int:

@@ -268,9 +268,9 @@ class KeeperLink:
                     command = _command(decode(line))
                     if command is not None:
                         obey(command)
-            _logger.warning("the keeper is gone: handing over and ending")
+            _logger.warning("the keeper has exited: handing over and stopping")
         except LineError as exc:
-            _logger.error("cannot understand the keeper's message: %s; handing over and ending", exc)
+            _logger.error("cannot understand the keeper's message: %s; handing over and stopping", exc)
         obey(Command.STOP)
 
     async def _read(self) -> bytes:

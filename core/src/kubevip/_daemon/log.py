@@ -96,7 +96,7 @@ class LogThread(logging.Handler):
                 self._is_urgent = False
                 self._is_writing = True
             if lost:
-                message = "%d lines were lost: nobody read them"
+                message = "%d log lines were dropped, because the log's reader was too slow"
                 entries.append(logging.LogRecord("kubevip.log", logging.WARNING, "", 0, message, (lost,), None))
             self._write("".join(map(self._text, entries)).encode(errors="backslashreplace"))
 
@@ -173,7 +173,7 @@ class TextFormatter(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         """Return the line, without a line feed at its end."""
-        lines = [f"{_stamp(record)} {record.levelname} {_part(record)} {_escaped(record.getMessage())}"]
+        lines = [f"{_stamp(record)} {record.levelname} {_part_and_message(record)}"]
         if record.exc_info:
             lines += (f"    {_escaped(line)}" for line in self.formatException(record.exc_info).splitlines())
         if self._has_priorities:
@@ -200,6 +200,12 @@ class JsonFormatter(logging.Formatter):
 
 def _stamp(record: logging.LogRecord) -> str:
     return time_stamp(int(record.created * 1000))
+
+
+def _part_and_message(record: logging.LogRecord) -> str:
+    """Return the component and the message. A message that begins with the component's name does not repeat it."""
+    message = _escaped(record.getMessage())
+    return message if message.startswith(f"{_part(record)}: ") else f"{_part(record)} {message}"
 
 
 def _part(record: logging.LogRecord) -> str:

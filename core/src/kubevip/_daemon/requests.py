@@ -195,7 +195,9 @@ class Requests:
         if not isinstance(election, SupportsPlacement):
             raise ControlError(f"group {group!r}: election {found.election!r} cannot move a group")
         if to == self._store.node and self._reconciler.is_drained:
-            raise ControlError(f"group {group!r}: {to} is drained and would give it away; first kubevip drain --undo")
+            raise ControlError(
+                f"group {group!r}: {to} is drained and would give it away; first run kubevip drain --undo"
+            )
         since = None if found.leader == to else current_time()
         await election.move(group, to)
         return await _confirm_move(group, to, since, self._store, self._reconciler)

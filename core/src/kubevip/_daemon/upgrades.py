@@ -95,18 +95,18 @@ class Upgrades:
         :raises KubevipError: when that is refused; this version continues.
         """
         if self._is_upgrading or not self._is_in_charge:
-            raise ControlError("another upgrade is under way")
+            raise ControlError("another upgrade is in progress")
         if software == self._software:
-            return f"the configuration was read again; the installed kubevip {__version__} runs already"
+            return f"the configuration was read again; the installed kubevip {__version__} is already running"
         if not isinstance(self._link, KeeperLink):
-            raise ControlError("this daemon was started without a keeper, and cannot become another version")
+            raise ControlError("this daemon was started without a keeper, so it cannot be upgraded while it runs")
         self._is_upgrading = True
         try:
             found = find_handovers(self._reconciler.services())  # refuses before the trial costs anything
             successor = Successor(program, sys.argv[1:])
             formats = [getattr(service, "handover_format", FORMAT) for _, _, service in found]
             version = await successor.rehearse(max([FORMAT, *formats]))
-            logger.info("kubevip %s is installed, and is to take over from %s", version, __version__)
+            logger.info("kubevip %s is installed, and will take over from %s", version, __version__)
             handovers = find_handovers(self._reconciler.services())
             return await successor.take_over(handovers, self._describe_node, self._link, self._pause)
         finally:

@@ -103,7 +103,7 @@ async def _open_single(config: SingleConfig, host: Host) -> AsyncGenerator[Elect
 
 
 def _describe_single(config: SingleConfig, outlook: Outlook) -> Description:
-    return Description(lines=(f"{outlook.node_name} alone: always holds; nobody takes over",))
+    return Description(lines=(f"{outlook.node_name} alone: always the holder, no failover",))
 
 
 @asynccontextmanager

@@ -345,7 +345,7 @@ class AddressMover:
                 if not await announcer.silence_all(tenures):
                     failed.add(announcer)
             except Exception:  # a bug in a plugin; its `announce` may still withdraw
-                logger.exception("an announcer failed to silence a batch of addresses")
+                logger.exception("an announcer failed to block a batch of addresses")
                 failed.add(announcer)
         if not failed:
             self._report(BatchMoved(len(addresses), began, is_taking=False))

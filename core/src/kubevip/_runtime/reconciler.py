@@ -21,7 +21,7 @@ from kubevip._contract.toolbox.latest import Latest
 from kubevip._contract.toolbox.sizes import CHEAP_PER_TURN, MANY, PER_TURN, REST_SECONDS, TASKS_PER_TURN
 from kubevip._contract.toolbox.turns import in_turns
 from kubevip._plugins.abilities import supports
-from kubevip._runtime.leadership.fitness import DRAIN
+from kubevip._runtime.leadership.rating import DRAIN
 from kubevip._runtime.plan import find_regrouped, find_renamed, item_of, plan, start_stage, type_of
 from kubevip._runtime.unit_tasks import SharedState, make_task
 from kubevip.abc import SupportsMarks, SupportsReasons, SupportsRelief
@@ -288,7 +288,7 @@ class Reconciler:
     def drain(self, *, undo: bool = False) -> None:
         """Let other nodes take over every group, including future groups; with `undo`, take part again."""
         self.is_drained = not undo
-        self.report_for_all(DRAIN, Health() if undo else Health(level=Level.FAILED, reason="drained by hand"))
+        self.report_for_all(DRAIN, Health() if undo else Health(level=Level.FAILED, reason="this node is drained"))
 
     def report_for_all(self, part: str, health: Health) -> None:
         """Report the health of a node-wide component to the fitness of every group."""

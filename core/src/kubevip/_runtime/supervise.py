@@ -72,7 +72,7 @@ async def supervise(
             text = describe_error(error)
             unexpected = not all(isinstance(cause, KubevipError) for cause in causes(error))
             if is_permanent(error):
-                logger.error("%s stopped for good: %s", what, text)
+                logger.error("%s stopped, and will not be restarted: %s", what, text)
                 await sleep_forever()
             if current_time() - started > backoff.next_seconds:
                 last_error = ""
@@ -90,7 +90,7 @@ async def supervise(
             errors, cancellation = group.split(Exception)
             if errors is not None:
                 failed(errors)
-                logger.error("%s failed while it was stopped: %s", what, describe_error(errors))
+                logger.error("%s failed while it was stopping: %s", what, describe_error(errors))
             raise cancellation or group from None
         else:
             return

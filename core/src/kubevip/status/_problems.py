@@ -67,8 +67,8 @@ def problems_of(status: Status | Mapping[str, object]) -> list[ProblemDetail]:
 def _of_configuration(status: Status) -> Iterator[ProblemDetail]:
     refused = status.config.refused
     if refused:
-        consequence = "the daemon keeps the last good configuration, and no edit takes effect"
-        remedy = "correct the file; `kubevip check FILE` says whether it is good"
+        consequence = "the daemon keeps the last valid configuration, and no edit takes effect"
+        remedy = "correct the file; `kubevip check FILE` validates it"
         for problem in refused.problems:
             message = f"last configuration refused {clock(refused.at, status.time)}: {problem}"
             yield ProblemDetail(ProblemKind.CONFIG_REFUSED, (), message, consequence, remedy)
@@ -100,9 +100,9 @@ def _waiting(election: ElectionRow) -> ProblemDetail:
         members = ", ".join(f"{it.name} at {it.address} ({it.why or 'no answer'})" for it in missing.members)
         needed = "1 more member is" if missing.for_ == 1 else f"{missing.for_} more members are"
         kind = ProblemKind.NO_MAJORITY
-        message = f"no quorum, so this node holds no address: {needed} needed of {members}"
-    consequence = "clients depend on the other nodes, which may wait as well"
-    remedy = "bring back what it waits for; `kubevip doctor` examines the connections"
+        message = f"no quorum, so this node holds no address: {needed} needed from {members}"
+    consequence = "clients depend on the other nodes, which may have the same problem"
+    remedy = "restore what the election waits for; `kubevip doctor` examines the connections"
     return ProblemDetail(kind, (election.name,), message, consequence, remedy, is_urgent=True, is_unready=True)
 
 
@@ -112,20 +112,20 @@ def _of_member(member: MemberRow, election: ElectionRow, own_digest: str) -> Ite
     digest = member.config[:DIGEST_LENGTH]
     who = f"election {election.name}: member {name}"
     why = f" ({member.problem})" if member.problem else ""
-    consequence = "the cluster cannot count on this member"
+    consequence = "this member cannot vote or take over"
     remedy = "run `kubevip doctor` there"
     if not member.is_heard:
         if election.voters and election.voters_heard == election.voters // 2 + 1:
             consequence = "one more failure loses the quorum, and with it every address"
-        message = f"{who} at {member.address} is not heard{why}"
-        remedy = f"see whether that machine runs, then {remedy}"
+        message = f"{who} at {member.address} is not responding{why}"
+        remedy = f"check that the machine is running, then {remedy}"
         yield ProblemDetail(ProblemKind.MEMBER_SILENT, (name,), message, consequence, remedy)
     elif why:
-        message = f"{who} at {member.address} is heard and cannot be spoken to{why}"
+        message = f"{who} at {member.address} can reach this node, but this node cannot reach it{why}"
         yield ProblemDetail(ProblemKind.MEMBER_UNREACHABLE, (name,), message, consequence, remedy)
     elif digest and own_digest and digest != own_digest:
-        message = f"{who} has other members, groups, virtual IPs or load balancers in its file ({digest})"
-        remedy = "give all members the same file; kubevip reads it again by itself"
+        message = f"{who} has different members, groups, virtual IPs or load balancers in its configuration ({digest})"
+        remedy = "give all members the same configuration; kubevip reloads it automatically"
         yield ProblemDetail(ProblemKind.MEMBER_DIFFERS, (name,), message, consequence, remedy)
 
 
@@ -143,7 +143,7 @@ def _of_service(service: ServiceRow, *, is_needed: bool) -> Iterator[ProblemDeta
     detail = read_row(ServiceDetail, service.detail)
     if service.state not in ("open", "running"):
         message = f"{what} is {service.state}" + (f": {service.problem}" if service.problem else "")
-        remedy = "fix that cause; the log has more"
+        remedy = "fix that cause; the log has details"
         yield ProblemDetail(ProblemKind.SERVICE_CLOSED, names, message, remedy=remedy, is_unready=is_needed)
     if detail.unready:
         yield ProblemDetail(ProblemKind.SOURCE_UNREAD, names, f"{service.name}: {detail.unready}", is_unready=True)
@@ -187,7 +187,7 @@ def _unheld(names: Sequence[str], reason: str, *, is_in_use: bool) -> ProblemDet
     if is_in_use:
         message = f"another machine or program has {which}" + (f": {reason}" if reason else _NOT_A_MEMBER)
         consequence = "clients reach that machine or program"
-        remedy = "if it should elect with this node, fix the election; else give it another address"
+        remedy = "if that machine should be a member, fix its election settings; otherwise give it another address"
     else:
         message = f"nobody holds {which}" + (f": {reason}" if reason else ", as far as this node knows")
         consequence = "clients get no answer there, unless a machine outside the election has the address"
@@ -203,11 +203,12 @@ def _of_listeners(status: Status) -> Iterator[ProblemDetail]:
             yield ProblemDetail(ProblemKind.LISTENER_FAILED, (listener.name,), message, is_urgent=True)
         if listener.warning:
             message = f"listener {listener.name} on {listener.on}: {listener.warning}"
-            yield ProblemDetail(ProblemKind.LISTENER_AT_RISK, (listener.name,), message, "clients may notice it later")
+            consequence = "" if listener.problem else "the listener may fail later"
+            yield ProblemDetail(ProblemKind.LISTENER_AT_RISK, (listener.name,), message, consequence)
         down_routes = [it.name for it in listener.routes if it.backends and not it.backends_up]
         if down_routes:
             message = f"listener {listener.name}: no backend of {_name_some(down_routes, 'route')} is up"
-            consequence = "the clients of that route are refused"
+            consequence = "requests for that route fail"
             remedy = "start one of its backends"
             yield ProblemDetail(
                 ProblemKind.ROUTE_DOWN, (listener.name, *down_routes), message, consequence, remedy, is_urgent=True
@@ -217,9 +218,9 @@ def _of_listeners(status: Status) -> Iterator[ProblemDetail]:
             down = describe_down_backends(listener, status.time)
             message = f"listener {listener.name}: {list_some([*down.values()], separator='; ')}"
             is_all_down = not up
-            served = f"{up:,} of {wanted:,} backends serve the clients meanwhile"
+            served = f"{up:,} of {wanted:,} backends are up"
             consequence = "clients get no answer until a backend is up" if is_all_down else served
-            remedy = "start the backend, or take it out; if only some are to pass, set expectHealthy in the check"
+            remedy = "start the backend, or fix its address; if only some backends should be up, set expectHealthy"
             yield ProblemDetail(
                 ProblemKind.BACKEND_DOWN, tuple(down), message, consequence, remedy, is_urgent=is_all_down
             )
@@ -245,11 +246,12 @@ def _of_groups(status: Status) -> Iterator[ProblemDetail]:
             by_problem[it.problem].append(it.name)
     for problem, names in by_problem.items():
         message = f"{_name_some(names, 'group')}: {problem}"
-        yield ProblemDetail(ProblemKind.GROUP_UNFIT, tuple(names), message, "a fitter node is preferred")
+        remedy = "when the maintenance is over, run `kubevip drain --undo`" if status.is_drained else ""
+        yield ProblemDetail(ProblemKind.GROUP_UNFIT, tuple(names), message, "other nodes are preferred", remedy)
     alone = tuple(it.name for it in status.groups if it.has_spare is False)
     if alone:
         message = f"no other node can take over {_name_some(alone, 'group')}; `kubevip status` on the others says why"
-        yield ProblemDetail(ProblemKind.NO_SPARE, alone, message, "a failure of this node silences its addresses")
+        yield ProblemDetail(ProblemKind.NO_SPARE, alone, message, "if this node fails, its addresses are down")
 
 
 def _of_certificates(status: Status) -> Iterator[ProblemDetail]:

@@ -9,7 +9,9 @@ from collections.abc import Sequence
 _UNITS = (("d", 86400), ("h", 3600), ("m", 60), ("s", 1))
 
 #: The caveat for an election that cannot rule out split brain (`Provider.is_exclusive`).
-NOT_EXCLUSIVE = "not exclusive: a partition can leave two holders. The safe way is raft, for a pair with a witness"
+NOT_EXCLUSIVE = (
+    "not exclusive: a network partition can cause split brain. To prevent that, use raft; two machines need a witness"
+)
 
 
 #: The user and password of a URL, and of a quoted URL that lacks its scheme. Both may contain "@", the password "/".

@@ -60,7 +60,9 @@ class Log:
     def _write(self, level: str, message: str, args: tuple[object, ...]) -> None:
         if _LEVELS[level] < self._threshold:
             return
-        if self._lost and self._outlet.write(self._line("warning", f"{self._lost} lines were lost: nobody read them")):
+        if self._lost and self._outlet.write(
+            self._line("warning", f"{self._lost} log lines were dropped, because the log's reader was too slow")
+        ):
             self._lost = 0
         text = (message % args if args else message).replace("\n", "\\n")
         if self._lost or not self._outlet.write(self._line(level, text)):

@@ -22,6 +22,8 @@ INSTANCE_LIMIT = 12  # characters: labels and table names are made of it
 #: The file with a container's namespace, and the variables that mark a container which is named after its namespace.
 NAMESPACE_FILE = "/var/run/secrets/kubernetes.io/serviceaccount/namespace"
 NAMESPACE_VARIABLES = ("vip_interface", "vip_configmap")
+BOOTED_BY_SYSTEMD = "/run/systemd/system"  # sd_booted(3)
+UNIT_DIRECTORIES = tuple(f"{it}/systemd/system" for it in ("/etc", "/run", "/usr/local/lib", "/usr/lib", "/lib"))
 _INSTANCE_CHARACTERS = frozenset("abcdefghijklmnopqrstuvwxyz0123456789-")
 
 
@@ -72,6 +74,11 @@ def state_dir_path(given: str | None, environment: Mapping[str, str], instance: 
     return "/var/lib/kubevip" if instance == DEFAULT_INSTANCE else f"/var/lib/kubevip-{instance}"
 
 
+def has_systemd_unit() -> bool:
+    """Return whether systemd runs this machine, and has the unit of the default instance."""
+    return os.path.isdir(BOOTED_BY_SYSTEMD) and any(os.path.isfile(f"{it}/kubevip.service") for it in UNIT_DIRECTORIES)
+
+
 def option(arguments: Sequence[str], name: str) -> str | None:
     """Return the value of the last `name VALUE` or `name=VALUE` in a command line, or None."""
     value = None
@@ -89,7 +96,7 @@ def describe_trouble(path: str, error: OSError) -> str:
     """Explain why the state directory `path` cannot be used, with a remedy; the error itself may name no file."""
     why = f"state directory {path}: {error.strerror or error}"
     if error.errno in (errno.ENOSPC, errno.EDQUOT):
-        return f"{why}; free space there: numbers that must never repeat, and votes, are written before they count"
+        return f"{why}; free some space there, because kubevip has to save its counters and votes before it uses them"
     if error.errno == errno.EROFS:
         return f"{why}; mount it for writing, or name another one with --state-dir"
     return why
@@ -119,7 +126,7 @@ def make_state_dir(path: str) -> None:
         raise PlaceError(
             REFUSED,
             f"state directory {path} belongs to another user (uid {status.st_uid}, this process has {os.geteuid()}); "
-            f"look through it and chown {os.geteuid()} it, or name one that only kubevip uses with --state-dir",
+            f"check its content and chown {os.geteuid()} it, or name one that only kubevip uses with --state-dir",
         )
     if mode & (stat.S_IWGRP | stat.S_IWOTH):
         raise PlaceError(

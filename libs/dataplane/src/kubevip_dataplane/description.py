@@ -61,7 +61,9 @@ def _validate_own_address(balancer: LoadBalancer, outlook: Outlook, *, is_transl
             "the kernel balances on virtual IPs or on all: name them, or use proxy tcp", "bindTo"
         )
     elif not own.is_unspecified and not own.is_loopback and not outlook.machine.device_of(own):
-        message = f"{own} is no virtual IP and no address of this machine: clients reach it only on a node that has it"
+        message = (
+            f"{own} is neither a virtual IP nor an address of this machine: clients reach it only on a node that has it"
+        )
         yield balancer.places.problem(message, "bindTo", severity=Severity.WARNING)
 
 
@@ -74,7 +76,7 @@ def _validate_source_address(balancer: LoadBalancer, options: BackendOptions, ou
     groups = {vip.group for vip in _vips(balancer, outlook)}
     vip = next((vip for vip in outlook.vips if vip.address == source), None)
     if source.is_unspecified or source.is_multicast:
-        yield balancer.places.problem(f"{source} is no address of one machine: name one, or remove the key", *path)
+        yield balancer.places.problem(f"{source} is not a unicast address: name one, or remove the key", *path)
     elif vip is not None and groups != {vip.group}:
         message = f"another node may hold {source}: bind the load balancer only to virtual IPs of group {vip.group!r}"
         yield balancer.places.problem(message, *path)
@@ -114,7 +116,7 @@ def find_unknown_backends(balancer: LoadBalancer, section: str, routes: Iterable
     for index, names in enumerate(routes):
         for at, name in enumerate(names):
             if name not in known:
-                message = f"{name} is no backend of this load balancer; write HOST:PORT, like 192.168.0.81:8080"
+                message = f"{name} is not a backend of this load balancer; write HOST:PORT, like 192.168.0.81:8080"
                 yield balancer.places.problem(message, section, "routes", index, "backends", at)
 
 
@@ -144,7 +146,7 @@ def find_tls_problems(balancer: LoadBalancer, section: str, tls: FrontTls | None
     for index, (path, file, _) in enumerate(readable):
         if index not in used:
             if identities[index].names:
-                why = "earlier ones have all its names, with the same key type"
+                why = "earlier certificates cover all its names, with the same key type"
             else:
                 why = "it has no DNS name in subjectAltName, and is not the first"
             message = f"no client gets the certificate in {file}, because {why}: remove it, or list it first"
@@ -243,5 +245,5 @@ def _find_loops(balancer: LoadBalancer, outlook: Outlook) -> Iterator[Problem]:
     for index, backend in enumerate(balancer.backends):
         if backend.port == balancer.port and backend.address in own:
             yield balancer.places.problem(
-                f"{backend} is this load balancer itself: name what it balances", "backends", index
+                f"{backend} is this load balancer itself: name a backend server instead", "backends", index
             )

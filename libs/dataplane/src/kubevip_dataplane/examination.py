@@ -41,12 +41,12 @@ def _examine_ports(outlook: Outlook) -> Iterator[Finding]:
             yield Finding(
                 fact=f"port {balancer.port} of load balancer {balancer.name!r} is taken: {occupant}",
                 consequence="this node does not listen there; others hold the address, if they can",
-                remedy="end that program, have it listen on an address of its own, or choose another port",
+                remedy="stop that program, make it listen on its own address, or choose another port",
             )
         else:
             free.append(str(balancer.port))
     if free:
-        yield Finding(fact=f"nobody else has port {list_some(free, MOST_LISTED)}")
+        yield Finding(fact=f"no other program uses port {list_some(free, MOST_LISTED)}")
 
 
 def _find_occupant(balancer: LoadBalancer, outlook: Outlook) -> str:

@@ -267,7 +267,7 @@ class FrontTls:
 
     def __attrs_post_init__(self) -> None:
         if not self.certificates:
-            raise ValueError("certificates lists nothing: clients could be shown none")
+            raise ValueError("certificates is empty: list at least one")
 
 
 @frozen(kw_only=True)

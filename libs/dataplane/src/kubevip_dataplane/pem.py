@@ -57,7 +57,7 @@ def read_text(file: str) -> str:
     """
     with open(file, "rb", opener=lambda path, flags: os.open(path, flags | os.O_NONBLOCK)) as source:
         if not stat.S_ISREG(os.fstat(source.fileno()).st_mode):
-            raise PemError("it is no regular file", file)
+            raise PemError("it is not a regular file", file)
         data = source.read(MAX_BYTES + 1)
     if len(data) > MAX_BYTES:
         raise PemError(f"it is longer than {MAX_BYTES >> 20} MiB", file)

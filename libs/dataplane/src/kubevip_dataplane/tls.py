@@ -188,7 +188,7 @@ class Handshake:
             self._sock.is_unverified = True
             self._owner.on_no_encryption(f"its certificate cannot be verified ({error.verify_message})")
         except OSError as error:
-            self._owner.on_no_encryption(f"no TLS with it: {error.strerror or error}")
+            self._owner.on_no_encryption(f"the TLS handshake failed: {error.strerror or error}")
         else:
             self._owner.on_encrypted()
 

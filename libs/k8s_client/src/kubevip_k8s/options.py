@@ -68,9 +68,11 @@ def parse_lease_name(text: str) -> LeaseName:
     if not slash:
         raise ValueError(f'lease: expected "NAMESPACE/NAME", such as kube-system/plndr-svcs-lock, got "{text[:80]}"')
     if not re.fullmatch(LABEL, namespace):
-        raise ValueError(f'lease: "{namespace[:80]}" is no name of a namespace: a-z, 0-9 and dashes, at most 63')
+        raise ValueError(
+            f'lease: "{namespace[:80]}" is not a valid name of a namespace: a-z, 0-9 and dashes, at most 63'
+        )
     if len(name) > LONGEST_NAME or not re.fullmatch(LEASE_NAME, name):
-        raise ValueError(f'lease: "{name[:80]}" is no name of a Lease: a-z, 0-9, dashes and dots, at most 253')
+        raise ValueError(f'lease: "{name[:80]}" is not a valid name of a Lease: a-z, 0-9, dashes and dots, at most 253')
     return LeaseName(namespace, name)
 
 
@@ -86,7 +88,7 @@ def _check_namespace(_: object, __: object, name: str | None) -> None:
 
 def _check_config_maps(_: object, __: object, names: tuple[str, ...]) -> None:
     if not names:
-        raise ValueError("lists nothing: without a ConfigMap there are no pools")
+        raise ValueError("is empty: without a ConfigMap there are no pools")
     for name in names:
         if not re.fullmatch(SUBDOMAIN, name):
             raise ValueError(f'expected names of ConfigMaps (a-z, 0-9, "-", "."), got "{name[:80]}"')

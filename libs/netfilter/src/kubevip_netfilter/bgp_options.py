@@ -50,9 +50,9 @@ def read_asn(value: int | str) -> int:
 def check_address(address: IPv4Address | IPv6Address) -> None:
     """Check an end of a BGP session, or a next hop. A link-local address passes, but needs an interface beside it."""
     if address.is_unspecified or address.is_multicast:
-        raise ValueError(f"{address} is no plain address of a machine")
+        raise ValueError(f"{address} is not a plain unicast address")
     if isinstance(address, IPv6Address) and address.scope_id:
-        raise ValueError(f"{address!s:.60} is no plain address of a machine; name the interface separately")
+        raise ValueError(f"{address!s:.60} is not a plain unicast address; name the interface separately")
 
 
 def read_peer_address(text: str) -> IPv4Address | IPv6Address:
@@ -64,7 +64,7 @@ def read_peer_address(text: str) -> IPv4Address | IPv6Address:
 
     check_address(address)
     if address.version == 6 and address.is_link_local:
-        raise ValueError(f"{address} is no plain address of a machine; name an unnumbered peer by its interface")
+        raise ValueError(f"{address} is not a plain unicast address; name an unnumbered peer by its interface")
     return address
 
 
@@ -76,7 +76,7 @@ def read_router_id(value: IPv4Address | str) -> IPv4Address:
         raise ValueError(f"expected an IPv4 address, got {value!r:.60}") from None
 
     if router_id.is_unspecified:
-        raise ValueError("0.0.0.0 is no router ID; leave it out")
+        raise ValueError("0.0.0.0 is not a valid router ID; leave it out")
     return router_id
 
 

@@ -153,9 +153,9 @@ class Device(NamedTuple):
             (_IFF_NOARP, "a NOARP"),
         ):
             if self.flags & flag:
-                return f"{self.name} is {what} device, on which nobody asks for an address by ARP or NDP"
+                return f"{self.name} is {what} interface, which does not use ARP or NDP"
         if self.hardware_type != _ARPHRD_ETHER or len(self.hardware_address) != 6:
-            return f"{self.name} is not an Ethernet device (hardware type {self.hardware_type})"
+            return f"{self.name} is not an Ethernet interface (hardware type {self.hardware_type})"
         return ""
 
 

@@ -24,7 +24,7 @@ def strict_filter(device: str, default: str, sysctls: Path = SYSCTLS) -> StrictF
     if not device or default in ("", device) or setting(device, "rp_filter", sysctls) != 1:
         return None
     return StrictFilter(
-        fact=f"rp_filter of {device} is 1 (strict), and the default route leads by {default}",
+        fact=f"rp_filter of {device} is 1 (strict), and the default route uses {default}",
         consequence=f"the kernel drops packets from other networks to an address on {device}",
         remedy=f"sysctl -w net.ipv4.conf.{device}.rp_filter=2",
     )

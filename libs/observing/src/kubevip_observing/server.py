@@ -122,7 +122,7 @@ async def examine_port(host: str, port: int) -> Finding:
     except OSError as error:
         return Finding(
             fact=_explain(host, port, error),
-            consequence="this observer answers nobody, and the node counts as not ready",
+            consequence="this observer serves no requests, and the node is not ready",
             remedy="free the port, or change `listen`",
         )
 

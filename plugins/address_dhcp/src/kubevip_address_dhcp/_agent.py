@@ -147,9 +147,9 @@ class DhcpAgent:
         try:
             await network.release(client.lease, client.identity.interface)
         except OSError as error:
-            log.warning("%s: cannot give %s back, so its lease runs out: %s", client.name, client.lease.address, error)
+            log.warning("%s: cannot release %s, so its lease will expire: %s", client.name, client.lease.address, error)
         else:
-            log.info("%s: gave %s back", client.name, client.lease.address)
+            log.info("%s: released %s", client.name, client.lease.address)
 
     # The status of Services
 

@@ -73,8 +73,10 @@ class Client:
             kind="no-lease" if lease is None else "lease-not-renewed",
             objects=(self.name,),
             message=f"{self.name}: {self.problem}",
-            consequence="It has no address." if lease is None else f"{lease.address} goes when its lease ends.",
-            remedy=f"See that a DHCP server on that network has an address for {self.identity.hardware_address}.",
+            consequence="It has no address."
+            if lease is None
+            else f"{lease.address} is removed when its lease expires.",
+            remedy=f"Check that a DHCP server on that network has an address for {self.identity.hardware_address}.",
             is_urgent=lease is None,
         )
 
@@ -124,7 +126,7 @@ class Client:
             self._note_problem("no DHCP server answers")
             return None
         except OSError as error:
-            self._note_problem(f"cannot ask on device {self.identity.interface}: {error.strerror or error}")
+            self._note_problem(f"cannot ask on interface {self.identity.interface}: {error.strerror or error}")
             return None
         if answer.kind is Kind.NAK:
             self._note_problem(f"the DHCP server {answer.server} refuses {request.address}")

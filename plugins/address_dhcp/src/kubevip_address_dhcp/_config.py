@@ -16,7 +16,7 @@ from kubevip_address_dhcp._lease import read_hardware_address, read_host_name
 def check_interface(_: object, __: object, name: str) -> None:
     """Validate the name of an interface."""
     if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,14}", name):
-        raise ValueError(f'expected the name of a network device, or auto, got "{name[:40]}"')
+        raise ValueError(f'expected the name of a network interface, or auto, got "{name[:40]}"')
 
 
 def _check_name(_: object, __: object, name: str) -> None:

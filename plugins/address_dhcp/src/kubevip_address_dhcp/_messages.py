@@ -158,7 +158,7 @@ def read_reply(frame: bytes) -> Reply:
     except (struct.error, LookupError, TypeError, OSError) as error:
         raise ValueError(f"malformed DHCP message: {error!r}") from None
     if message["op"] != _BOOT_REPLY:
-        raise ValueError("it is no reply")
+        raise ValueError("it is not a reply")
     if kind is not Kind.NAK and (why := why_unusable(address)):
         raise ValueError(f"{address} {why}")
     if kind is Kind.ACK and seconds < _MIN_LEASE_SECONDS:

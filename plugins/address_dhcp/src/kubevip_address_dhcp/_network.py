@@ -114,7 +114,7 @@ class Network:
                 except BlockingIOError:
                     continue
                 except OSError as error:
-                    log.debug("device %s: %s", interface, error)
+                    log.debug("interface %s: %s", interface, error)
                     return
                 await sleep(_READ_SECONDS)
 

@@ -46,17 +46,17 @@ def describe_address(config: AddressConfig, outlook: Outlook) -> Description:
                 )
             continue
         if vip.interface == "auto":
-            message = f"no device of this machine has a subnet that holds {vip.address}, nor a default route"
+            message = f"no interface of this machine has a subnet that holds {vip.address}, nor a default route"
         else:
             message = f"{vip.interface} does not exist on this machine"
-        message += f"; {outlook.node_name} will not stand for {vip.group}"
+        message += f"; {outlook.node_name} cannot hold group {vip.group}"
         problems.append(vip.places.problem(message, "interface", severity=Severity.WARNING))
 
     lifetime = int(config.lifetime)
     fence = "fenced"
     if config.fence is FencePolicy.OFF:
         lifetime = UNFENCED_LIFETIME_SECONDS
-        fence = f"not fenced: no takeover within {UNFENCED_FAILOVER_SECONDS * 1000:.0f} ms"
+        fence = f"not fenced: no failover within {UNFENCED_FAILOVER_SECONDS * 1000:.0f} ms"
     parts = [f"{device} += {' '.join(addresses)}" for device, addresses in by_device.items()]
     lines = (f"{', '.join(parts)} (lifetime {lifetime} s, {fence})",) if parts else ()
     return Description(lines=lines, problems=tuple(problems))

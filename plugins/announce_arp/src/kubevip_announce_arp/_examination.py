@@ -34,8 +34,8 @@ ANSWER_SECONDS = 0.4
 
 #: The maximum number of addresses to probe for. If there are thousands, the first few are a sufficient sample.
 MAX_PROBED = 20
-_UNFENCED = "a process that hangs keeps its addresses for seconds, beside its successor's"
-_DUPLICATE_CONSEQUENCE = "clients reach one or the other, by chance"
+_UNFENCED = "a hung process keeps its addresses for a few seconds after another node has taken them"
+_DUPLICATE_CONSEQUENCE = "clients reach either machine at random"
 
 
 async def examine_address(config: AddressConfig, outlook: Outlook) -> Sequence[Finding]:
@@ -95,7 +95,7 @@ def _fence() -> Finding:
     if option:
         remedy = "load its module, or use a kernel that has it"
         return Finding(fact=f"the kernel lacks {option}", consequence=_UNFENCED, remedy=remedy)
-    return Finding(fact="the kernel has nf_tables, so the fence blocks the addresses of a process that hangs")
+    return Finding(fact="the kernel has nf_tables, so the fence blocks the addresses of a hung process")
 
 
 def _check_links(outlook: Outlook) -> Iterator[Finding]:
@@ -135,7 +135,8 @@ def settings(outlook: Outlook, sysctls: Path) -> Iterator[Finding]:
             (
                 "arp_announce",
                 2,
-                f"{sibling} asks its neighbours in the name of an address on {name}, and they believe it",
+                f"{sibling} sends ARP requests from an address on {name}, so neighbours learn the wrong hardware "
+                "address",
             ),
         ):
             value = setting(name, key, sysctls)
@@ -164,7 +165,7 @@ async def _find_duplicates(vip: VirtualIP, device: str, hardware_address: bytes,
     try:
         answers = await _ask(vip.address, device, hardware_address)
     except OSError as error:
-        return [Finding(fact=f"{device} was not asked who has {vip.address}: {error.strerror}")]
+        return [Finding(fact=f"cannot probe {vip.address} on {device}: {error.strerror}")]
     who = ", ".join(answers)
     holder = next((it.holder for it in read_status(outlook.status).vips if it.name == vip.name), None)
     move = "give one of the machines another address"
@@ -181,7 +182,8 @@ async def _find_duplicates(vip: VirtualIP, device: str, hardware_address: bytes,
             Finding(
                 fact=f"this node knows no holder of {vip.address}, and another machine answers for it: {who}",
                 consequence="clients reach that machine",
-                remedy="if it should elect with this node, fix the election; else give it another address",
+                remedy="if that machine should be a member, fix its election settings; otherwise give it another "
+                "address",
             )
         ]
     if holder == outlook.node_name:
@@ -192,9 +194,7 @@ async def _find_duplicates(vip: VirtualIP, device: str, hardware_address: bytes,
                 remedy=move,
             )
         ]
-    return [
-        Finding(fact=f"{vip.address} is answered for by {who}, which has to be {holder or 'the node that holds it'}")
-    ]
+    return [Finding(fact=f"{who} answers for {vip.address}, and has to be {holder or 'the node that holds it'}")]
 
 
 async def _ask(address: IPAddress, device: str, hardware_address: bytes) -> Sequence[str]:

@@ -71,7 +71,7 @@ def cleanup_address(instance: str, state_dir: Path) -> Sequence[str]:
 
 ADDRESS = Provider(
     name="address",
-    summary="Put virtual IPs on network devices, behind a kernel fence",
+    summary="Put virtual IPs on network interfaces, behind a kernel fence",
     config=AddressConfig,
     open=open_address,
     describe=describe_address,

@@ -189,7 +189,7 @@ class PeerConfig:
         if self.address is None and not self.interface:
             raise ValueError("a peer needs an address, or an interface if it is unnumbered")
         if not re.fullmatch(r"[A-Za-z0-9_.@-]{0,15}", self.interface):
-            raise ValueError(f'interface: expected the name of a network device, got "{self.interface[:40]}"')
+            raise ValueError(f'interface: expected the name of a network interface, got "{self.interface[:40]}"')
         for address in (self.address, self.source, *self.next_hops):
             if address is not None:
                 bgp_options.check_address(address)

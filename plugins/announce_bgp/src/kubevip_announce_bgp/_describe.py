@@ -111,7 +111,9 @@ def _check_failover(config: BgpConfig, outlook: Outlook) -> Iterator[Problem]:
     )
     if single and without and (len(routers) > 1 or has_own_med):
         why = (
-            "its own `med` outbids no former holder" if has_own_med else "a MED does not pass from one rack to another"
+            "its own `med` does not override the route of a former holder"
+            if has_own_med
+            else "a MED does not pass from one rack to another"
         )
         message = (
             f"{single[0].name} has one holder, and {why}: after a power cut its clients wait for the hold time; "

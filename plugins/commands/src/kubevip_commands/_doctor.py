@@ -3,7 +3,7 @@
 It checks the configuration, the running daemon, the clock and the firewall. Then each configured provider (a plugin
 component, such as the raft election) checks its own needs. The `Survey` is the loaded configuration, with an `Answer`
 for each use of a provider. An `Outlook` is the provider's input: the virtual IPs and load balancers that it would
-serve. Each result, good or bad, is a `Finding`.
+serve. Each result, good or bad, is a `Finding`. The report lists the problems first, each with its effects.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import textwrap
 import time
 from collections import defaultdict
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import anyio
 from attrs import evolve
@@ -22,14 +22,16 @@ from kubevip import Finding
 from kubevip.control import Client
 from kubevip.errors import KubevipError, NoDaemonError
 from kubevip.status import date, part, printable, problems_of, read_status
+from kubevip_commands._causes import group_by_cause, split_effects_of_blocked_election
 from kubevip_commands._firewall import advice as firewall
 from kubevip_commands._preview import WIDTH, render_problems
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Iterator, Mapping, Sequence
 
     from kubevip import Outlook
     from kubevip.cli import Answer, Options, ResolvedInstance, Survey
+    from kubevip.status import ProblemDetail
 
 #: The timeout for the daemon's answer.
 _TIMEOUT_SECONDS = 5.0
@@ -40,23 +42,25 @@ _GOOD = "ok"
 _BAD = "!!"
 
 
+class _Entry(NamedTuple):
+    """A finding about a component, and the daemon's problems that follow from it."""
+
+    component: str
+    finding: Finding
+    effects: Sequence[ProblemDetail] = ()
+
+
 def diagnose(survey: Survey) -> tuple[str, int]:
     """Examine this machine, and return the report and the exit status.
 
     The exit status is 78 if the configuration has an error, 1 if there is any other problem, and 0 otherwise.
     """
-    status, daemon = _ask_daemon(survey.options)
-    sections = [
-        ("daemon", daemon),
-        ("machine", [*_clock(survey.file)]),
-        ("firewall", [*firewall.examine(survey)]),
-        *anyio.run(_examine_all, survey, status).items(),
-    ]
+    entries = sorted(_collect(survey), key=lambda entry: entry.finding.is_good)
     lines = [f"file  {line}" for line in render_problems(survey.problems)]
-    lines += [line for name, findings in sections for line in render(name, findings)]
-    problem_count = sum(not finding.is_good for _, findings in sections for finding in findings) + len(survey.problems)
+    lines += [line for entry in entries for line in _render(entry)]
+    problem_count = sum(not entry.finding.is_good for entry in entries) + len(survey.problems)
     if problem_count:
-        lines.append(f"{problem_count} thing{'s' if problem_count > 1 else ''} to look after")
+        lines.append(f"{problem_count} problem{'s' if problem_count > 1 else ''} found")
     else:
         lines.append("all is well")
 
@@ -66,15 +70,45 @@ def diagnose(survey: Survey) -> tuple[str, int]:
     return report, 1 if problem_count else 0
 
 
-def render(name: str, findings: Iterable[Finding]) -> Iterator[str]:
-    """Yield the report lines for the findings of one component, with the problems first."""
-    for finding in sorted(findings, key=lambda it: it.is_good):
-        mark = _GOOD if finding.is_good else _BAD
-        yield from _wrapped(f"{mark}  {name}: ", finding.fact)
-        if finding.consequence:
-            yield from _wrapped("      so: ", finding.consequence)
-        if finding.remedy:
-            yield from _wrapped("      do: ", finding.remedy)
+def _collect(survey: Survey) -> list[_Entry]:
+    """Return all findings. Those about the machine come first, because they cause many of the daemon's problems."""
+    answer, failure = _ask_daemon(survey.options)
+    status = read_status(answer)
+    problems = problems_of(status)
+    entries = [_Entry("daemon", failure)] if failure else []
+    unexplained = problems
+    for finding, is_election_blocked in firewall.examine(survey):
+        effects: list[ProblemDetail] = []
+        if is_election_blocked:
+            effects, unexplained = split_effects_of_blocked_election(unexplained)
+        entries.append(_Entry("firewall", finding, effects))
+    entries += [_Entry("machine", finding) for finding in _clock(survey.file)]
+    for component, findings in anyio.run(_examine_all, survey, answer).items():
+        entries += [_Entry(component, finding) for finding in findings]
+    for cause, following in group_by_cause(unexplained, status).items():
+        entries.append(_Entry("daemon", _as_finding(cause), following))
+    if not failure and not problems:
+        entries.insert(0, _Entry("daemon", Finding(fact=f"running as node {status.node or '?'}, without problems")))
+    return entries
+
+
+def _as_finding(problem: ProblemDetail) -> Finding:
+    return Finding(
+        fact=problem.message,
+        consequence=problem.consequence or "`kubevip status --check` fails",
+        remedy=problem.remedy or "read the daemon's log (under systemd: journalctl -u kubevip)",
+    )
+
+
+def _render(entry: _Entry) -> Iterator[str]:
+    finding = entry.finding
+    yield from _wrapped(f"{_GOOD if finding.is_good else _BAD}  {entry.component}: ", finding.fact)
+    if finding.consequence:
+        yield from _wrapped("      so: ", finding.consequence)
+    for effect in entry.effects:
+        yield from _wrapped("      so: ", effect.message)
+    if finding.remedy:
+        yield from _wrapped("      do: ", finding.remedy)
 
 
 def _wrapped(start: str, text: str) -> list[str]:
@@ -100,32 +134,20 @@ def _clock(file: str) -> Iterator[Finding]:
     if now < saved - DAY_SECONDS:
         yield Finding(
             fact=f"the clock says {date(now)}, and {file} was saved later",
-            consequence="certificates of the Kubernetes API, of etcd and of backends count as not valid yet",
+            consequence="certificates of the Kubernetes API, of etcd and of backends are rejected as not yet valid",
             remedy="set the clock: timedatectl set-ntp true",
         )
 
 
-def _ask_daemon(options: Options) -> tuple[Mapping[str, object] | None, Sequence[Finding]]:
-    """Return the daemon's status, and its problems as findings. The status is None if the daemon does not answer."""
+def _ask_daemon(options: Options) -> tuple[Mapping[str, object] | None, Finding | None]:
+    """Return the daemon's status, or the finding that says why there is none."""
     try:
-        status = part(
-            {"status": Client(options.state_dir, timeout_seconds=_TIMEOUT_SECONDS).request("status")}, "status"
-        )
-    except NoDaemonError as error:
-        consequence = f"instance {options.instance} of this node holds no address"
-        return None, [Finding(fact=str(error), consequence=consequence, remedy="systemctl start kubevip")]
+        answer = Client(options.state_dir, timeout_seconds=_TIMEOUT_SECONDS).request("status")
+    except NoDaemonError as error:  # its message has the remedy
+        return None, Finding(fact=str(error), consequence=f"instance {options.instance} of this node holds no address")
     except KubevipError as error:
-        return None, [Finding(fact=str(error), consequence="the daemon's state is unknown")]
-    read = read_status(status)
-    found = [
-        Finding(
-            fact=it.message,
-            consequence=it.consequence or "`kubevip status --check` fails",
-            remedy=it.remedy or "read the log: journalctl -u kubevip",
-        )
-        for it in problems_of(read)
-    ]
-    return status, found or [Finding(fact=f"it runs as node {read.node or '?'}, and nothing is degraded")]
+        return None, Finding(fact=str(error), consequence="the daemon's state is unknown")
+    return part({"status": answer}, "status"), None
 
 
 async def _examine_all(survey: Survey, status: Mapping[str, object] | None) -> dict[str, Sequence[Finding]]:
@@ -157,7 +179,7 @@ def _join_outlooks(answers: Sequence[Answer]) -> Outlook:
 
 async def _examine(instance: ResolvedInstance, outlook: Outlook) -> Sequence[Finding]:
     examine = instance.provider.examine
-    consequence = "nothing is known of what it needs"
+    consequence = "its requirements were not checked"
     try:
         with anyio.fail_after(LONGEST_SECONDS):
             findings: Sequence[Finding] = () if examine is None else await examine(instance.config, outlook)

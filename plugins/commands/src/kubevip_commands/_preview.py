@@ -131,7 +131,7 @@ def _groups(survey: Survey) -> Iterator[str]:
         announced = _packed([*awaited[group.name], *_joined(answers, Kind.ANNOUNCER)], WIDTH - width)
         lines = [*announced, *_joined(answers, Kind.PROXY), *_checks(group, answers)] or ["nothing on this machine"]
         if group.election in vote_only_elections:
-            lines = ["never here: this node votes, and holds nothing"]
+            lines = ["never on this node, which is a witness"]
         for position, line in enumerate(lines):
             label = f"while leading {group.name}" if position == 0 else ""
             yield f"{label:<{width}}{line}"
@@ -170,7 +170,7 @@ def render_check(survey: Survey) -> str:
     if survey.errors:
         lines.append(_refused(len(survey.errors)))
     else:
-        not_a_member = "" if survey.is_here else f" This machine is none of the members; checked as {survey.node}."
+        not_a_member = "" if survey.is_here else f" This machine is not a member; checked as {survey.node}."
         lines.append(f"ok: {summary(survey)}{not_a_member}")
     return "\n".join(lines)
 

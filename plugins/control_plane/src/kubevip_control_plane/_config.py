@@ -58,7 +58,7 @@ class ApiServerConfig:
         if (self.cert_file is None) != (self.key_file is None):
             raise ValueError("certFile and keyFile: set both or none")
         if self.cert_file is not None and self.ca_file is None:
-            raise ValueError("caFile: set it, too, beside certFile")
+            raise ValueError("caFile: set it together with certFile")
 
     def find_certificates(self) -> list[CertificateSource]:
         """Return the installer's certificates that the check uses if no key names a file."""

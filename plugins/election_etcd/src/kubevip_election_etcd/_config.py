@@ -25,7 +25,7 @@ def _check_endpoints(_: object, __: object, value: tuple[str, ...] | str) -> Non
 
 def _check_ttl(_: object, __: object, value: float) -> None:
     if value < 1 or not float(value).is_integer():
-        raise ValueError(f"a lease of etcd counts whole seconds, at least one; got {value:g} s")
+        raise ValueError(f"an etcd lease lasts whole seconds, at least one; got {value:g} s")
 
 
 def _check_prefix(_: object, __: object, value: str) -> None:
@@ -75,9 +75,9 @@ class EtcdConfig:
 
     def __attrs_post_init__(self) -> None:
         if (self.cert_file is None) != (self.key_file is None):
-            raise ValueError("certFile and keyFile: one is of no use without the other")
+            raise ValueError("certFile and keyFile: set both or neither")
         if (self.username is None) != (self.password_file is None):
-            raise ValueError("username and passwordFile: one is of no use without the other")
+            raise ValueError("username and passwordFile: set both or neither")
         files = (self.ca_file, self.cert_file)
         if not self.parsed_endpoints[0].is_secure and any(files):
             raise ValueError("caFile and certFile are for endpoints with https, and these have http")

@@ -40,7 +40,7 @@ async def _examine_endpoint(config: EtcdConfig, endpoint: Endpoint) -> Finding:
         return Finding(
             fact=str(error),
             consequence=f"{others} other endpoint{'s are' if others > 1 else ' is'} left" if others else "nobody holds",
-            remedy="see whether etcd runs there, and whether caFile, certFile and the user are those of this etcd",
+            remedy="check that etcd runs there, and that caFile, certFile and the user belong to this etcd",
         )
     took = round(1000 * (current_time() - began))
     return Finding(fact=f"{endpoint.url} answers within {took} ms; {len(listing.keys)} candidacies are written there")

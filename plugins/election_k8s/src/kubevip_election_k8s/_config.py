@@ -92,7 +92,7 @@ class LeaseConfig(ApiOptions):
 
     def __attrs_post_init__(self) -> None:
         if not float(self.lease_duration).is_integer():
-            raise ValueError(f"leaseDuration: a Lease counts whole seconds, got {self.lease_duration:g} s")
+            raise ValueError(f"leaseDuration: a Lease lasts whole seconds, got {self.lease_duration:g} s")
         if self.control_plane and self.context is not None and self.kubeconfig is None:
             raise ValueError(
                 "context: also set kubeconfig. With controlPlane the file is found automatically, and may not have "

@@ -32,7 +32,7 @@ def describe_lease(config: LeaseConfig, outlook: Outlook) -> Description:
     lines = (f"{leases} as {outlook.node_name}, {durations}; node lost {timing.max_failover_seconds:g} s",)
     problems: list[Problem] = []
     if config.kubeconfig is not None and not config.kubeconfig.exists():
-        message = f"{config.kubeconfig} is not there"
+        message = f"{config.kubeconfig} does not exist"
         place = Place(file="", path=("kubeconfig",))
         problems.append(Problem(place=place, message=message, severity=Severity.WARNING))
     return Description(lines=lines, problems=tuple(problems))

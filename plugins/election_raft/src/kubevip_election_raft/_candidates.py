@@ -47,6 +47,13 @@ _PHRASES = {
     "unserved": ("did not get the lease",),
     "returned": ("its lease had run out",),
 }
+#: How reports word some of these phrases.
+_SHOWN_AS = {
+    "is silent": "stopped responding",
+    "held less than others": "held fewer groups than the others",
+    "cannot hold all of it": "cannot hold all its addresses",
+    "its lease had run out": "its lease had expired",
+}
 
 #: `explain_regrouping` of `_report/disputes.py`, without its first argument.
 ExplainRegrouping = Callable[[str, str, str, float], Cause]
@@ -197,8 +204,9 @@ def _cause_of(failover: Failover, offset: float) -> Cause:
 def _decode_cause(why: str) -> Cause:
     """Return the cause for the reason in a log entry. Only whole words match: "removed" is not "moved"."""
     for kind, phrases in _PHRASES.items():
-        if any(why == phrase or why.endswith(f" {phrase}") for phrase in phrases):
-            return Cause(why=why, kind=kind)
+        for phrase in phrases:
+            if why == phrase or why.endswith(f" {phrase}"):
+                return Cause(why=why.removesuffix(phrase) + _SHOWN_AS.get(phrase, phrase), kind=kind)
     return Cause(why=why, kind="other")
 
 

@@ -32,7 +32,7 @@ MAX_VOTERS = 9
 
 def _check_cluster(_: object, __: object, value: str) -> None:
     if not value or len(value) > 253 or not value.isprintable():
-        raise ValueError(f"expected 1 to 253 characters that print, got {value[:80]!r}")
+        raise ValueError(f"expected 1 to 253 printable characters, got {value[:80]!r}")
 
 
 def _check_path(_: object, __: object, value: Path | None) -> None:
@@ -211,26 +211,26 @@ class RaftConfig:
         if self.ca_key is not None and self.pki is not None:
             raise ValueError("caKey: excludes pki; leave one of them out")
         if self.address is not None and (self.address == join or self.address.version != join.version):
-            raise ValueError(f"address: expected an own address of this machine, of the family of {join}")
+            raise ValueError(f"address: expected an address of this machine, of the family of {join}")
 
     def _check_members(self) -> None:
         names = [member.name for member in self.members]
         if not names:
             raise ValueError(
-                "members: at least one is needed, or join for a cluster that finds its members itself; without peers "
-                "the election `single` does"
+                "members: at least one is needed, or join for a cluster that finds its members itself; for one "
+                "machine, use the election `single`"
             )
         if len(names) == 2:
             raise ValueError(
-                "members: two cannot fail over, because neither has a quorum alone: add a third member on any machine "
-                "that the others reach; in the native format it may be a `witness: true`, which votes and holds "
-                "nothing. The election `vrrp` needs only two, but a partition can leave it with two holders"
+                "members: two cannot fail over, because neither has a quorum alone: add a third member on any "
+                "machine that the others reach; in the native format it may be a `witness: true`, which votes and "
+                "holds nothing. The election `vrrp` needs only two, but a network partition can cause split brain"
             )
         if all(member.witness for member in self.members):
             raise ValueError("members: all are witnesses, which hold nothing: at least one has to hold")
         twice = sorted({name for name in names if names.count(name) > 1})
         if twice:
-            raise ValueError(f"members: {', '.join(twice)} is there more than once; names are unique")
+            raise ValueError(f"members: {', '.join(twice)} is listed more than once; names must be unique")
         endpoints = [(member.address, self.port_of(member)) for member in self.members]
         twice = sorted({str(address) for address, port in endpoints if endpoints.count((address, port)) > 1})
         if twice:

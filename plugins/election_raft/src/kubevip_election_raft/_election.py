@@ -307,7 +307,7 @@ class RaftElection:
                     return f"{name} is a member"
                 case "remove":
                     await self._leader_requests.change(MemberRecord(name=name), is_removal=True)
-                    return f"{name} is no member any more{_warn_of_two([it for it in members if it != name])}"
+                    return f"{name} is no longer a member{_warn_of_two([it for it in members if it != name])}"
                 case "replace" if name == self._process.name or self._has_rejoined(name):
                     self._leader_requests.check_heard()
                     return f"{name} is a member with the disk that it has: there is nothing to replace"

@@ -110,7 +110,9 @@ async def handing_over(
         with move_on_after(PROMISE_SECONDS) as limit:
             await state.wait_until(lasts)
         if limit.cancelled_caught:
-            raise ElectionError(f"too few members promise what this node holds for {seconds:.0f} s; try again")
+            raise ElectionError(
+                f"too few members have promised to leave this node its groups for {seconds:.0f} s; try again"
+            )
         yield describe
     finally:
         driver.do(lambda node, now: node.lengthen(ask_for(0.0), now))

@@ -48,7 +48,7 @@ POLL_SECONDS = 0.002
 #: In these states a node knows that a cluster exists, and that the node is not a member.
 _LEFT_OUT = (Membership.STRANGER, Membership.REMOVED)
 
-NOBODY_LEADS = "nobody leads at the moment"
+NOBODY_LEADS = "the cluster has no leader at the moment"
 
 LeaderResponse = MoveResponse | OffersResponse | MembersResponse
 

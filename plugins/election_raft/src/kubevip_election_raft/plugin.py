@@ -54,7 +54,7 @@ def stays_open(config: RaftConfig) -> bool:
 
 RAFT = Provider(
     name="raft",
-    summary="Members elect the holder among themselves (Raft), with the lease that takeovers wait for",
+    summary="Members elect the holder among themselves (Raft), with a lease that prevents split brain",
     config=RaftConfig,
     open=open_raft,
     describe=describe_raft,

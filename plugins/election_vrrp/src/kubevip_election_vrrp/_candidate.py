@@ -152,7 +152,10 @@ class Candidate:
         # after this node has preempted it.
         if other is not None and other.priority > 1 and now > self._has_all_up_since + other.interval_seconds:
             group = self._candidacy.group
-            message = f"{other.sender} and {self._host.node_name} both held group {group}, until they heard each other"
+            message = (
+                f"{other.sender} and {self._host.node_name} both held group {group}, until they received each other's "
+                "advertisements"
+            )
             logger.warning("split brain: %s", message)
             self._host.record(HistoryRow(kind="split-brain", message=message, groups=(group,), member=other.sender))
 

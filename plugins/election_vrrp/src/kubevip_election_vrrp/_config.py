@@ -245,7 +245,9 @@ class VrrpConfig:
         if not self.members or self.member(node_name) is not None:
             return ""
         names = ", ".join(it.name for it in self.members)
-        return f"{node_name} is none of the members ({names}), so it has priority {self.priority}; use the host names"
+        return (
+            f"{node_name} is not one of the members ({names}), so it has priority {self.priority}; use the host names"
+        )
 
     def priority_of(self, member: MemberConfig | None, prefer: tuple[str, ...] = ()) -> int:
         """Return the priority of a member. If it has none of its own, its position in `prefer` raises the default."""

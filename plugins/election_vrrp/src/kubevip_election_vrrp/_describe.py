@@ -51,7 +51,7 @@ def describe(config: VrrpConfig, outlook: Outlook) -> Description:
         if unknown:
             address = next(it for it in router.addresses if it.packed in unknown)
             problems.append(
-                _warning(f"{address} is no virtual IP of the group, so nobody holds it", *path, "addresses")
+                _warning(f"{address} is not a virtual IP of the group, so no node holds it", *path, "addresses")
             )
 
         try:
@@ -80,7 +80,7 @@ def _check_groups(config: VrrpConfig, outlook: Outlook) -> Iterator[Problem]:
         )
     for group in groups:
         if not config.routers_of(group):
-            yield _problem(f"no router is for group {group!r}: add one", "routers")
+            yield _problem(f"no router is configured for group {group!r}: add one", "routers")
 
 
 def _check_priorities(config: VrrpConfig, outlook: Outlook) -> Iterator[Problem]:

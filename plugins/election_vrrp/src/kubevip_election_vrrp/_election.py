@@ -106,7 +106,7 @@ class Vrrp:
         group = candidacy.group
         routers = self._config.routers_of(candidacy.group)
         if not routers:
-            raise NoRouter(f"no router is for group {group!r}: add one to `routers`")
+            raise NoRouter(f"no router is configured for group {group!r}: add one to `routers`")
         other = next((it for it in self._candidates if self._config.routers_of(it) == routers), None)
         if other:
             raise ElectionError(f"router {routers[0].id} elects for group {other!r}: give {group!r} one of its own")
@@ -222,7 +222,11 @@ class Vrrp:
         non_member = self._config.explain_non_member(self._host.node_name)
         problems = [
             ProblemDetail(
-                "vrrp-gateway", (), self._gateway_problem, "any peer takes its groups", "check the path to the gateway"
+                "vrrp-gateway",
+                (),
+                self._gateway_problem,
+                "any peer takes over its groups",
+                "check the path to the gateway",
             ),
             ProblemDetail("vrrp-password", (), self._password_problem, "its old content stays in use", "fix the file"),
             ProblemDetail("vrrp-stranger", (self._host.node_name,), non_member, "another node may be preferred"),

@@ -239,7 +239,7 @@ class Port:
         """Return the current problems."""
         found = [it.problem for it in self._mismatches.values() if current_time() < it.until]
         if self._problem:
-            consequence = "the peers do not hear this node"
+            consequence = "the peers receive no advertisements from this node"
             remedy = "check the interface, its address and the firewall"
             found.insert(0, ProblemDetail("vrrp-unheard", (str(self._router.id),), self._problem, consequence, remedy))
         return found
@@ -250,7 +250,7 @@ class Port:
             objects=(str(self._router.id), mismatch.key),
             message=f"router {self._router.id}: {mismatch.explain(str(source))}",
             consequence="keepalived ignores such advertisements, and holds the addresses as well",
-            remedy="make both alike; if that is another cluster, choose another ID",
+            remedy="use the same settings on both; if that is another cluster, choose another ID",
         )
         shown = self._mismatches.get(mismatch.key)
         if self.logs_problems and (shown is None or shown.until <= current_time()):

@@ -80,7 +80,9 @@ def find_site(router: RouterConfig, config: VrrpConfig, vips: Collection[Virtual
         name = machine.device_for(listed[0], interfaces.get(listed[0].packed, "auto")) if listed else ""
     device = machine.interface(name)
     if device is None:
-        lack = "no device fits; set `interface`" if router.interface == "auto" else f"{name} does not exist"
+        lack = (
+            "no suitable interface exists; set `interface`" if router.interface == "auto" else f"{name} does not exist"
+        )
         raise NoSite(f"router {router.id}: {lack} on this machine")
 
     # The source is an address of the interface that is not a virtual IP. A configured address is preferred.

@@ -120,7 +120,9 @@ class CommandAnnouncer:
                 if group.outcome is None:
                     async with self._limiter:  # this node may lose the group while it waits here
                         if tenure.remaining_seconds <= 0:
-                            raise AnnounceError(f"group {vip.group}: before: not run, as this node leads no more")
+                            raise AnnounceError(
+                                f"group {vip.group}: before: not run, because this node no longer leads"
+                            )
                         group.needs_after = True
                         group.outcome = await self._run("before", vip.group)
             if group.outcome:

@@ -117,4 +117,4 @@ class PortFilterConfig:
     def __attrs_post_init__(self) -> None:
         for name in {name for names in self.devices.values() for name in names}:
             if not 0 < len(name.encode()) < DEVICE_NAME_BYTES:
-                raise ValueError(f'devices: expected the name of a network device, got "{name[:40]}"')
+                raise ValueError(f'devices: expected the name of a network interface, got "{name[:40]}"')

@@ -75,7 +75,7 @@ def capture(device: str, seconds: float, ask: Sequence[IPAddress]) -> Iterator[F
             receiver.bind((device, _EVERY_PROTOCOL))
             _, _, _, kind, hardware_address = receiver.getsockname()
             if kind != _ETHERNET:
-                raise KubevipError(f"{device} is no Ethernet device; name one with --interface")
+                raise KubevipError(f"{device} is not an Ethernet interface; name one with --interface")
             membership = struct.pack("iHH8x", socket.if_nametoindex(device), _ALL_MULTICAST, 0)
             receiver.setsockopt(_SOL_PACKET, _ADD_MEMBERSHIP, membership)
 

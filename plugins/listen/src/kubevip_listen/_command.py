@@ -95,7 +95,7 @@ def _render(summary: dict[str, Any], segment: Segment) -> Iterator[str]:
     if segment.dropped:
         yield f"{segment.dropped} messages were not counted: too many addresses or routers"
     if not (claims or routers or summary["unanswered"]):
-        yield "no answer, announcement or advertisement was heard; name an ADDRESS to ask for it"
+        yield "no answer, announcement or advertisement was received; name an ADDRESS to ask for it"
 
 
 def _align(heading: Sequence[str], rows: Sequence[Sequence[object]]) -> Iterator[str]:

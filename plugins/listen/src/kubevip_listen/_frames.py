@@ -141,7 +141,7 @@ def read_capture(path: Path) -> Iterator[Frame]:
         with path.open("rb") as file:
             yield from _utils.PcapReader(file)
     except (scapy.error.Scapy_Exception, EOFError) as error:
-        raise KubevipError(f"{path} is no capture file (pcap, pcapng)") from error
+        raise KubevipError(f"{path} is not a capture file (pcap, pcapng)") from error
     except OSError as error:
         raise KubevipError(f"{path}: {error.strerror or error}") from error
 

@@ -32,10 +32,10 @@ def _parse_seconds(text: str) -> float:
 def _configure(parser: argparse.ArgumentParser) -> None:
     add = parser.add_argument
     add("ask", nargs="*", type=ip_address, metavar="ADDRESS", help="ask for it once a second; else nothing is sent")
-    add("--interface", metavar="DEVICE", help="default: the device for the first ADDRESS, or of the default route")
+    add("--interface", metavar="DEVICE", help="default: the interface for the first ADDRESS, or of the default route")
     add("--seconds", type=_parse_seconds, default=10.0, metavar="N", help="how long; 0: until Ctrl-C (default: 10)")
     add("--write", type=Path, metavar="FILE", help="save the frames as a capture file, for --read or Wireshark")
-    add("--read", type=Path, metavar="FILE", help="read a capture file (pcap, pcapng) in place of a device")
+    add("--read", type=Path, metavar="FILE", help="read a capture file (pcap, pcapng) instead of an interface")
     add("--json", action="store_true", help="print only the summary, as JSON")
 
 

@@ -124,7 +124,7 @@ def _node(node: _Table[Status]) -> Iterator[Metric]:
     )
     yield config.gauge(
         "kubevip_config_refused",
-        "Whether the newest configuration was refused, and an older one goes on.",
+        "Whether the newest configuration was refused, and an older one is in effect.",
         lambda it: it.refused is not None,
     )
     yield node.gauge(
@@ -163,7 +163,7 @@ def _elections(table: _Table[ElectionRow]) -> Iterator[Metric]:
     )
     yield table.gauge("kubevip_election_warnings", "Warnings that `kubevip status` shows.", lambda it: len(it.warnings))
     yield table.counter(
-        "kubevip_election_refused_connections", "Connections of others that were turned away.", lambda it: it.refused
+        "kubevip_election_refused_connections", "Connections of others that were refused.", lambda it: it.refused
     )
     yield table.histogram(
         "kubevip_election_renewal_duration_seconds",
@@ -272,12 +272,12 @@ def _listeners(table: _Table[ListenerRow]) -> Iterator[Metric]:
     yield table.gauge("kubevip_listener_connections", "Open connections of a listener.", lambda it: it.connections)
     yield table.gauge(
         "kubevip_listener_waiting_connections",
-        "Open connections that wait for a backend with room.",
+        "Open connections that wait for a backend with free capacity.",
         lambda it: it.waiting,
     )
     yield table.counter(
         "kubevip_listener_accepted_connections",
-        "Connections that a listener has accepted since it listens.",
+        "Connections that a listener has accepted since it started.",
         lambda it: it.accepted,
     )
     yield table.counter(
@@ -309,12 +309,12 @@ def _backends(table: _Table[BackendRow]) -> Iterator[Metric]:
     )
     yield table.counter(
         "kubevip_backend_accepted_connections",
-        "Connections that a backend got since its listener listens; Envoy counts none.",
+        "Connections that a backend got since its listener started; Envoy counts none.",
         lambda it: it.accepted,
     )
     yield table.counter(
         "kubevip_backend_transferred_bytes",
-        "Bytes to and from a backend since its listener listens; Envoy counts none.",
+        "Bytes to and from a backend since its listener started; Envoy counts none.",
         lambda it: it.transferred_bytes,
     )
     yield table.gauge(

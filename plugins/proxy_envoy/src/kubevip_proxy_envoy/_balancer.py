@@ -88,7 +88,7 @@ class Balancer:
         if problem:
             return problem
         problem = refusals.get(self.settings.listener_names(self.name)[-1], "") if self.settings else ""
-        return f"http3: {problem}; clients come by HTTP/2 and HTTP/1.1" if problem else ""
+        return f"http3: {problem}; clients use HTTP/2 and HTTP/1.1" if problem else ""
 
     def edit(self, listener: Listener, options: EnvoyOptions) -> None:
         """Apply the edited `listener`, as soon as the files that it names have been read."""

@@ -45,13 +45,13 @@ class Headers:
         problems: list[str] = []
         for name in (*self.set, *self.remove, *self.add):
             if not re.fullmatch(TOKEN.decode(), name):
-                problems.append(f"expected the name of a field, like X-Frame-Options, got {name[:80]!r}")
+                problems.append(f"expected the name of a header, like X-Frame-Options, got {name[:80]!r}")
             elif name.lower().replace("_", "-") in _FRAMING:
                 problems.append(f"{name} cannot be changed: the proxy writes it for each connection")
         if any(name.lower() == "host" for name in (*self.remove, *self.add)):
             problems.append("Host cannot be removed or added; set it instead")
         if len({name.lower() for name in self.set}) < len(self.set):
-            problems.append("set names a field twice; upper and lower case are the same there")
+            problems.append("set names a header twice; header names are case-insensitive")
         for name, value in (*self.set.items(), *self.add.items()):
             if not str(value).replace("\t", " ").isprintable():
                 problems.append(f"the value of {name[:80]!r} has a line break or another control character")
@@ -125,14 +125,14 @@ class Condition:
         if (self.of == "field") != bool(self.field_name):
             raise ValueError("`of: field` and the key field go together")
         if self.field_name and not re.fullmatch(TOKEN.decode(), self.field_name):
-            raise ValueError(f"field: expected the name of a field, like User-Agent, got {self.field_name[:80]!r}")
+            raise ValueError(f"field: expected the name of a header, like User-Agent, got {self.field_name[:80]!r}")
         if self.of == "source":
             if not self.equals:
                 raise ValueError("of: source takes networks under the key is")
             for network in self.equals:
                 ip_network(network)
         if self.of == "path" and any(not it.startswith("/") for it in (*self.equals, *self.begins)):
-            raise ValueError("a path begins with a slash, so no request would fit")
+            raise ValueError("a path begins with a slash, so no request would match")
 
     @property
     def tests(self) -> dict[str, tuple[str, ...]]:
@@ -308,7 +308,7 @@ class Route:
         if self.replace_prefix is not None and not re.fullmatch(r"/[^?#]*", self.replace_prefix):
             raise ValueError(f"replacePrefix: expected a path like / or /v2, got {self.replace_prefix[:80]!r}")
         if not self.source_ranges and not self.takes_requests:
-            raise ValueError("backends lists nothing, and no other key says what these requests get")
+            raise ValueError("backends is empty, and no other key says what these requests get")
         if self.answer is not None and (self.backends or self.replace_prefix or self.rewrite_path):
             raise ValueError("answer excludes backends and replacePrefix or rewritePath: no backend gets the requests")
         if self.replace_prefix is not None and self.rewrite_path:
@@ -318,7 +318,7 @@ class Route:
         if (self.source_ranges or self.answer) and (why := self.why_misread()):
             raise ValueError(why)
         if len(self.name) > 200 or not self.name.isprintable():
-            raise ValueError("name: expected up to 200 characters that print")
+            raise ValueError("name: expected up to 200 printable characters")
         timeouts = {"connectTimeout": self.connect_timeout, "responseTimeout": self.response_timeout}
         timeouts["idleTimeout"] = self.idle_timeout
         problems = find_bad_timeouts(**{key: seconds for key, seconds in timeouts.items() if seconds is not None})
@@ -337,9 +337,7 @@ class Route:
     def why_misread(self) -> str:
         """Return why the route probably does not match what its author intended; "" if it looks right."""
         if re.search(r"[*?#^\s]|\$$|/\.\.?(/|$)|//", self.path):
-            return (
-                f"path: {self.path[:80]!r} is taken letter by letter; write /admin for it and all below it, or use when"
-            )
+            return f"path: {self.path[:80]!r} is matched literally; write /admin for it and all below it, or use when"
         if not re.fullmatch(r"|(\*\.)?[\w-]+(\.[\w-]+)*\.?|\[[0-9A-Fa-f:.]+\]", self.host, re.ASCII):
             return (
                 f"host: expected a name like shop.example.org or *.example.org, without a port, got {self.host[:80]!r}"

@@ -61,7 +61,7 @@ def forwarding(conditions: Conditions, versions: Collection[int]) -> Finding | N
         return None
     return Finding(
         fact=f"{' and '.join(off)} {'are' if len(off) > 1 else 'is'} 0",
-        consequence="the kernel passes nothing on to backends on other machines",
+        consequence="the kernel does not forward packets to backends on other machines",
         remedy=f"sysctl -w {' '.join(f'{name}=1' for name in off)}",
     )
 
@@ -72,8 +72,11 @@ def why_no_loopback(address: IPAddress, *, is_routed: bool) -> str:
         return ""
     remedy = "let the server also listen on an address of the node, and name that"
     if address.version == 6:
-        return f"the kernel leads no client to ::1: {remedy}"
-    return f"the kernel leads no client to a loopback address: {remedy}; or set {ROUTE_LOOPBACK}=1 behind a firewall"
+        return f"the kernel cannot forward clients to ::1: {remedy}"
+    return (
+        f"the kernel cannot forward clients to a loopback address: {remedy}; or set {ROUTE_LOOPBACK}=1 behind a "
+        "firewall"
+    )
 
 
 def full_table(conditions: Conditions) -> Finding:
@@ -119,7 +122,7 @@ def examine(conditions: Conditions, versions: Collection[int]) -> Iterator[Findi
     if (bad := forwarding(conditions, versions)) is not None:
         yield bad
     elif versions:
-        yield Finding(fact="the kernel passes packets on to other machines")
+        yield Finding(fact="the kernel forwards packets to other machines")
     if conditions.fills(NEARLY_FULL):
         yield full_table(conditions)
     elif conditions.max_tracked:

@@ -35,8 +35,8 @@ def refuse_own_server(listener: Listener) -> None:
     address = str(listener.address).partition("%")[0]
     if _is_taken(address, listener.port) and not _is_taken(_UNUSED[listener.address.version], listener.port):
         raise ProxyError(
-            f"load balancer {listener.name!r} cannot listen on {endpoint}/tcp: "
-            "another process has the port on this address; stop that or choose another port"
+            f"load balancer {listener.name!r} cannot listen on {endpoint}/tcp: another process has the port on this "
+            "address; stop it or choose another port"
         )
 
 
@@ -69,7 +69,7 @@ def reserve_datagrams(listener: Listener) -> None:
     except OSError as error:
         reason = os.strerror(error.errno or 0).lower()
         if error.errno == errno.EADDRINUSE:
-            reason = "another process has the port; stop that, choose another port, or name virtual IPs in bindTo"
+            reason = "another process has the port; stop it, choose another port, or name virtual IPs in bindTo"
         elif error.errno in (errno.EACCES, errno.EPERM):
             reason = "not permitted; a port below 1024 needs root or CAP_NET_BIND_SERVICE"
         endpoint = show_place(None, listener.port)

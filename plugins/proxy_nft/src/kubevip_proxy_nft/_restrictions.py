@@ -57,7 +57,8 @@ def _why_unreachable(
         return ""
     if versions and address.version not in versions:
         return (
-            f"the kernel cannot lead clients over IPv{min(versions)} to {address}: name an IPv{min(versions)} address"
+            f"the kernel cannot forward clients over IPv{min(versions)} to {address}: name an IPv{min(versions)} "
+            "address"
         )
     if address.version == 6 and address.is_link_local:
         return f"the kernel cannot choose an interface for the link-local {address}: name another of its addresses"

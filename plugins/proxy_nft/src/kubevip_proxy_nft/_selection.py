@@ -59,7 +59,9 @@ def select(
             continue
         target = _make_target(host, backend.port, backend.weight)
         if target.address.version not in versions:
-            reasons[str(backend)] = f"clients come over IPv{min(versions)}: the kernel leads them to such backends only"
+            reasons[str(backend)] = (
+                f"clients come over IPv{min(versions)}: the kernel forwards them to such backends only"
+            )
         elif _is_loopback(host) and (reason := why_no_loopback(target.address, is_routed=routes_loopback)):
             reasons[str(backend)] = reason
         else:

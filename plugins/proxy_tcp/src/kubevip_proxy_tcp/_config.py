@@ -76,7 +76,7 @@ class Route:
         is_partial_label = name.startswith("*") and name[1:2] not in ("", ".", "*")  # as in *build.example.org
         check_host_pattern(name[1:] if is_partial_label else name)
         if not self.backends:
-            raise ValueError("backends lists nothing: name the backends that serve this name")
+            raise ValueError("backends is empty: name the backends that serve this name")
 
 
 @frozen(kw_only=True)

@@ -28,8 +28,8 @@ _ONLY_NATIVE = frozenset({*KINDS, "cluster", "groups", "virtualIPs"})
 _ONLY_ORIGINAL = frozenset(key.lower() for key in KEYS[()]) - {"loadbalancers"}
 
 _POOLS_ADVICE = (
-    "these are address pools, which belong into the cluster's ConfigMap kube-system/plndr and not into a "
-    "configuration: apply that with kubectl, and `kubevip pools` shows what is wrong with them"
+    "these are address pools, which belong in the cluster's ConfigMap kube-system/plndr and not in a configuration: "
+    "apply that with kubectl, and `kubevip pools` shows what is wrong with them"
 )
 
 #: Patterns that recognize the configuration files of other products.

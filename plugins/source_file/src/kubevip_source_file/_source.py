@@ -96,7 +96,7 @@ class FileSource:
                 await feed.reload.wait_until(partial(ne, reload_count))
             if feed.reload.value != reload_count:
                 reload_count = feed.reload.value
-                log.info("reading again as asked file=%s", self._path)
+                log.info("reloading on request file=%s", self._path)
                 last_polled = last_read = await self._read(feed)
                 changing_polls = 0
                 continue

@@ -117,7 +117,9 @@ def _check_lease(_: object, __: object, lease: str | None) -> None:
 
 def _check_interface(_: object, __: object, name: str) -> None:
     if not re.fullmatch(INTERFACE_NAME, name):
-        raise ValueError(f'expected the name of a network device (1-15 of a-z, 0-9, ".", "_", "-"), got "{name[:40]}"')
+        raise ValueError(
+            f'expected the name of a network interface (1-15 of a-z, 0-9, ".", "_", "-"), got "{name[:40]}"'
+        )
 
 
 @frozen(kw_only=True)
@@ -376,7 +378,7 @@ class K8sSourceConfig(ApiOptions):
         if self.endpoints is EndpointsFrom.AUTO and self.mode is Mode.CONFIG_MAP:
             raise ValueError("endpoints: use auto with mode services; here name slices or endpoints")
         if not self.announce:
-            raise ValueError("announce lists nothing: without an announcer no machine would answer for an address")
+            raise ValueError("announce is empty: without an announcer no machine would answer for an address")
 
     @property
     def namespace(self) -> str:

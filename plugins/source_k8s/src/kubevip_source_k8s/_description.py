@@ -37,7 +37,7 @@ def describe(config: K8sSourceConfig) -> Description:
     """Describe the objects to read and the holder of their addresses; warn of a missing kubeconfig."""
     problems: list[Problem] = []
     if config.kubeconfig is not None and not config.kubeconfig.exists():
-        message = f"{config.kubeconfig} is not there"
+        message = f"{config.kubeconfig} does not exist"
         place = Place(file="", path=("kubeconfig",))
         problems.append(Problem(place=place, message=message, severity=Severity.WARNING))
     if not config.write_status and not config.balances:
@@ -117,7 +117,7 @@ async def examine(api: Api, outlook: Outlook) -> Sequence[Finding]:
             Finding(
                 fact=str(error),
                 consequence="Services that are new or changed are not followed; held addresses stay",
-                remedy="see whether the API server runs, and whether these credentials may read services",
+                remedy="check that the API server runs, and that these credentials may read services",
             )
         )
     else:

@@ -115,12 +115,12 @@ class Site:
         except KubevipError as error:
             logger.warning("%s", error)
             return self._render_message(
-                503, "Nobody can sign in", "The token cannot be read; the log of this node says why."
+                503, "Sign-in is not available", "The token cannot be read; the log of this node says why."
             )
         if token is None:
             if not access.is_of_this_machine(request.header("host")):
                 return self._render_message(
-                    403, "Not by this name", "Ask for 127.0.0.1, or set a tokenFile to use other names."
+                    403, "Host name not allowed", "Use 127.0.0.1, or set a tokenFile to use other names."
                 )
         elif (request.method, request.path) == ("POST", "/sign-in"):
             return await self._sign_in(request, token)
@@ -138,7 +138,9 @@ class Site:
             case "GET", "/sign-in" | "/sign-out":
                 return _redirect_to_page()
             case _:
-                return self._render_message(404, "There is no such page", f"{request.path[:100]} is none of this site.")
+                return self._render_message(
+                    404, "There is no such page", f"{request.path[:100]} does not exist on this site."
+                )
 
     async def read_node(self) -> Snapshot:
         """Return the node's status and history, from the cache if it is still fresh."""
@@ -198,9 +200,9 @@ class Site:
         if access.is_token(_fields(request.body.decode(errors="replace")).get("token", "").strip(), token):
             is_encrypted = request.header("x-forwarded-proto") == "https"  # TLS ends at a reverse proxy
             return _redirect_to_page(("Set-Cookie", access.cookie(token, time(), is_encrypted=is_encrypted)))
-        logger.warning("somebody tried to sign in with a wrong token")
+        logger.warning("a sign-in failed: wrong token")
         await anyio_sleep(WRONG_TOKEN_SECONDS)
-        return self._ask_for_token("This is not the token.")
+        return self._ask_for_token("The token is wrong.")
 
     def _ask_for_token(self, problem: str = "") -> Answer:
         body = sign_in_page(self._node, self._assets, problem).encode(errors="replace")
@@ -212,7 +214,7 @@ class Site:
         A user who follows a link from another node's page may already be signed in here. The browser omits the cookie
         from that cross-site request (SameSite=Strict), but sends it with the next request, which this page starts.
         """
-        message = message_page(self._node, self._assets, "Sign in", "This page wants a token.", to="/sign-in")
+        message = message_page(self._node, self._assets, "Sign in", "This page requires a token.", to="/sign-in")
         return _html(401, message.encode(errors="replace"), ("WWW-Authenticate", "Bearer"))
 
     def _render_message(self, status: int, title: str, message: str) -> Answer:

@@ -44,7 +44,7 @@ def describe_web(config: WebConfig, outlook: Outlook) -> Description:
     if config.address.is_loopback:
         return Description(lines=lines, problems=problems)
     own = () if config.address.is_unspecified else (config.address,)
-    senders = "people who look at the page, and from the other members"
+    senders = "the users of the page, and from the other members"
     opening = Opening(purpose="the status page", port=config.port, destinations=own, senders=senders)
     return Description(lines=lines, problems=problems, openings=(opening,))
 

@@ -31,12 +31,12 @@ PAUSES_SECONDS = (0.0, 1.0, 4.0)
 TOKEN_LIMIT = 8192  # the maximum length of a token
 
 _VERBS = {
-    "started": "stands by for",
+    "started": "is a standby for",
     "gained": "holds",
     "lost": "no longer holds",
     "unfit": "is unfit for",
     "fit": "is fit again for",
-    "stopped": "no longer stands for",
+    "stopped": "is no longer a candidate for",
 }
 
 

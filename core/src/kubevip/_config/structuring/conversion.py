@@ -43,6 +43,7 @@ def _class_hook(wanted: Any, converter: Converter) -> _Hook:
 
     fields = [field for field in attrs.fields(attrs.resolve_types(wanted)) if field.init]
     overrides = {field.name: override(rename=key_of(field), struct_hook=hook_of(field)) for field in fields}
+    required = [key_of(field) for field in fields if field.default is attrs.NOTHING]
     renamed = {old: key_of(field) for field in fields if (old := old_key_of(field))}
     # Type checkers take the overrides for the function's own options, with which they share the keyword arguments.
     make: Any = make_dict_structure_fn
@@ -50,7 +51,7 @@ def _class_hook(wanted: Any, converter: Converter) -> _Hook:
 
     def hook(value: Any, expected: Any) -> Any:
         if not isinstance(value, Mapping):
-            raise NoMapping(value)
+            raise NoMapping(value, required)
         return inner(_with_current_keys(cast("Mapping[str, Any]", value), renamed), expected)
 
     return hook

@@ -10,7 +10,7 @@ import enum
 import math
 import re
 import types
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 from pathlib import Path
 from typing import Annotated, Any, Literal, Union, get_args, get_origin
@@ -24,6 +24,7 @@ from kubevip._contract.scalars import Duration, IPAddress, Port
 MAX_SHOWN_LENGTH = 60
 
 SECONDS_PER_UNIT = {"us": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
+_HOST_NAME = re.compile(r"[a-zA-Z][a-zA-Z0-9.-]*")
 _LEADING_ZERO = re.compile(r"(?:^|[:.])0[0-9]{1,2}\.[0-9.]+$|\.0[0-9]{1,2}$")  # in an IPv4 address
 _DURATION = re.compile(r"(?:[0-9]{1,9}(?:\.[0-9]{1,9})?(?:us|ms|s|m|h))+")
 _DURATION_PART = re.compile(r"([0-9.]+)(us|ms|s|m|h)")
@@ -64,8 +65,9 @@ class Unexpected(ValueError):
 class NoMapping(Unexpected):
     """A value where a mapping is expected. The message hides a text: it may be a mistyped line with a password."""
 
-    def __init__(self, value: object) -> None:
-        super().__init__("a mapping", value)
+    def __init__(self, value: object, required_keys: Sequence[str] = ()) -> None:
+        example = ", ".join(f"{key}: ..." for key in required_keys)
+        super().__init__(f"a mapping like {{{example}}}" if example else "a mapping", value)
         if isinstance(value, str):
             self.args = (self.without_value,)
 
@@ -130,6 +132,12 @@ def phrase(wanted: Any) -> str:  # Any: a type form, for which there is no type 
     return "a list" if get_origin(wanted) is tuple else "a value"
 
 
+def _explain_bad_address(text: str) -> str:
+    if _HOST_NAME.fullmatch(text):
+        return "a host name is not allowed here; write its address, like 192.168.0.70"
+    return "leading zeros are ambiguous" if _LEADING_ZERO.search(text) else ""
+
+
 def parse_address(value: object, wanted: Any = IPAddress) -> Any:  # Any: a type form, and a value of that type
     """Read an IP address as people write it; no prefix, no zone, no leading zeros, not IPv4-mapped.
 
@@ -144,8 +152,7 @@ def parse_address(value: object, wanted: Any = IPAddress) -> Any:  # Any: a type
     try:
         address = ip_address(value)
     except ValueError:
-        leading_zeros = _LEADING_ZERO.search(value)
-        raise Unexpected(phrase(wanted), value, "leading zeros are ambiguous" if leading_zeros else "") from None
+        raise Unexpected(phrase(wanted), value, _explain_bad_address(value)) from None
     if isinstance(address, IPv6Address) and address.ipv4_mapped is not None:
         raise Unexpected(phrase(wanted), value, f"write it as {address.ipv4_mapped}")
     if not isinstance(address, wanted):

@@ -108,7 +108,7 @@ def _explain_unknown_keys(
     for key in sorted(map(str, error.extra_fields)):
         start = key.partition(":")[0]
         if start in known:
-            yield (*path, start), f'a space is missing behind "{start}:"'
+            yield (*path, start), f'a space is missing after "{start}:"'
         elif has_secret and given.get(key) is None:  # `{password abc}`, or the end of `{password: ab,c}`
             yield path, 'an unknown key has no value; write "key: value", and quote a value that has a comma'
         else:

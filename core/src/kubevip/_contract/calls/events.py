@@ -17,7 +17,7 @@ class Event:
     `name` is a stable word that identifies the kind of event, and `message` is one line for people. The keys in
     `fields` depend on the event's name:
     - `leading`: this node has begun to lead a group. The keys are `group`, `term`, `why` and `kind`. `why` and `kind`
-      are as in `Cause`. `why` is a text such as "n3 is silent", or "" if the election gives no reason.
+      are as in `Cause`. `why` is a text such as "n3 stopped responding", or "" if the election gives no reason.
     - `following`: this node does not lead a group. The keys are `group` and `leader`.
     - `announced`: a virtual IP is up on this node. The keys are `vip`, `group` and `outage_ms`. `outage_ms` has the
       milliseconds of the four phases of the failover: detecting, electing, adding and announcing. It is empty if the

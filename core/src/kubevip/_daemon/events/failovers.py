@@ -1,4 +1,4 @@
-"""Logs each failover with its cause and its outage: "group web moved from n1 to n3, because n1 is silent".
+"""Logs each failover with its cause and its outage: "group web moved from n1 to n3, because n1 stopped responding".
 
 The runtime reports the single steps to `FailoverLog.notify`. Each log line is also sent to the observers.
 
@@ -222,7 +222,7 @@ class FailoverLog:
 
 
 def _describe(failover: Failover, batch: _Batch) -> str:
-    """Return the line for a failover: "group web moved from n1 to n3, because n1 is silent; outage 190 ms"."""
+    """Return the line for a failover: "group web moved from n1 to n3, because n1 stopped responding; outage 190 ms"."""
     previous, holder, cause = failover
     groups = [*batch.groups]
     own_faults = [*dict.fromkeys(filter(None, batch.groups.values()))]

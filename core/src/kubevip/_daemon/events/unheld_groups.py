@@ -30,7 +30,7 @@ LOST_SECONDS = 0.4
 UNKNOWN_SECONDS = 5.0
 
 #: The reason logged for a lost group when its election gives none.
-LAPSED = "its lease ran out before it was renewed"
+LAPSED = "its lease expired before it was renewed"
 
 #: Thousands of groups change their holder one after the other; the log gathers the changes at this interval.
 GATHER_SECONDS = 0.1
@@ -168,7 +168,7 @@ def describe(outcome: Outcome, groups: Sequence[str], addresses: Mapping[str, Co
     if outcome.seconds is not None:
         return f"{whose}: {outcome.holder} holds {what} now, after {outcome.seconds} s"
     if not outcome.is_lost:
-        return f"{whose}: nobody is known to hold {what}{reason}"
+        return f"{whose}: no node is known to hold {what}{reason}"
     if outcome.holder == node:
         return f"{whose}: lost {what} for a moment{reason}"
     new_holder = f", {outcome.holder} has it now" if outcome.holder else ""

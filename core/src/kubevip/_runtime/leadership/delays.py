@@ -72,7 +72,9 @@ class DelayedCondition:
     def explained(self) -> Condition:
         """`counted`, with a reason that says so if its fault is over, and only a long delay keeps it."""
         if self._better and self._is_retrying and self._retry_seconds != RISE_SECONDS:
-            return self.counted._replace(reason=f"waits after repeated failures; the last was: {self.counted.reason}")
+            return self.counted._replace(
+                reason=f"waiting after repeated failures; the last one was: {self.counted.reason}"
+            )
         return self.counted
 
     @property

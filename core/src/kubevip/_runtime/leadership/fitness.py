@@ -23,7 +23,7 @@ from kubevip._contract.fitness import FitnessScale
 from kubevip._contract.health import Health, Level
 from kubevip._contract.toolbox.latest import Latest
 from kubevip._runtime.leadership.delays import LINK_SETTLE_SECONDS, DelayedCondition
-from kubevip._runtime.leadership.rating import FAILED_CHECK, HEALTHY, STALLED, Check, Condition, Facts
+from kubevip._runtime.leadership.rating import DRAIN, FAILED_CHECK, HEALTHY, STALLED, Check, Condition, Facts
 
 if TYPE_CHECKING:
     from kubevip._contract.tenure import Tenure
@@ -33,8 +33,7 @@ T = TypeVar("T")
 #: A `Health.shortfall` (share of lost clients) larger than any group can lose. It makes this node the last choice.
 TOTAL_LOSS = 1e6
 
-#: The parts by which `kubevip drain` and a source lower the fitness on purpose.
-DRAIN = "drain"
+#: The part by which a source lowers the fitness on purpose.
 _SOURCE = "source"
 
 #: The kinds of `Cause` by which a node takes a group without a word from its previous holder.

@@ -323,7 +323,7 @@ class GroupTask:
         if self._state.campaign.is_candidate:
             return ""
         if self._election.content.value is None:
-            return f"election {self._group.election} was closed, to be opened again"
+            return f"election {self._group.election} is restarting"
         return self._why_unable() or f"election {self._group.election} failed"
 
     def _why_unable(self) -> str:

@@ -27,6 +27,8 @@ from kubevip._contract.health import Level
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
+#: The part by which `kubevip drain` lowers the fitness. Its reason needs no prefix.
+DRAIN = "drain"
 #: The level of a failed check. It differs from `Level.FAILED`, so that `Rating.without_checks` can ignore it.
 FAILED_CHECK = -1
 
@@ -225,7 +227,7 @@ class Facts:
         if not ranked:
             return ""
         *_, part, reason = min(ranked)
-        return f"{part}: {reason}" if reason else ""
+        return f"{part}: {reason}" if reason and part != DRAIN else reason
 
     def _update_loss(self, name: str) -> None:
         subject = self._subjects[name]

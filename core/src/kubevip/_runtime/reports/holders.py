@@ -60,7 +60,7 @@ class GroupRecord:
         if self.elected.holder == self.holder:
             return self.elected.explain()
         reason = next(iter(self.down.values()), "")
-        return f"{self.elected.holder} was elected, but has no address up" + (f": {reason}" if reason else "")
+        return f"{self.elected.holder} was elected, but has not assigned an address" + (f": {reason}" if reason else "")
 
 
 class Holders:

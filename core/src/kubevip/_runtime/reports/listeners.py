@@ -75,7 +75,7 @@ class ListenerReports:
         problem = health.problem
         if not problem and health.shortfall:
             # `shortfall` is the share of routes that refuse their clients.
-            problem = "no backend of some of its routes answers"
+            problem = "some of its routes have no backend that is up"
         level = Level.FAILED if health.is_broken else Level.DEGRADED
         self.update_fitness(problem, level, lost=health.is_unusable or health.shortfall)
 

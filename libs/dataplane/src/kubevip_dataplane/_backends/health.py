@@ -131,10 +131,10 @@ class HealthTeller:
         known = tuple(self._rows.values())
         up = used - down.keys() if routes else used
         if used and len(down) == len(used):
-            problem = problem or f"none of its {len(used)} backends answers"
+            problem = problem or describe_all_down(len(used))
         elif not used and self.needs_backends:
-            lack = f"all of its {len(known)} backends are drained" if known else "it has no backends"
-            problem = problem or f"{lack}: clients are turned away"
+            lack = "all its backends are drained" if known else "it has no backends"
+            problem = problem or f"{lack}: clients are refused"
 
         health = ListenerHealth(
             connections=connections,
@@ -234,3 +234,8 @@ class HealthTeller:
             logger.info("backend up listener=%r backend=%s", self.name, one.backend)
         if len(came_up) > MAX_LOGGED:
             logger.info("listener %s: %d more backends are up", self.name, len(came_up) - MAX_LOGGED)
+
+
+def describe_all_down(count: int) -> str:
+    """Return the problem of a listener whose `count` backends are all down."""
+    return "its only backend is down" if count == 1 else f"all its {count:,} backends are down"

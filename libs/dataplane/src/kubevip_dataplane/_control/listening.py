@@ -190,7 +190,7 @@ async def _explain(listener: Listener, error: OSError) -> str:
     start = f"load balancer {listener.name!r} cannot listen on {endpoint}/tcp: "
     if error.errno == errno.EADDRINUSE:
         holder = await to_thread.run_sync(find_holder, listener.address, listener.port, limiter=CapacityLimiter(1))
-        return start + f"{holder or 'another process has the port'}; stop that or choose another port"
+        return start + f"{holder or 'another process has the port'}; stop it or choose another port"
     if error.errno in (errno.EACCES, errno.EPERM):
         return start + "not permitted; a port below 1024 needs root or CAP_NET_BIND_SERVICE"
     if error.errno in (errno.EMFILE, errno.ENFILE):

@@ -241,7 +241,7 @@ class Names:
             self._due[name] = now + REFRESH_SECONDS
             self._gone_since.pop(name, None)
             return
-        self._problems[name] = f"its name is not known: {answer.strerror or answer}"
+        self._problems[name] = f"its name cannot be resolved: {answer.strerror or answer}"
         self._due[name] = now + RETRY_SECONDS
         if answer.errno in _NO_SUCH_NAME and now - self._gone_since.setdefault(name, now) >= GONE_SECONDS:
             self._addresses.pop(name, None)
@@ -251,7 +251,7 @@ class Names:
         await sleep(after_seconds)
         addresses = await self._saved.load(name)
         if addresses and name not in self._addresses:
-            logger.info("the resolver is away: using the saved addresses name=%s", name)
+            logger.info("the resolver does not answer: using the saved addresses name=%s", name)
             self._addresses[name] = addresses
             self._changed.add(name)
             self._wake.set()

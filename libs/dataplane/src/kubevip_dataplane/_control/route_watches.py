@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
+from kubevip_dataplane._backends.health import describe_all_down
 from kubevip_dataplane._control.watching import BackendWatch, add_traffic_options
 from kubevip_dataplane.options import DEFAULT_ROUTE, wire_check
 
@@ -143,7 +144,7 @@ class RouteWatches:
         if self._has_source_address or not all(watch.is_all_down() for watch in self._watches.values()):
             return ""
         used = self._layout().used
-        return f"none of its {used} backends answers" if used else ""
+        return describe_all_down(used) if used else ""
 
     def find_failed_route_share(self) -> float:
         """Return the share of the routes whose backends have all failed their checks."""

@@ -237,7 +237,7 @@ class Probe:
         try:
             self._context = self._settings.context_for(self._target)
         except OSError:
-            self.end("the files for TLS with it cannot be used")
+            self.end("the TLS files for this backend cannot be used")
             return
         try:
             sock = new_socket(self._target.family)

@@ -171,7 +171,7 @@ class Sessions:
             credentials, context = await read_credentials(self._access, refused)
         except NoAccess as error:
             if self._error is None or error.args != self._error.args:
-                kept = "" if self._session is None else "; kubevip goes on with what it read before"
+                kept = "" if self._session is None else "; kubevip keeps using the previous ones"
                 is_quiet = self._access.is_optional and self._session is None
                 logger.log(logging.DEBUG if is_quiet else logging.WARNING, "no access to Kubernetes: %s%s", error, kept)
             self._error = error

@@ -224,7 +224,7 @@ def _run_command(command: Entry, cluster: Entry) -> Values:
     if not name or not version:
         raise ValueError(f"{command.place}: command and apiVersion are needed")
     if command.get("interactiveMode") == "Always":
-        raise ValueError(f"{command.place}: interactiveMode Always is not supported: nobody is there to answer")
+        raise ValueError(f"{command.place}: interactiveMode Always is not supported: the daemon has no terminal")
     variables = (Entry(f"{command.place}: env", item, command.file) for item in command.get("env", list))
     if "/" in name:
         name = command.path("command")
@@ -271,7 +271,7 @@ def _provider_token(user: Entry, renewed: Values, is_due: bool) -> Values:
                 token, end = _current_token(name, config)
             except ValueError as error:
                 if not token or (end is not None and end <= datetime.now(UTC)):
-                    state = f"the token ran out at {end:%Y-%m-%d %H:%M:%S} UTC" if token else "there is no token"
+                    state = f"the token expired at {end:%Y-%m-%d %H:%M:%S} UTC" if token else "there is no token"
                     raise ValueError(f"{state}, and {error}") from None
         return _temporary(token, end) | {"renewed": renewed}
     except ValueError as error:
@@ -288,11 +288,11 @@ def _current_token(name: str, config: Entry) -> tuple[str, datetime | None]:
         return "", None
     found = _JWT.fullmatch(token)
     if found is None:
-        raise ValueError("the id-token is no JWT, which has three parts with a dot between them")
+        raise ValueError("the id-token is not a JWT, which has three parts with a dot between them")
     try:
         end = json.loads(urlsafe_b64decode(found[1] + "==")).get("exp")  # RFC 7519, 4.1.4
     except (ValueError, AttributeError, RecursionError):
-        raise ValueError("the id-token is no JWT: its second part is not JSON in base64url") from None
+        raise ValueError("the id-token is not a JWT: its second part is not JSON in base64url") from None
     return token, _read_time(end)
 
 
@@ -378,7 +378,7 @@ def _read_time(written: object) -> datetime | None:
             return datetime.fromtimestamp(float(str(written)), UTC)
         time = datetime.fromisoformat(str(written).strip().upper())
     except (ValueError, OverflowError, OSError):
-        raise ValueError(f"the token's end is no time: {str(written)[:40]!r}") from None
+        raise ValueError(f"the token's expiry is not a time: {str(written)[:40]!r}") from None
     return time.replace(tzinfo=UTC) if time.tzinfo is None else time.astimezone(UTC)
 
 

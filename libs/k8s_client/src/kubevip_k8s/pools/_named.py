@@ -63,5 +63,7 @@ def read_interface(text: str) -> str:
     :raises ValueError: when no interface can have this name.
     """
     if not re.fullmatch(INTERFACE_NAME, text):
-        raise ValueError(f'expected the name of a network device (1-15 of a-z, 0-9, ".", "_", "-"), got "{text[:40]}"')
+        raise ValueError(
+            f'expected the name of a network interface (1-15 of a-z, 0-9, ".", "_", "-"), got "{text[:40]}"'
+        )
     return text

@@ -176,7 +176,7 @@ class _Reader:
     def _flag(self, key: str) -> bool:
         text = self._texts.get(key, "")
         if text not in (*_TRUE, *_FALSE):
-            self._problem(key, f'expected true or false, got "{text[:80]}"; it counts as false')
+            self._problem(key, f'expected true or false, got "{text[:80]}"; it is treated as false')
         return text in _TRUE
 
     def _interface(self, key: str) -> str:

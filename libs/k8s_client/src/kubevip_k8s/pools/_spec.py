@@ -52,7 +52,7 @@ class LastValid:
             consequence = f"the {kind} is left out"
             if (kind, name) in self._before:
                 self._now[kind, name] = self._before[kind, name]
-                consequence = "its last valid form counts until a restart"
+                consequence = "its last valid version applies until a restart"
             problems.append(evolve(error.problem, message=f"{error}; {consequence}"))
         value: T | None = self._now.get((kind, name))
         return value

@@ -350,7 +350,9 @@ class AddressAnnouncer:
             await sleep(_FIRST_PAUSE_SECONDS)
         if held.problem and not self._reconciler.is_link_down(held):
             raise AnnounceError(f"virtual IP {vip.name}: {vip.address}: {held.problem}")
-        self._log("raised vip=%s address=%s device=%s group=%s", vip.name, vip.address, held.place.device, tenure.group)
+        self._log(
+            "assigned vip=%s address=%s device=%s group=%s", vip.name, vip.address, held.place.device, tenure.group
+        )
 
     def _place(self, vip: VirtualIP, group: str, device: Device, place: Placement | None = None) -> Placement:
         """Return where and how to assign an address now.
@@ -401,7 +403,7 @@ class AddressAnnouncer:
                 not is_reported and pauses.next_seconds >= _MAX_PROBE_PAUSE_SECONDS
             ):  # a preempted holder has stopped by now
                 is_reported = True
-                reason = f"{refusal}. If that is a peer: a firewall or its settings keep it from this election"
+                reason = f"{refusal}. If that is a peer: a firewall or its settings keep it out of this election"
                 _logger.warning("%s", reason)
                 report(Health(level=Level.FAILED, reason=reason, is_in_use=True))
             await sleep(pauses.next(self._rng.random()))

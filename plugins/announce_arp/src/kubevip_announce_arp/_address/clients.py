@@ -110,7 +110,7 @@ class ClientList:
         listed = await in_background(partial(_select, self._notes.read(TOPIC), tenures), self._limiter)
         if not listed:
             return
-        _logger.info("telling the clients of %d connections that their holder is gone", len(listed))
+        _logger.info("telling the clients of %d connections that their previous holder is gone", len(listed))
         offset = current_time() - time.monotonic()
         for pause in (0.0, *REPEAT_SECONDS):
             await sleep(pause)

@@ -220,7 +220,7 @@ class ConflictProbe:
                 try:
                     self._segments.opened(device).send(address, frame)
                 except OSError as error:  # harmless: a failover then needs more probes
-                    _logger.debug("device=%s: %s is not asked for: %s", device.name, address, error)
+                    _logger.debug("device=%s: cannot probe %s: %s", device.name, address, error)
                 asked += 1
                 if asked % ASKED_AT_ONCE == 0:
                     await sleep(_STANDBY_PAUSE_SECONDS if self._holders or not self._to_ask else _UNHEARD_SECONDS)

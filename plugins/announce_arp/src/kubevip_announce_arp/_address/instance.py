@@ -88,7 +88,7 @@ async def open_instance(config: AddressConfig, host: Host) -> AsyncGenerator[Add
             if reason:
                 lifetime = UNFENCED_LIFETIME_SECONDS
                 renew = UNFENCED_RENEW_SECONDS
-                _logger.warning("unfenced: %s; a process that hangs keeps its addresses for some seconds", reason)
+                _logger.warning("unfenced: %s; a hung process keeps its addresses for a few seconds", reason)
             else:
                 lifetime = int(config.lifetime)
                 renew = float(config.renew)
@@ -175,7 +175,7 @@ def open_fence(
     if policy is FencePolicy.OFF:
         with suppress(AnnounceError):  # a saved firewall may have restored old tables
             _remove_tables(table_name(instance))
-        return None, "switched off by the configuration"
+        return None, "disabled in the configuration"
     if find_missing(CAP_NET_RAW):
         return _unfenced("no permission to send its packets on lo (CAP_NET_RAW)", policy)
     if before is not None and (adopted := _adopt_fence(instance, before)) is not None:
@@ -228,7 +228,7 @@ def _adopt_fence(instance: str, before: Mapping[str, object]) -> Fence | None:
         if fence.adopt(before):
             return fence
     except OSError as error:
-        _logger.warning("fence: the tables of the version before cannot be taken over: %s", error)
+        _logger.warning("fence: the tables of the previous version cannot be taken over: %s", error)
     if fence is not None:
         fence.close_sockets()
     return None
@@ -237,7 +237,7 @@ def _adopt_fence(instance: str, before: Mapping[str, object]) -> Fence | None:
 def _unfenced(reason: str, policy: FencePolicy) -> tuple[None, str]:
     """Return the result of `open_fence` for a node without a fence, or raise if the policy requires a fence."""
     if policy is FencePolicy.REQUIRED:
-        raise AnnounceError(f"`fence: required`, but there is none: {reason}")
+        raise AnnounceError(f"`fence: required` is set, but the fence is not available: {reason}")
     return None, reason
 
 
@@ -286,7 +286,7 @@ def lock_instance(instance: str) -> socket.socket:
             "directory: stop it, or give this one a name of its own with --instance"
         ) from None
     except OSError as error:
-        raise AnnounceError(f"instance {instance!r}: its name cannot be taken: {error.strerror}") from error
+        raise AnnounceError(f"instance {instance!r}: its name cannot be reserved: {error.strerror}") from error
 
 
 async def _accept_lock_queries(lock: socket.socket) -> None:

@@ -115,7 +115,7 @@ class LocalConflicts:
             if self._owned_addresses.owns(entry) or is_parked(self._devices, entry):
                 continue
             device = self._devices.device(entry.ifindex)
-            name = device.name if device is not None else f"device {entry.ifindex}"
+            name = device.name if device is not None else f"interface {entry.ifindex}"
             belongs_to_machine = entry.is_permanent or entry.has_own_subnet
             whose = "as an address of this machine" if belongs_to_machine else "put there by another program"
             raise AddressInUse(
@@ -131,9 +131,9 @@ class LocalConflicts:
         instance = (await self._searches.submit(vip.address)).get(vip.address)
         if instance:
             raise AddressInUse(
-                f"virtual IP {vip.name}: {vip.address} is a virtual IP of instance {instance!r} on this "
-                "machine; take it out of the configuration of one of them. Should that instance run no more: `kubevip "
-                f"cleanup --instance {instance}`"
+                f"virtual IP {vip.name}: {vip.address} is a virtual IP of instance {instance!r} on this machine; "
+                "remove it from one of the two configurations. If that instance no longer runs: `kubevip cleanup "
+                f"--instance {instance}`"
             )
 
     @asynccontextmanager

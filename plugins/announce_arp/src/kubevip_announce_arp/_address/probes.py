@@ -57,11 +57,11 @@ class Probe:
     def fail(self, error: OSError) -> None:
         """Note that the probe cannot be sent."""
         remedy = " (CAP_NET_RAW is needed)" if error.errno == errno.EPERM else ""
-        self._refuse(f"{self.device.name} cannot be asked whether {self.vip.address} is free: {error.strerror}{remedy}")
+        self._refuse(f"{self.device.name} cannot probe whether {self.vip.address} is free: {error.strerror}{remedy}")
 
     def give_up(self) -> None:
         """Stop probing, because the tenure is over. The next holder would mistake further probes for a conflict."""
-        self._refuse("the leadership ended meanwhile")
+        self._refuse("this node lost the leadership in the meantime")
 
     def _refuse(self, why: str, kind: type[AnnounceError] = AnnounceError) -> None:
         if self.refusal is None:

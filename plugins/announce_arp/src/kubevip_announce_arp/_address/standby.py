@@ -73,7 +73,7 @@ class StandbyWatch:
             del self._watched[standby_health], self._restarts[standby_health]
         if restart.cancelled_caught:
             raise AnnounceError(
-                f"virtual IP {vip.name}: it leaves {device.name} for the device that has its subnet now"
+                f"virtual IP {vip.name}: it leaves {device.name} for the interface that has its subnet now"
             )
 
     def on_event(self, event: AddressEvent | Device | None) -> None:

@@ -55,7 +55,7 @@ class Announced:
     def report_health(self, advice: str) -> None:
         """Report the health if it has changed. `advice` is a recommendation to show while the address is healthy."""
         if self.is_gone and self.report_gone_at == math.inf:
-            reason = f"{self.vip.address} is gone from its device"
+            reason = f"{self.vip.address} is gone from its interface"
             health = Health(level=Level.DEGRADED, reason=reason)
         elif self.send_error:
             health = Health(level=Level.DEGRADED, reason=self.send_error)

@@ -295,7 +295,7 @@ class ArpAnnouncer:
             announced.report_gone_at = math.inf
             _logger.log(
                 self._log_level,
-                "gone vip=%s: %s has left its device; it is announced again when it is back",
+                "gone vip=%s: %s has left its interface; it is announced again when it is back",
                 announced.vip.name,
                 announced.vip.address,
             )

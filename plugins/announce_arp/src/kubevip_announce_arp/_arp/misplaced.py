@@ -26,14 +26,15 @@ def misplaced(machine: Machine, vip: VirtualIP, device: str) -> str:
         other = next(others, "")
         if other == "":
             return ""
-        return f"{subnet} is the subnet of {other}, too, so answers leave by {other}: put {address} on {other}"
+        return f"{subnet} is the subnet of {other}, too, so replies leave through {other}: put {address} on {other}"
     default = machine.default_device4 if address.version == 4 else machine.default_device6
     if default in ("", device):
         return (
-            f"{device} has no subnet with {address}: neighbours do not look for it there, so clients reach it only "
-            "where a router sends it here"
+            f"{device} has no subnet with {address}: neighbours do not send ARP or NDP requests for it, so clients "
+            "reach it only where a router sends it here"
         )
     return (
-        f"{device} has no subnet with {address}: it is found there, and answers leave by {default}, the device of the "
-        f"default route; write the address with its prefix ({address}/{24 if address.version == 4 else 64})"
+        f"{device} has no subnet with {address}: neighbours find it there, but replies leave through {default}, the "
+        "interface of the default route; write the address with its prefix "
+        f"({address}/{24 if address.version == 4 else 64})"
     )

@@ -202,7 +202,7 @@ class Fence:
         group = self._groups.pop(_PROBE)
         key = key_in_set(group.number, group.guard)
         if any(self._netlink.has_element(family, self._tables.name, OPEN, key) for family in FAMILIES):
-            raise FenceError("an element of a timed set does not run out")
+            raise FenceError("an element of a timed set does not expire")
 
     def add(self, members: Iterable[tuple[str, bytes]]) -> None:
         """Add addresses (4 or 16 bytes) to their groups. An empty address only creates the group.

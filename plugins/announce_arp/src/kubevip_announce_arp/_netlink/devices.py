@@ -86,7 +86,7 @@ class Devices:
             self._link_events = open_event_socket(_RTMGRP_LINK)
             await self._read()
         except OSError as error:
-            raise AnnounceError(f"the devices of this machine cannot be read: {error.strerror}") from error
+            raise AnnounceError(f"the interfaces of this machine cannot be read: {error.strerror}") from error
 
     def close(self) -> None:
         """Close the sockets."""
@@ -221,10 +221,10 @@ class Devices:
             if vip.interface == "auto":
                 self._routes = None  # no event tells of a new route, so the next attempt reads them again
                 raise AnnounceError(
-                    f"virtual IP {vip.name}: no device has a subnet that holds {vip.address}, and there is no default "
-                    f"route; set its `interface`"
+                    f"virtual IP {vip.name}: no interface has a subnet that holds {vip.address}, and there is no "
+                    "default route; set its `interface`"
                 )
-            raise AnnounceError(f"virtual IP {vip.name}: this machine has no device {vip.interface}")
+            raise AnnounceError(f"virtual IP {vip.name}: this machine has no interface {vip.interface}")
         master = self._links.get(device.master)
         if master is not None and master.kind in _AGGREGATE_KINDS:
             raise AnnounceError(

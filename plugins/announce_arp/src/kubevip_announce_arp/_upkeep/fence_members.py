@@ -136,8 +136,10 @@ class FenceState:
             whose = "each group of a shared lease" if has_gate else f"group={name_groups(outcome.lapsed)}"
             _logger.warning("fence: %s was blocked for a moment, because its renewal came late", whose)
         if outcome.was_removed:
-            _logger.warning("fence: somebody removed or changed the tables %s; they are back", self._table)
-            self._transient_problem = "somebody removed or changed its tables, they were put back"
+            _logger.warning(
+                "fence: another program removed or changed the tables %s; kubevip restored them", self._table
+            )
+            self._transient_problem = "another program removed or changed its tables, and kubevip restored them"
         elif outcome.fence_error:
             if outcome.fence_error != self._transient_problem:
                 _logger.error("fence: %s", outcome.fence_error)

@@ -94,7 +94,7 @@ class Held:
             health = Health(level=Level.FAILED, reason=link_problem)
         elif is_shut:
             why = "its fence could not be opened in time; is this machine overloaded?"
-            health = Health(level=Level.DEGRADED, reason=f"{self.vip.address} is silent: {why}")
+            health = Health(level=Level.DEGRADED, reason=f"{self.vip.address} is blocked: {why}")
         elif unfenced:
             health = Health(level=Level.DEGRADED, reason=f"unfenced: {unfenced}")
         else:

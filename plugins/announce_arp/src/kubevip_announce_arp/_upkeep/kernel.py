@@ -57,7 +57,7 @@ class Failure:
         return self.message
 
 
-TENURE_OVER = Failure("the leadership ended meanwhile", Cause.LATE)
+TENURE_OVER = Failure("this node lost the leadership in the meantime", Cause.LATE)
 FENCE_CLOSED = Failure("the fence did not open in time", Cause.LATE)
 #: How often to check that the fence and the routes are there, and to retry failed work.
 CHECK_SECONDS = 0.5
@@ -168,7 +168,7 @@ class Kernel:
             try:
                 self._update_members(fence, work)
             except OSError as error:
-                fence_errors.append(f"the fence cannot take an address in: {error.strerror}")
+                fence_errors.append(f"an address cannot be added to the fence: {error.strerror}")
 
         # Record the addresses on disk, and open the fence, before any address is added.
         if work.owned is not None:
@@ -233,7 +233,7 @@ class Kernel:
         """
         fence = self._fence
         if fence is None or not fence.stops_arp:
-            return "there is no fence to silence them if it fails; restart the daemon"
+            return "there is no fence to block them if it fails; restart the daemon"
         try:
             if len(fence.renew(until, seconds).opened) < len(until):
                 return "the fence could not be renewed in time"
@@ -287,7 +287,7 @@ class Kernel:
         still_up: dict[IPAddress, Failure] = {}
         for place, error in zip(known, self._addresses.delete(known), strict=True):
             if error:
-                still_up[place.address] = Failure(f"it cannot be taken off {place.device}: {os.strerror(error)}")
+                still_up[place.address] = Failure(f"it cannot be removed from {place.device}: {os.strerror(error)}")
             else:
                 del self._known[place.key]
                 self._lives_until.pop(place.key, None)
@@ -298,7 +298,7 @@ class Kernel:
             try:
                 self._discard(self._fence, gone)
             except OSError as error:  # harmless: the fence keeps addresses that are gone
-                _logger.debug("fence: addresses cannot be taken out: %s", error)
+                _logger.debug("fence: addresses cannot be removed: %s", error)
         return still_up
 
     def _newest_first(self, keys: Container[tuple[str, int]]) -> list[Placement]:
@@ -379,13 +379,13 @@ class Kernel:
                 if error:
                     del self._known[place.key]
                     failed[place.address] = Failure(
-                        f"somebody else has just put it on {place.device}"
+                        f"another program has just added it to {place.device}"
                         if error == errno.EEXIST
-                        else f"it cannot be put on {place.device}: {os.strerror(error)}{_remedy(error)}"
+                        else f"it cannot be added to {place.device}: {os.strerror(error)}{_remedy(error)}"
                     )
             self._note_lifetime(chunk, self._lifetime)
         for place, error in self._renew(again, until, opened, failed):
-            failed[place.address] = Failure(f"it cannot be put back on {place.device}: {os.strerror(error)}")
+            failed[place.address] = Failure(f"it cannot be restored on {place.device}: {os.strerror(error)}")
         return failed
 
     def _refresh(self, work: Work) -> dict[IPAddress, Failure]:
@@ -459,5 +459,5 @@ def _remedy(error: int) -> str:
     if error == errno.EPERM:
         return " (CAP_NET_ADMIN is needed)"
     if error == errno.EACCES:  # the kernel's error for an interface without IPv6
-        return " (IPv6 is switched off there: sysctl disable_ipv6)"
+        return " (IPv6 is disabled there: sysctl disable_ipv6)"
     return ""

@@ -510,7 +510,7 @@ class AddressReconciler:
             putting = [held for held in putting if held.place.index != index]
             for held in skipped:
                 if device is None:
-                    held.problem = Failure(f"the device {held.place.device} is gone")
+                    held.problem = Failure(f"the interface {held.place.device} is gone")
                 else:
                     held.problem = Failure(device.trouble, Cause.LINK_DOWN)
             self._health.queue.queue_reports(skipped, is_transient=False)
@@ -554,7 +554,7 @@ class AddressReconciler:
             held = self._held.get(event.address)
             is_gone = event.is_gone and not self._devices.has(event.ifindex, event.address)
             if held is not None and held.is_entered and event.ifindex == held.place.index and is_gone:
-                self._restore(held, "somebody removed it")
+                self._restore(held, "another program removed it")
             return
         for held in tuple(self._held.values()):
             has_its_name = isinstance(event, Device) and event.name == held.place.device
@@ -568,7 +568,7 @@ class AddressReconciler:
         place = held.place
         device = self._devices.device(place.index) or self._devices.device_named(place.device)
         if device is None:
-            held.problem = Failure(f"this machine has no device {place.device} any more")
+            held.problem = Failure(f"this machine has no interface {place.device} any more")
             if held.is_entered:
                 self._set_state(held, State.MISSING)
             return
@@ -579,7 +579,7 @@ class AddressReconciler:
             held.rename(device.name, device.other_names)
             self._put_again(held)  # records the new name, so that leftovers can be recognized
         if held.is_entered and not self._devices.has(device.ifindex, held.place.address):
-            self._restore(held, "it is gone from its device")
+            self._restore(held, "it is gone from its interface")
 
     def _check_subnet(self, held: Held) -> None:
         """Check whether an address has to bring its subnet along, because the interface's own addresses may change."""

@@ -77,7 +77,7 @@ def _read(path: Path) -> dict[str, object]:
     except FileNotFoundError:
         return {}
     except (OSError, ValueError) as error:  # cut short by a power loss, or edited
-        _logger.warning("record=%s is ignored, it cannot be read: %s", path, error)
+        _logger.warning("record=%s is ignored, because it cannot be read: %s", path, error)
         return {}
     return cast("dict[str, object]", content) if isinstance(content, dict) else {}
 

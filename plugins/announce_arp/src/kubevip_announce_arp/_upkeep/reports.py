@@ -133,7 +133,9 @@ class HealthReports:
         now = self.shared_problems()
         shut = now.shut - before.shut
         if shut:
-            _logger.warning("fence: group=%s is silent, it could not be opened in time; tried again", name_groups(shut))
+            _logger.warning(
+                "fence: group=%s is blocked, because the fence could not be opened in time; retrying", name_groups(shut)
+            )
         for held in put:
             self.report(held)
         if now != before:

@@ -66,7 +66,7 @@ class Subnets:
         for place, error in zip(routes.values(), errors, strict=True):
             if error not in _EXPECTED:
                 route = f"subnet={place.subnet} by device={place.device}"
-                yield f"no route to {route}, so answers may leave elsewhere: {os.strerror(error)}"
+                yield f"no route to {route}, so replies may leave through another interface: {os.strerror(error)}"
 
     def _promote_secondaries(self, places: Iterable[Placement]) -> Iterator[str]:
         """Keep the other addresses of an IPv4 subnet from leaving with the first; yield a message for each failure."""

@@ -119,4 +119,4 @@ def _delete(addresses: dict[str, int]) -> None:
         errors = netlink.apply([delete_address(it.address, it.ifindex, it.prefix_length) for it in ours])
     for entry, error in zip(ours, errors, strict=True):
         if error and error not in ABSENT:
-            raise OSError(error, f"{entry.address} cannot be removed from device number {entry.ifindex}")
+            raise OSError(error, f"{entry.address} cannot be removed from interface number {entry.ifindex}")

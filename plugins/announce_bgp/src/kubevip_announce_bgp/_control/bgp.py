@@ -103,7 +103,7 @@ class _Peer:
         if missing := [it for it in self.config.carried if it not in self.report["families"]]:
             if self.session is not None and missing[0] not in self.session.next_hops:
                 return f"this node has no next hop for {missing[0]} routes; set nextHops"
-            return f"the router takes no {missing[0]} routes with this next hop; enable them there, or set families"
+            return f"the router accepts no {missing[0]} routes with this next hop; enable them there, or set families"
         if self.config.bfd is not None and not self.report["is_bfd_up"] and self.is_overdue:
             return self.report["problem"] or "BFD gets no answer; enable it on the router, or leave out bfd"
         return self.setup_error

@@ -78,7 +78,7 @@ def make_session(
     default_ttl = _HIGHEST_TTL if asn == local_asn else 1
     next_hops = _find_next_hops(peer, source, machine)
     if not next_hops:
-        raise AnnounceError(f"the device of {source} has no IPv6 address for the routes; set nextHops")
+        raise AnnounceError(f"the interface of {source} has no IPv6 address for the routes; set nextHops")
     return Session(
         name=peer.title,
         address=str(address),

@@ -118,7 +118,7 @@ class WorkerProcess:
     def describe_problems(self) -> list[ProblemDetail]:
         """Return the problem of a worker that does not run."""
         consequence = "this node announces no route"
-        remedy = "it is started again; the log says more"
+        remedy = "kubevip restarts it; the log has details"
         return [ProblemDetail("route-worker-down", (), self.problem, consequence, remedy)] if self.problem else []
 
     async def wait_until_done(self) -> None:

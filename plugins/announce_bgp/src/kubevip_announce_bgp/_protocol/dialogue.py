@@ -209,7 +209,7 @@ class Dialogue:
             return True
         self._loaded.remove(state)
         self._to_remove.pop(state, None)
-        state.problem = "ExaBGP has not taken its settings yet"
+        state.problem = "ExaBGP has not loaded its settings yet"
         name = state.session.name
         if self.session_states.get(name) is state:
             self.session_states[name] = self.session_states.pop(name)  # the others are tried first

@@ -32,7 +32,7 @@ def keep_only(*capabilities: int) -> None:
     kept = sum(1 << it for it in capabilities)
     lower = [it & kept for it in sets[:3]]  # effective, permitted, inheritable; the numbers from 32 on follow
     if _libc.capset(header, (ctypes.c_uint32 * 6)(*lower)):
-        raise OSError(ctypes.get_errno(), "capabilities cannot be given up")
+        raise OSError(ctypes.get_errno(), "capabilities cannot be dropped")
     _prctl(_PR_SET_NO_NEW_PRIVS, 1)
 
 

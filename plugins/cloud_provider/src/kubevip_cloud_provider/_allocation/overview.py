@@ -128,7 +128,7 @@ def _differences(allocator: Allocator, claims: list[Claim]) -> Iterator[str]:
         yield "a Service keeps its address when its pool shrinks or goes; name another pool or address to move it"
     sharers = [it.name for it in served if any(len(allocator.holdings.services(own)) > 1 for own in it.current)]
     if sharers:
-        yield f"these go on sharing when their key, policy or selector changes: {list_some(sharers)}"
+        yield f"these keep sharing when their key, policy or selector changes: {list_some(sharers)}"
     with_one_family = [it.name for it in served if len(it.current) < len(it.versions)]
     if with_one_family:
         yield f"these keep their one address if they turn to RequireDualStack: {list_some(with_one_family)}"

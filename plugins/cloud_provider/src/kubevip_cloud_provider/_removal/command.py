@@ -124,7 +124,7 @@ class Removal:
             if traces.is_renewed(lease, datetime.now(UTC)):
                 raise KubevipError(
                     f"{_name(LEASES, lease)} is held by a kubevip; first stop or replace its Pods, and wait until the "
-                    "Lease has run out"
+                    "Lease has expired"
                 )
 
     async def _list(self, resource: Resource, **query: str) -> list[JsonObject]:

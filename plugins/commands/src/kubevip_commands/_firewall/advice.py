@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from kubevip import Finding
+from kubevip import Finding, Kind
 from kubevip.status import list_some
 from kubevip_commands._firewall.closed import PROTOCOLS, openings_of, try_openings
 from kubevip_netfilter.nftables_reader import FAMILIES
@@ -29,34 +29,40 @@ _LEGACY_TABLES = Path("/proc/thread-self/net/ip_tables_names")
 MAX_FINDINGS = 10
 
 
-def examine(survey: Survey) -> Iterator[Finding]:
-    """Yield a finding for each blocked port, or a finding that lists the open ports. This function blocks."""
+def examine(survey: Survey) -> Iterator[tuple[Finding, bool]]:
+    """Yield a finding for each blocked port, or a finding that lists the open ports. This function blocks.
+
+    Each finding comes with whether the blocked port is that of an election.
+    """
     openings = openings_of(survey)
     if not openings:
         return
     try:
         trial = try_openings(survey)
     except OSError as error:
-        yield Finding(fact=f"not examined: nf_tables cannot be read ({error.strerror}); that needs root")
+        yield Finding(fact=f"not examined: nf_tables cannot be read ({error.strerror}); that needs root"), False
         return
+    elections = [answer for answer in survey.answers if answer.instance.kind is Kind.ELECTION]
+    of_elections = {opening for answer in elections for opening in answer.description.openings}
     by_port = defaultdict[tuple["Opening", str], list["Closed"]](list)
     for it in trial.closed:
         by_port[it.opening, it.manager if it.manager in ("firewalld", "ufw") else f"the chain {it.chain}"].append(it)
     for number, ((opening, blocker), closed) in enumerate(by_port.items(), start=1):
-        more = f"; {len(by_port) - number:,} more ports are closed" if number == MAX_FINDINGS < len(by_port) else ""
+        more = f"; {len(by_port) - number:,} more ports are blocked" if number == MAX_FINDINGS < len(by_port) else ""
         if number <= MAX_FINDINGS:
-            yield Finding(
+            finding = Finding(
                 fact=f"{blocker} blocks {_show(opening)}{_show_addresses(closed)}{more}",
-                consequence=f"nobody reaches {opening.purpose} on this node that way",
+                consequence=f"that traffic does not reach {opening.purpose} on this node",
                 remedy="run the commands that `kubevip plan` prints",
             )
+            yield finding, opening in of_elections
     if trial.untried:
-        yield Finding(fact=f"{trial.untried:,} addresses are not examined: the rules are too many")
+        yield Finding(fact=f"{trial.untried:,} addresses were not examined, because there are too many rules"), False
     elif trial.has_rules and not trial.closed:
-        yield Finding(fact=f"no rule closes {list_some([*dict.fromkeys(map(_show, openings))], 8)}")
+        yield Finding(fact=f"no rule blocks {list_some([*dict.fromkeys(map(_show, openings))], 8)}"), False
     with suppress(OSError):
         if "filter" in _LEGACY_TABLES.read_text().split():
-            yield Finding(fact="the rules of iptables-legacy are not examined")
+            yield Finding(fact="the rules of iptables-legacy are not examined"), False
 
 
 def _show(opening: Opening) -> str:

@@ -103,10 +103,10 @@ class History:
             if group not in self._degraded_groups:
                 return
             self._degraded_groups.remove(group)
-            state = "can again hold"
+            state = "is healthy again for"
         elif event.fields.get("is_drained"):
             self._degraded_groups.add(group)
-            state = "is drained, and avoids"
+            state = "is drained from"
         else:
             self._degraded_groups.add(group)
             state = "is less fit for" if fitness else "is unfit for"

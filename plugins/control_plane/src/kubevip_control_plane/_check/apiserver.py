@@ -79,7 +79,9 @@ async def ask_server(stream: ByteStream, path: str, server_name: str, token: str
     except ValueError:
         return "path or serverName has characters that HTTP does not allow"
     if reply.status is None:
-        return f"{reply.beginning!r} is no answer of an API server" if reply.beginning else "it closed the connection"
+        return (
+            f"{reply.beginning!r} is not a response of an API server" if reply.beginning else "it closed the connection"
+        )
     return "" if reply.status == 200 else _describe(reply.status, reply.body)  # a cut body may still name the checks
 
 

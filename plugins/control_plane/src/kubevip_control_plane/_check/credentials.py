@@ -66,7 +66,7 @@ class Credentials:
         """Return the first candidate whose files all exist, or else the first whose CA exists."""
         begun = [it for it in self._files if it.ca.exists()]
         if not begun:
-            raise CredentialsError(f"{', '.join(dict.fromkeys(str(it.ca) for it in self._files))}: not there yet")
+            raise CredentialsError(f"{', '.join(dict.fromkeys(str(it.ca) for it in self._files))}: does not exist yet")
         return next((it for it in begun if all(path.exists() for path in it.paths)), begun[0])
 
 

@@ -375,7 +375,9 @@ def read_options(args: argparse.Namespace) -> ManifestOptions:
             f"raft needs fixed members; they elect by the Lease {args.namespace}/{NAMESPACE_LEASE}"
         )
     if args.kind == "rbac" and election is ElectionKind.RAFT and args.local_policy:
-        raise ValueError("--local-policy: leave it out; it grants rights to Leases, and --election raft needs none")
+        raise ValueError(
+            "--local-policy: leave it out; it grants permissions for Leases, and --election raft needs none"
+        )
     vips = [_virtual_ip(text) for text in getattr(args, "vip", None) or ()]
     metrics = getattr(args, "metrics", None)
     if metrics is True:

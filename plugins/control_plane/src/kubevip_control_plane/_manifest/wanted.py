@@ -123,7 +123,7 @@ class ManifestOptions:
             raise ValueError(f"--image: expected a reference such as {DEFAULT_IMAGE}, got {self.image!r}")
         if not _INTERFACE.fullmatch(self.interface):
             raise ValueError(
-                f'--interface: expected auto or the name of a network device (1-15 of a-z, 0-9, ".", "_", "-"), got '
+                f'--interface: expected auto or the name of a network interface (1-15 of a-z, 0-9, ".", "_", "-"), got '
                 f"{self.interface!r}"
             )
 

@@ -97,7 +97,7 @@ class Connection:
                     await stream.send_message(request)
                     answer = await stream.recv_message()
                 if answer is None:
-                    raise EtcdError(f"{self.endpoint.url}: it renews no lease any more")
+                    raise EtcdError(f"{self.endpoint.url}: it no longer renews leases")
                 if answer.TTL <= 0:
                     raise LeaseNotFoundError(f"{self.endpoint.url}: the lease {lease:x} has ended")
                 return Grant(lease=lease, ttl_seconds=answer.TTL)
@@ -187,7 +187,7 @@ class Connection:
     def _why_ended(self, answer: Any) -> EtcdError:
         """Return the error for a watch that etcd has ended. `answer` is its last response, or None."""
         if answer is not None and answer.compact_revision:
-            return CompactedError(f"{self.endpoint.url}: revisions below {answer.compact_revision} are forgotten")
+            return CompactedError(f"{self.endpoint.url}: revisions below {answer.compact_revision} were compacted")
         why = answer.cancel_reason if answer is not None else ""
         return EtcdError(f"{self.endpoint.url}: it ended the watch" + (f": {why}" if why else ""))
 

@@ -64,4 +64,4 @@ def _naming_file(key: str, path: Path) -> Generator[None]:
     except OSError as error:
         raise EtcdError(f"{key}: {error.filename or path}: {error.strerror or error}") from error
     except ValueError as error:
-        raise EtcdError(f"{key}: {path} is no text") from error
+        raise EtcdError(f"{key}: {path} is not a text file") from error

@@ -26,7 +26,7 @@ def parse_endpoint(text: str) -> Endpoint:
     :raises ValueError: the URL is invalid. The message gives an example.
     """
     if "@" in text:
-        raise ValueError("a password has no place in a URL; use username and passwordFile")
+        raise ValueError("a URL must not contain a password; use username and passwordFile")
     try:
         url = urlsplit(text)
         port = url.port

@@ -65,7 +65,7 @@ def translated(endpoint: str) -> Generator[None]:
     except (StreamTerminatedError, H2Error) as error:
         raise DisconnectedError(f"{endpoint}: the connection broke: {error}") from error
     except (ProtocolError, DecodeError, AssertionError) as error:  # grpclib asserts that a message is complete
-        raise EtcdError(f"{endpoint}: the answer is none of etcd's: {error}") from error
+        raise EtcdError(f"{endpoint}: the response is not from etcd: {error}") from error
 
 
 @contextmanager
@@ -89,10 +89,10 @@ def _undoing_cancellation() -> Generator[None]:
 
 def _describe_os_error(error: OSError) -> str:
     if isinstance(error, ConnectionResetError):  # a plain HTTP server usually resets a TLS handshake
-        return "it closed the connection; does it have https?"
+        return "it closed the connection; does it use https?"
     if error.errno is not None and error.errno > 0:  # asyncio's own text repeats the address
         return os.strerror(error.errno)
-    return error.strerror or str(error) or "it closed the connection; does it have https?"
+    return error.strerror or str(error) or "it closed the connection; does it use https?"
 
 
 def _error_of(endpoint: str, error: GRPCError) -> EtcdError:

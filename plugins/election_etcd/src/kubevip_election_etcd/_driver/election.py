@@ -134,7 +134,7 @@ class EtcdElection:
         """Revoke the lease, which no group needs any more. If etcd cannot be reached, the lease expires."""
         lease = self._renewer.id
         if lease and not await self._link.ask_once(lambda connection: connection.revoke(lease)):
-            logger.warning("lease=%x was not revoked, and blocks a successor until it ends by itself", lease)
+            logger.warning("lease=%x was not revoked, and blocks the next holder until it expires", lease)
 
     async def campaign(self, candidacy: Candidacy) -> None:
         """Be a candidate for a group until cancelled, then leave its queue within the grace period."""
@@ -189,8 +189,8 @@ class EtcdElection:
         except TimeoutError:
             holder = queue.first.node if queue.first is not None else "nobody"
             raise ElectionError(
-                f"group {group!r}: {to} has not got it, {holder} holds it; {to} may be down, or behind a candidate "
-                "that is none of kubevip's"
+                f"group {group!r}: {to} did not get it, and {holder} holds it; {to} may be down, or queued behind a "
+                "candidate of another program"
             ) from None
         finally:
             self._groups.moving.pop(group, None)

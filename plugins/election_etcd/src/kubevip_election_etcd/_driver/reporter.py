@@ -159,7 +159,7 @@ class Reporter:
         if participant.mine is not None and (plan := self._find_plan(participant.mine)):
             return plan.kind, plan.why
         if previous is None:
-            return ("returned", "its lease had run out") if self._cause.why else ("first", "first")
+            return ("returned", "its lease had expired") if self._cause.why else ("first", "first")
         if participant.mine is not None and previous.coverage < participant.mine.coverage:
             return "unfit", f"{previous.node} is unfit"
         return "lost", f"{previous.node} is gone"

@@ -171,7 +171,7 @@ class Participant:
         if found is None:
             return f"{to} is not a candidate for it"
         if found.coverage < max(one.coverage for one in self.queue):
-            what = "cannot hold all of it" if found.coverage else "is unfit for it, or drained"
+            what = "cannot hold all its addresses" if found.coverage else "is unfit for it, or drained"
             return f"{to} {what}, and would give it away again"
         return ""
 
@@ -205,7 +205,7 @@ class Participant:
             if now < due:
                 return Stay(until=due)
             self._handed_over_at = now
-            return HandOver(why="cannot hold all of it" if mine.coverage else "is unfit")
+            return HandOver(why="cannot hold all its addresses" if mine.coverage else "is unfit")
         fail_back_seconds = self._placement.fail_back_seconds if self._placement is not None else None
         if fail_back_seconds is None or not self._sort_key(successor) < self._sort_key(mine):
             return Stay()

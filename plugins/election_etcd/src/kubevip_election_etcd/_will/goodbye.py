@@ -126,7 +126,7 @@ class _Call:
             if kind == HEADERS and flags & END_STREAM:
                 raise OSError("etcd refused to revoke the lease, or it had ended")
             if kind in (RST_STREAM, GOAWAY):
-                raise OSError("etcd broke off")
+                raise OSError("etcd closed the connection")
 
     def _next_frame(self) -> tuple[int, int, int]:
         """Return type, flags and stream of the next frame; discard its payload."""

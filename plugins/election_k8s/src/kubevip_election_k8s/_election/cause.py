@@ -60,9 +60,9 @@ class CauseTracker:
         if previous == self._node and seen.holder:
             cause = Cause(why="restarted", kind="restarted")
         elif previous == self._node:
-            cause = Cause(why="nobody else took it", kind="returned")
+            cause = Cause(why="no other node took it", kind="returned")
         elif seen.holder:
-            cause = Cause(why=f"{previous} is silent", kind="lost")
+            cause = Cause(why=f"{previous} stopped responding", kind="lost")
         else:
             cause = self._explain_release(previous, seen, self._node)
         self.latest = evolve(cause, silent_since=in_loop_time(seen.since, self._clock.now), stood_at=stood_at)
@@ -74,7 +74,7 @@ class CauseTracker:
             silent_since = in_loop_time(until, self._clock.now)
             stood_at = in_loop_time(now, self._clock.now)
             self.latest = Cause(
-                why="its lease had run out", kind="returned", silent_since=silent_since, stood_at=stood_at
+                why="its lease had expired", kind="returned", silent_since=silent_since, stood_at=stood_at
             )
 
     def _explain_release(self, previous: str, released: Observation, holder: str) -> Cause:
@@ -88,7 +88,7 @@ class CauseTracker:
             return Cause(why=f"{previous} handed it over on request", kind="moved")
         if self._is_orderly(released.record):
             return Cause(why=f"{previous} stopped", kind="stopped")
-        return Cause(why=f"{previous} let go", kind="stopped", may_be_fault=True)
+        return Cause(why=f"{previous} released the Lease", kind="stopped", may_be_fault=True)
 
     def _is_orderly(self, record: Record | None) -> bool:
         """Return whether the holder has released the Lease itself, which sets a new `acquireTime`.

@@ -78,8 +78,8 @@ class _OverloadWarning:
                 continue
             held = sum(elector.candidate.is_ours for elector in self._electors.values())
             self.text = (
-                f"{len(self._electors)} groups want a Lease each, and the API can renew {self._limiter.max_leases} for "
-                f"this node (an answer takes {self._limiter.answer_seconds * 1000:.0f} ms): the node keeps the "
+                f"{len(self._electors)} groups need a Lease each, and the API can renew {self._limiter.max_leases} "
+                f"for this node (an answer takes {self._limiter.answer_seconds * 1000:.0f} ms): the node keeps the "
                 f"{held} that it holds, and takes no more. Put several addresses into one group, or let raft elect"
             )
             logger.warning("%s", self.text)

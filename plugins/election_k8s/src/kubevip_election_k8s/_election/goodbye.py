@@ -101,7 +101,7 @@ def _update(
                 return 422
             lease["spec"][key] = step["value"]
     except (ValueError, LookupError, TypeError, AttributeError) as error:
-        raise OSError(f"{path}: the answer is no Lease") from error
+        raise OSError(f"{path}: the response is not a Lease") from error
     connection.sendall(_request(access, "PUT", path, json.dumps(lease).encode()))
     return responses.next_status()
 

@@ -152,5 +152,5 @@ class LeaseWatch:
             if problem:
                 logger.warning("cannot watch the Leases: %s", problem)
             else:
-                logger.info("watches the Leases again")
+                logger.info("watching the Leases again")
             self.problem = problem

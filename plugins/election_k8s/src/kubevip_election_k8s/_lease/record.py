@@ -192,4 +192,4 @@ def warning_about(lease: LeaseName, record: Record | None) -> str:
     foreign_note = "" if is_ours else ", another program,"
     duration_note = f" for {seconds} s after each renewal" if seconds > LONG_SECONDS else ""
     held = f"{record.holder[:_MAX_SHOWN_LENGTH]!r}{foreign_note}{duration_note}".removesuffix(",")
-    return f"Lease {lease} is held by {held}. If it is gone for good, delete the Lease"
+    return f"Lease {lease} is held by {held}. If that holder will not come back, delete the Lease"

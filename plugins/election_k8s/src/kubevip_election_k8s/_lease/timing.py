@@ -32,7 +32,7 @@ class Timing:
 
     def __attrs_post_init__(self) -> None:
         if self.lease_seconds < 1:
-            raise ValueError("leaseDuration: a Lease counts whole seconds, at least one")
+            raise ValueError("leaseDuration: a Lease lasts whole seconds, at least one")
         if self.retry_seconds <= 0:
             raise ValueError("retryPeriod: expected a duration above zero")
         if self.lease_seconds <= self.renew_seconds:

@@ -127,7 +127,7 @@ def _show(args: argparse.Namespace, client: Client) -> int:
 
 
 def _lines(keys: Keys) -> Iterator[str]:
-    until = "for ever" if keys.valid_until is None else f"until {keys.valid_until:%Y-%m-%d %H:%M} UTC"
+    until = "forever" if keys.valid_until is None else f"until {keys.valid_until:%Y-%m-%d %H:%M} UTC"
     yield f"{keys.directory}: {', '.join(keys.names)}, valid {until}, SHA-256 {fingerprints(keys.certificate)[0]}"
     for fingerprint in fingerprints(keys.trusted):
         yield f"  trusts the CA {fingerprint}"
@@ -151,4 +151,4 @@ def _no_library(error: ImportError) -> KeysError:
 
 
 def _print_directory(directory: Path, name: str) -> None:
-    print(f"{directory}: for {name}; its files belong into {DEFAULT_PKI} there")
+    print(f"{directory}: for {name}; its files belong in {DEFAULT_PKI} there")

@@ -47,7 +47,7 @@ def configure(verbs: argparse._SubParsersAction[argparse.ArgumentParser]) -> Non
     for parser in (show, add, remove, replace, locate):
         parser.add_argument("--election", metavar="NAME", default="raft", help="default: raft")
     recover = verbs.add_parser(
-        "recover", help="start the cluster again after most members were lost for good; stop the daemon first"
+        "recover", help="start the cluster again after most members were permanently lost; stop the daemon first"
     )
     recover.add_argument(
         "--keep", required=True, metavar="NAMES", help="the members that are left, with this one: n1 or n1,n2"
@@ -99,10 +99,8 @@ def _recover(args: argparse.Namespace, client: Client) -> int:
             raise ElectionError(f"{storage.path}: {error}") from None
         given_up = [record.name for record in members_of(saved) if record.name not in keep]
         kept = [record.name for record in members_of(new)]
-        print(f"{cluster}: goes on with {', '.join(kept)}; given up: {', '.join(given_up) or 'nobody'}.")
-        print(
-            "Switch off those that are given up: while they run and reach each other, two nodes may hold one address."
-        )
+        print(f"{cluster}: continues with {', '.join(kept)}; removed: {', '.join(given_up) or 'nobody'}.")
+        print("Power off the removed members: while they run and reach each other, two nodes may hold one address.")
         if all(record.is_witness for record in members_of(new)):
             print("Only witnesses are kept, so the addresses stay down until you add a member with `kubevip raft add`.")
         if not args.yes and _answer(own) != own:
@@ -115,6 +113,6 @@ def _recover(args: argparse.Namespace, client: Client) -> int:
 
 def _answer(own: str) -> str:
     try:
-        return input(f"Type {own} to go on: ").strip()
+        return input(f"Type {own} to continue: ").strip()
     except EOFError:
         return ""

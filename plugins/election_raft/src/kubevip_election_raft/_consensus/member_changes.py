@@ -100,7 +100,7 @@ class MemberChanges:
             return refuse(f"{name} is the last member")
         wait = self._seconds_until_next_change(now)
         if wait:
-            return refuse("another change of the members is still under way", wait)
+            return refuse("another membership change is still in progress", wait)
         # In Kubernetes, the voters may be at most one change ahead of the list on the API server (see `recording`).
         if not recording.permits_change(roster.cluster.recorded, self._leader.log, is_removal=is_removal):
             return refuse("the API server has not recorded the present voters yet", timing.heartbeat_seconds)
@@ -175,7 +175,7 @@ class MemberChanges:
         roster = self._roster
         outdated = [name for name in roster.other_voters if not roster.introductions.supports_non_voters(name)]
         if outdated and not roster.non_voters:
-            return f"{', '.join(outdated)} has to run this release first: it may not know members that do not vote"
+            return f"{', '.join(outdated)} has to run this release first: it may not support non-voting members"
         new = tuple(record for record in guests if record.name not in roster.members)
         if new:
             self._placing.propose(SetGuests(guests=new), now)

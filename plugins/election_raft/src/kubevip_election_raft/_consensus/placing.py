@@ -162,7 +162,7 @@ class Placing:
         live = self._find_live_members(now)
         if to not in live:
             ago = now - roster.peers[to].heard_at
-            return f"{to} does not answer; it was {'never heard' if ago == math.inf else f'last heard {ago:.1f} s ago'}"
+            return f"{to} does not answer; it was {'never seen' if ago == math.inf else f'last seen {ago:.1f} s ago'}"
         refusal = self.placer.refusal(group, to, live)
         if not refusal and ((wanted := self.placer.wanted.get(group)) is None or wanted.process != live[to].process):
             self._propose_all([(Placed(group=group, process=live[to].process, why="moved"),)], now)

@@ -455,7 +455,7 @@ class Raft:
         if (stands and not is_hung) or self.log.commit < self.log.last_index:
             return
         if any(leader.followers[name].matched == self.log.last_index for name in leader.successors(now)):
-            self.resign("cannot write to its disk" if is_hung else "stands for nothing", now)
+            self.resign("cannot write to its disk" if is_hung else "is not a candidate for any group", now)
 
     def resign(self, why: str, now: float) -> None:
         """End this member's leadership, if it leads, and name a successor that starts an election at once (3.10)."""

@@ -170,7 +170,7 @@ class Storage:
         except OSError as error:
             self._end = None  # the write may be partial, so read and rewrite the file before the next save
             raise ElectionError(
-                f"cannot write {self.path}: {error.strerror}; a vote that is not on disk is not given"
+                f"cannot write {self.path}: {error.strerror}; this member cannot vote until it can save its vote"
             ) from error
         self._saved = saved
         return perf_counter() - started
@@ -326,7 +326,7 @@ class Storage:
         try:
             return parse(_Block, fields)
         except ShapeError as error:
-            raise StorageError(f"{self.path} holds what this version does not know ({error})") from None
+            raise StorageError(f"{self.path} has data that this version does not understand ({error})") from None
 
     def _check_owner(self, cluster: str, member: str) -> None:
         for what, theirs, ours in (("cluster", cluster, self._cluster), ("member", member, self.member)):

@@ -93,7 +93,7 @@ def read_group_file(path: Path) -> GroupFile:
         return parse(GroupFile, json.loads(path.read_text()))
     except FileNotFoundError:
         raise AwaitedFileError(
-            f"{path}: not there yet; the agent `k8s-group` writes it when it reaches the API"
+            f"{path}: does not exist yet; the agent `k8s-group` writes it when it reaches the API"
         ) from None
     except OSError as error:
         raise ElectionError(f"{path}: {error.strerror}") from error

@@ -129,8 +129,8 @@ async def measure_machine(wanted: Timing, storage: Storage) -> Calibration:
     if late > timing.slack_seconds / 2:
         warnings.append(
             f"this machine wakes up as much as {late * 1000:.0f} ms late, and this timing tolerates "
-            f"{timing.slack_seconds * 1000:.0f} ms: there may be false elections. Set `timing: relaxed`, "
-            "reduce the load on this machine, or remove its CPU quota"
+            f"{timing.slack_seconds * 1000:.0f} ms: there may be needless failovers. Set `timing: relaxed`, reduce "
+            "the load on this machine, or remove its CPU quota"
         )
     return Calibration(timing=timing, warnings=tuple(warnings))
 

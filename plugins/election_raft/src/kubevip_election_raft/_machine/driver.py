@@ -191,7 +191,7 @@ class Driver:
             except ElectionError as error:
                 if str(error) != logged:
                     logged = str(error)
-                    logger.error("%s; it is tried again every %g s", error, RETRY_SECONDS)
+                    logger.error("%s; retrying every %g s", error, RETRY_SECONDS)
             await sleep(RETRY_SECONDS)
 
     def _report_saved(self, ready: Ready) -> None:

@@ -79,7 +79,7 @@ def _cluster_of(
     if answer.refusal:
         return NoCluster(answer.refusal)
     if answer.introduction is None or not answer.introduction.has_state:
-        return NoCluster(f"{frame.sender.name} is there, and is no member yet")
+        return NoCluster(f"{frame.sender.name} is there, and is not a member yet")
     return FoundCluster(
         answered_by=frame.sender.name, members=answer.introduction.members, epoch=frame.epoch, answered_at=at
     )

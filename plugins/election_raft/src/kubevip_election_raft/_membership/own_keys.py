@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import logging
+import os
 import sys
 from collections.abc import Mapping
 from hashlib import sha256
@@ -22,7 +23,7 @@ from kubevip.errors import Awaited, ElectionError, Permanent, how_to_install
 from kubevip_election_raft._config import RaftConfig
 from kubevip_election_raft._membership.discovery import Discovery
 from kubevip_election_raft._tls.keyring import Keyring
-from kubevip_election_raft._tls.keys import MADE_BY, KeysError, NoKeysError
+from kubevip_election_raft._tls.keys import CERTIFICATE_FILE, MADE_BY, KeysError, NoKeysError
 
 logger = logging.getLogger("kubevip.raft")
 
@@ -107,7 +108,7 @@ def find_keys(config: RaftConfig, host: Host, discovery: Discovery | None) -> Ow
         return OwnKeys(keyring=Keyring(host.node_name, None), cluster=config.cluster)
     if config.insecure or host.allow_insecure:
         logger.warning(
-            "members speak plain TCP, without keys: any program that connects from a member's address can vote"
+            "members use plain TCP, without certificates: any program that connects from a member's address can vote"
         )
         return OwnKeys(keyring=Keyring(host.node_name, None), cluster=config.cluster)
     return OwnKeys(keyring=_load(config, config.pki_directory, host.node_name), cluster=config.cluster)
@@ -117,16 +118,19 @@ def explain_missing_certificates(config: RaftConfig, name: str, error: KeysError
     """Return why the member has no usable certificates, and how to fix that."""
     if not isinstance(error, NoKeysError):
         return str(error)
+    nested = config.pki_directory / name
+    if os.path.isfile(nested / CERTIFICATE_FILE):  # `scp -r keys/n3 n3:pki` does this if pki exists
+        return f"{error}: they are one directory too deep; run `mv {nested}/* {config.pki_directory}/`"
     names = ",".join(member.name for member in config.members) or "NAME,..."
     if config.join is not None:
         return (
             f"{error}: make them anywhere with `kubevip raft keys init --members {names} --out keys` and copy "
-            f"keys/{name} there; or set `caKey`, by which each machine makes its own"
+            f"keys/{name} there; or set `caKey`, so that each machine makes its own"
         )
     return (
         f"{error}: make them anywhere with `kubevip raft keys init --members {names} --out keys` and copy keys/{name} "
-        "there; or start with --insecure (or `insecure: true`) if the network between members is trusted, and plain "
-        "TCP will do"
+        "there; or start with --insecure (or `insecure: true`) if the network between members is trusted, to use "
+        "plain TCP"
     )
 
 
@@ -150,7 +154,7 @@ def _make_keys(config: RaftConfig, shared: Path, host: Host) -> OwnKeys:
         found = SharedKey.read(shared)
     except FileNotFoundError:
         raise AwaitedKeysError(
-            f"{shared}: not there yet; it comes when this machine becomes a node of the control plane"
+            f"{shared}: does not exist yet; it is created when this machine becomes a node of the control plane"
         ) from None
     except OSError as error:
         raise RefusedError(f"{shared}: {error.strerror}") from error

@@ -84,7 +84,7 @@ async def search_cluster(
             logger.info("found the cluster of=%s by=%s", ",".join(it.name for it in others), found.answered_by)
             return evolve(found, members=others)  # omit this machine, so that it never bootstraps a cluster
         else:
-            why = "this machine alone had a vote, and has lost its disk"
+            why = "this machine was the only voter, and has lost its disk"
         waited_seconds = clock() - began
         has_other_keys = group_file is not None and isinstance(found, NoCluster) and found.has_other_keys
         if not is_first and waited_seconds >= wait_seconds:
@@ -93,7 +93,7 @@ async def search_cluster(
                 "because only the first node bootstraps a cluster"
             )
         if is_first and waited_seconds >= max(bootstrap_seconds, wait_seconds if has_other_keys else 0.0):
-            logger.info("nobody answers at %s (%s): this machine bootstraps the cluster", where, why)
+            logger.info("no member answers at %s (%s): this machine bootstraps the cluster", where, why)
             return FoundCluster(answered_by="", members=(own,), epoch=min_epoch)
         await sleep(ASK_SECONDS)
 
@@ -118,7 +118,7 @@ async def look_up_all(
 
     :param min_epoch: members of earlier epochs do not count.
     """
-    answers: list[FoundCluster | NoCluster] = [NoCluster("nobody else is known")]
+    answers: list[FoundCluster | NoCluster] = [NoCluster("no other member is known")]
 
     async def ask(endpoint: Endpoint) -> None:
         answer = await look_up(endpoint, identity, keyring)

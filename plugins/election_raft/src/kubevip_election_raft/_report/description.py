@@ -40,7 +40,7 @@ def describe(config: RaftConfig, outlook: Outlook) -> Description:
     if own is None:
         return Description(
             lines=(f"{outlook.node_name} is not a member ({names})",),
-            problems=(_problem(f"node {outlook.node_name} is none of {names}; name it with --node", "members"),),
+            problems=(_problem(f"node {outlook.node_name} is not one of {names}; name it with --node", "members"),),
         )
     problems: list[Problem] = []
     position = config.members.index(own)
@@ -81,7 +81,7 @@ def _describe_search(config: RaftConfig, join: IPAddress, outlook: Outlook) -> D
     if config.ca_key is None:
         problems += _problems_of_keys(config, outlook.node_name, address, outlook)
     elif not config.ca_key.exists():
-        problems.append(_warning(f"{config.ca_key}: not there yet", "caKey"))
+        problems.append(_warning(f"{config.ca_key}: does not exist yet", "caKey"))
     try:
         role = read_role(config)
     except ElectionError as error:

@@ -96,7 +96,7 @@ async def _disk(timing: Timing, outlook: Outlook) -> Finding:
     except OSError as error:
         return Finding(
             fact=f"{directory} cannot be written: {error.strerror}",
-            consequence="a member that cannot save its vote gives none, and does not start",
+            consequence="a member that cannot save its vote does not start",
             remedy="run as the daemon's user; free space, or name another place with --state-dir",
         )
     fact = f"a sync of {directory} takes up to {seconds * 1000:.0f} ms"
@@ -105,7 +105,7 @@ async def _disk(timing: Timing, outlook: Outlook) -> Finding:
     return Finding(
         fact=fact,
         consequence=f"a lost node is replaced after {4000 * seconds:.0f} ms instead of "
-        f"{timing.promise_seconds * 1000:.0f}, as a vote has to be saved first",
+        f"{timing.promise_seconds * 1000:.0f}, because a vote has to be saved first",
         remedy="put the state directory on a faster disk (--state-dir)",
     )
 
@@ -128,9 +128,9 @@ def _timers(timing: Timing, late_seconds: float) -> Finding:
         return Finding(fact=fact)
     return Finding(
         fact=fact,
-        consequence=f"this timing tolerates {timing.slack_seconds * 1000:.0f} ms: there may be false elections, each a "
-        "short interruption",
-        remedy="give this machine less to do, remove a CPU quota, or set `timing: relaxed`",
+        consequence=f"this timing tolerates {timing.slack_seconds * 1000:.0f} ms: there may be needless failovers, "
+        "each with a short outage",
+        remedy="reduce the load on this machine, remove a CPU quota, or set `timing: relaxed`",
     )
 
 
@@ -144,8 +144,8 @@ async def _members(config: RaftConfig, own: MemberConfig) -> Sequence[Finding]:
         findings.append(
             Finding(
                 fact=str(error),
-                consequence="this member takes no part",
-                remedy="end what has the port, or give the member another `port`",
+                consequence="this member cannot join the election",
+                remedy="stop the program that uses the port, or give the member another `port`",
             )
         )
     silent = 0
@@ -160,7 +160,7 @@ async def _members(config: RaftConfig, own: MemberConfig) -> Sequence[Finding]:
                 Finding(
                     fact=f"{member.name} at {there} does not answer: {problem}",
                     consequence=count_heard(len(config.members), silent),
-                    remedy="start kubevip there, and let its firewall pass what `kubevip plan` lists",
+                    remedy="start kubevip there, and open the ports that `kubevip plan` lists in its firewall",
                 )
             )
         else:
@@ -175,7 +175,7 @@ async def _reach(here: Endpoint, there: Endpoint) -> str:
         with new_connection(here) as connection, fail_after(CONNECT_SECONDS):
             await connect(connection, there)
     except TimeoutError:
-        return f"nothing came within {current_time() - began:.0f} s"
+        return f"no answer within {current_time() - began:.0f} s"
     except OSError as error:
         return os.strerror(error.errno or 0).lower()
     return ""

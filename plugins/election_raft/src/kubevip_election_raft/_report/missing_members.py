@@ -29,10 +29,10 @@ class MissingMembers:
         count = count_heard(len(heard_at) + 1, len(missing))
         lost = sorted(missing - self._missing)
         if lost:
-            yield logging.WARNING, f"{_listed(lost)} not heard: {count}"
+            yield logging.WARNING, f"{_listed(lost)} not responding: {count}"
         back = sorted((self._missing - missing) & heard_at.keys())
         if back:
-            yield logging.INFO, f"{_listed(back)} heard again: {count}"
+            yield logging.INFO, f"{_listed(back)} responding again: {count}"
         self._missing = frozenset(missing)
 
     async def run(self, heard_at: Callable[[], Mapping[str, float]], clock: Callable[[], float]) -> None:
@@ -47,7 +47,7 @@ def count_heard(members: int, silent: int) -> str:
     """Return a text with the number of reachable members, including this one, and the number that a quorum needs."""
     heard = members - silent
     needed = members // 2 + 1
-    return f"{heard} of {members} members {_are(heard)} heard, {needed} {_are(needed)} needed"
+    return f"{heard} of {members} members {_are(heard)} reachable, and a quorum needs {needed}"
 
 
 def _listed(names: Sequence[str]) -> str:

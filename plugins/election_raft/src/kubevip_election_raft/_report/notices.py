@@ -78,7 +78,7 @@ class Notices:
             logger.warning("%s", describe_overload(node))
         if self._is_overloaded and not node.overload.is_active:
             self._is_overloaded = False
-            logger.info("%s keeps up again: its promises are as short as before", node.process.name)
+            logger.info("%s is no longer overloaded: its promises are as short as before", node.process.name)
         for notice in sorted(notices - self._logged):
             logger.warning("%s", notice)
         self._logged = notices
@@ -137,13 +137,15 @@ def difference(listed: Sequence[MemberRecord], agreed: Sequence[MemberRecord], o
     The address of `own` itself does not matter: the cluster takes it from that member.
     """
     ours, theirs = ({record.name: record for record in records} for records in (listed, agreed))
-    lines = [f"{name} is in the file, but no member" for name in ours.keys() - theirs.keys()]
+    lines = [f"{name} is in the file, but not a member" for name in ours.keys() - theirs.keys()]
     lines += [f"{name} is a member, but not in the file" for name in theirs.keys() - ours.keys()]
     for name in ours.keys() & theirs.keys():
         if name != own and _format_endpoint(ours[name]) != _format_endpoint(theirs[name]):
             lines.append(f"{name} is at {_format_endpoint(theirs[name])}, the file says {_format_endpoint(ours[name])}")
         if ours[name].is_witness != theirs[name].is_witness:
-            lines.append(f"{name} is {'a' if theirs[name].is_witness else 'no'} witness, the file says otherwise")
+            lines.append(
+                f"{name} is {'a' if theirs[name].is_witness else 'not a'} witness, but the file says otherwise"
+            )
     if not lines:
         return ""
     return (

@@ -71,7 +71,9 @@ def _describe_in_kubernetes(node: Node, present: Sequence[str]) -> str:
     known = {*present, *node.lost_disks.list_reinstalled(), *node.roster.cluster.deleted}
     absent = sorted(set(node.members) - known)
     if node.roster.cluster.recorded is None:
-        return "the cluster has no quorum, and no right to start the next epoch. Apply the manifest of this release"
+        return (
+            "the cluster has no quorum, and no permission to start the next epoch. Apply the manifest of this release"
+        )
     if not absent:
         return "the cluster has no quorum. The nodes start the next epoch by themselves when they reach the API server"
     command = f"kubectl taint node {' '.join(absent)} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"

@@ -120,7 +120,9 @@ def describe_lost_voters(node: Node, transport: Transport, now: float) -> str:
     lost = [name for name in silent if now - transport.heard_at(name) > DELAYS.lost_seconds]
     if not lost or node.state.leader is None:
         return ""
-    return f"{lost[0]} does not answer, but keeps its vote. If it is gone for good, run: kubevip raft remove {lost[0]}"
+    return (
+        f"{lost[0]} does not answer, but keeps its vote. If it will not come back, run: kubevip raft remove {lost[0]}"
+    )
 
 
 def list_unreachable(node: Node, transport: Transport, now: float) -> list[str]:

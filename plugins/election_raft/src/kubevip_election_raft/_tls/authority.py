@@ -135,5 +135,5 @@ def _private_key(authority: Issued) -> ec.EllipticCurvePrivateKey:
     except (ValueError, TypeError):
         raise KeysError("the key of the CA cannot be read") from None
     if not isinstance(key, ec.EllipticCurvePrivateKey):
-        raise KeysError("the key of the CA is of another kind than this program makes")
+        raise KeysError("the key of the CA has a type that kubevip does not create")
     return key

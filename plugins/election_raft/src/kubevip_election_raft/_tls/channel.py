@@ -65,7 +65,7 @@ class PlainChannel:
         if data and not self._has_heard:
             self._has_heard = True
             if data[0] in (_TLS_HANDSHAKE, _TLS_ALERT):  # a plain message starts with 0, the top byte of its length
-                raise ChannelError("it has keys, and this member was told to do without")
+                raise ChannelError("it uses TLS, but this member runs without certificates")
         return data
 
 
@@ -100,7 +100,7 @@ class TlsChannel:
         """
         self._taken_bytes += len(data)
         if self._taken_bytes > LARGEST_HANDSHAKE_BYTES:
-            raise ChannelError("an endless handshake")
+            raise ChannelError("the handshake does not end")
         self._incoming.write(data)
         try:
             self._tls.do_handshake()
@@ -185,11 +185,11 @@ _OTHER_PROTOCOLS = (
 
 #: OpenSSL's name for each problem, and its meaning here. An ALERT is the other side's complaint about this side.
 _PROBLEMS = {
-    "SSLV3_ALERT_UNSUPPORTED_CERTIFICATE": "this member's certificate is not one for both sides of a connection",
+    "SSLV3_ALERT_UNSUPPORTED_CERTIFICATE": "this member's certificate does not allow both client and server use",
     "SSLV3_ALERT_CERTIFICATE_EXPIRED": "this member's certificate has expired",
-    "TLSV13_ALERT_CERTIFICATE_REQUIRED": "it wants a certificate",
+    "TLSV13_ALERT_CERTIFICATE_REQUIRED": "it requires a certificate",
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": "no certificate",
     "TLSV1_ALERT_PROTOCOL_VERSION": "no TLS 1.3",
     "UNSUPPORTED_PROTOCOL": "no TLS 1.3",
-    "UNEXPECTED_EOF_WHILE_READING": "it hung up",
+    "UNEXPECTED_EOF_WHILE_READING": "it closed the connection",
 }

@@ -176,4 +176,4 @@ class KeyStore:
 
 def _check_name(name: str) -> None:
     if not _NAME.fullmatch(name):
-        raise KeysError(f"{name[:80]!r} is no name of a node: 1 to 63 of A-Z, a-z, 0-9, '.', '_' and '-'")
+        raise KeysError(f"{name[:80]!r} is not a valid node name: 1 to 63 of A-Z, a-z, 0-9, '.', '_' and '-'")

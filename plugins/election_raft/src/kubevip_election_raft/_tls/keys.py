@@ -77,7 +77,11 @@ class Keys:
     def warnings(self) -> tuple[str, ...]:
         """Problems that need a remedy, though the keys work for now."""
         path = self.directory / CA_KEY_FILE
-        return (f"{path}: anybody who reads it can vote as any member; keep it on no member",) if path.exists() else ()
+        return (
+            (f"{path}: anybody who reads it can vote as any member; do not keep it on a member",)
+            if path.exists()
+            else ()
+        )
 
 
 def load_keys(directory: Path, name: str | None, *, also_trusted: str = "", uid: int | None = None) -> Keys:
@@ -157,7 +161,7 @@ def stat_signature(directory: Path) -> tuple[object, ...]:
 def _validate_file(path: Path, uid: int) -> None:
     found = path.stat()
     if not stat.S_ISREG(found.st_mode) or found.st_size > LARGEST_FILE_BYTES:
-        raise KeysError(f"{path}: this is no file, or too large for a key")
+        raise KeysError(f"{path}: this is not a regular file, or is too large for a key")
     if found.st_uid not in (0, uid):
         raise KeysError(f"{path}: user {found.st_uid} owns it and can replace it: chown {uid} {path}")
     mode = stat.S_IMODE(found.st_mode)
@@ -191,7 +195,7 @@ def _context(directory: Path, *, is_server: bool) -> ssl.SSLContext:
 
 
 def _refuse_to_ask() -> NoReturn:
-    raise KeysError("the key is encrypted, and nobody is there to type a password when a member starts: decrypt it")
+    raise KeysError("the key is encrypted, and the daemon cannot ask for a password: decrypt it")
 
 
 def _introduce(directory: Path, server: ssl.SSLContext, client: ssl.SSLContext) -> TlsChannel:
@@ -213,9 +217,9 @@ def _introduce(directory: Path, server: ssl.SSLContext, client: ssl.SSLContext) 
 
 
 _OWN_PROBLEMS: dict[type[ChannelError], str] = {
-    WrongCaError: f"no CA in {CA_FILE} has signed it for both sides of a connection; copy the whole directory again "
-    "that was made for this member",
-    ExpiredError: "it has expired; renew it, `kubevip raft keys renew` does for keys that it made",
+    WrongCaError: f"no CA in {CA_FILE} has signed it for both client and server authentication; copy the whole "
+    "directory again that was made for this member",
+    ExpiredError: "it has expired; renew it, for example with `kubevip raft keys renew`",
 }
 
 

@@ -73,7 +73,7 @@ class Link:
         """
         (index,) = struct.unpack_from("=i", fcntl.ioctl(self._socket, _SIOCGIFINDEX, self._request), 16)
         if index != self._index:
-            raise OSError(0, "the device was replaced")
+            raise OSError(0, "the interface was replaced")
         (flags,) = struct.unpack_from("=H", fcntl.ioctl(self._socket, _SIOCGIFFLAGS, self._request), 16)
         return bool(flags & _IFF_RUNNING)
 

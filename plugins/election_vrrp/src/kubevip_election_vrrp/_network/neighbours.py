@@ -35,13 +35,13 @@ def find_gateway(machine: Machine, gateway: IPv4Address | str) -> tuple[str, IPv
     if not isinstance(gateway, IPv4Address):
         found = [*read_default_gateways().values()]
         if not found:
-            raise OSError(0, "this machine has no default route of IPv4")
+            raise OSError(0, "this machine has no IPv4 default route")
         gateway = found[0]
     for device in machine.interfaces:
         for own in device.addresses:
             if isinstance(own.ip, IPv4Address) and own.ip != gateway and gateway in own.network:
                 return device.name, own.ip, gateway
-    raise OSError(0, f"no device has a subnet with {gateway}")
+    raise OSError(0, f"no interface has a subnet with {gateway}")
 
 
 async def watch_gateway(

@@ -278,7 +278,7 @@ class Router:
             self._follow(advertisement, now)
 
     def _follow(self, holder: PeerAdvertisement, now: float) -> None:
-        self._listen(now, Failover(kind="lost", why=f"{holder.sender} is silent", silent_since=now), holder)
+        self._listen(now, Failover(kind="lost", why=f"{holder.sender} stopped responding", silent_since=now), holder)
 
     def _listen(self, now: float, failover: Failover, holder: PeerAdvertisement | None = None) -> None:
         """Be a backup that takes over unless it hears an advertisement in time."""

@@ -120,11 +120,11 @@ def read_fields(lines: bytes, max_headers: int = MAX_HEADERS) -> Fields:
                 cuts.append((found.start(2) + len(value), found.end()))
         if name == b"host":
             if fields.host is not None or _is_host(value) is None:
-                raise Refused(400, "Host is no host, or given twice")
+                raise Refused(400, "Host is invalid, or given twice")
             fields.host = value
         elif name == b"content-length":
             if fields.length is not None or _is_length(value) is None:
-                raise Refused(400, "Content-Length is no number, or given twice")
+                raise Refused(400, "Content-Length is not a number, or given twice")
             fields.length = int(value)
         elif name == b"expect":
             fields.expects_continue = value.lower() == b"100-continue"
@@ -206,7 +206,7 @@ def _describe_fault(lines: bytes) -> str:
     for line in lines.split(b"\r\n")[1:]:
         if _is_well_formed(b"\r\n" + line) is None:
             if line[:1] in (b" ", b"\t"):
-                return "a header field that goes on in the next line"
+                return "a header that continues on the next line"
             if b"\n" in line or b"\r" in line:
                 return "a line that does not end with CRLF"
             name = line.partition(b":")[0]

@@ -228,7 +228,7 @@ class Client(Requester):
 
         self.server = None
         if not self.line and listener.routes_all_backends:
-            self.refuse(Refused(404, "no route takes this host and path"))
+            self.refuse(Refused(404, "no route matches this host and path"))
         elif not self._tried:
             self.refuse(Refused(503, "no backend is up" if len(listener.backends) else "there are no backends"))
         else:
@@ -390,7 +390,7 @@ class Client(Requester):
         assert request is not None
         assert server is not None
         if self.is_1_0 or self.is_in_body or not response.fields.upgrade or not upgrade_of(request.fields):
-            server.on_refused(Refused(502, "the backend changed to a protocol that nobody asked for"))
+            server.on_refused(Refused(502, "the backend changed to a protocol that the client did not request"))
             return
         self._log_request(response.status, 0, server.target)
         self.request = None
@@ -558,14 +558,14 @@ class Client(Requester):
                 self.close()
         elif self.request is None:  # the proxy waits for a request
             if self.rest and now - self._since >= options.header_seconds:
-                self.on_refused(Refused(408, "the rest of the header did not come"))
+                self.on_refused(Refused(408, "the rest of the header did not arrive"))
             elif silent_for >= (options.keep_alive_seconds if self._is_between_requests else options.request_seconds):
                 self.close()
         elif server is None or server.response is not None:  # the request is queued, or its response has begun
             if silent_for >= service.idle_seconds:
                 self.reset()
         elif self.is_in_body and silent_for >= options.request_seconds:
-            self.on_refused(Refused(408, "the rest of the request did not come"))
+            self.on_refused(Refused(408, "the rest of the request did not arrive"))
         elif silent_for >= service.response_seconds:
             self.on_refused(Refused(504, "the backend did not answer in time"))
 

@@ -209,7 +209,7 @@ class Server(Wire):
 
     def on_no_encryption(self, reason: str) -> None:
         """Abandon the backend, because the TLS handshake with it failed."""
-        why = "there is no TLS with the backend"
+        why = "the TLS handshake with the backend failed"
         if self.tls is not None and self.tls.is_unverified:
             why = "the backend's certificate cannot be verified"
             reason += "; name its CA in backendTls.caFile, or skip the verification with backendTls.verify: false"

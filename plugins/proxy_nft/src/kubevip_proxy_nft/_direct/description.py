@@ -43,7 +43,7 @@ def describe_direct(outlook: Outlook) -> Description:
 
 def _list_needs(balancer: LoadBalancer, outlook: Outlook) -> Iterator[str]:
     addresses = [vip.address for vip in outlook.vips if vip.name in balancer.bind_to]
-    yield f"{balancer.name!r} returns directly: let each of its backends listen on all addresses, and run there"
+    yield f"{balancer.name!r} uses direct server return: let each backend listen on all addresses, and run there"
     if any(it.version == 4 for it in addresses):
         yield "  sysctl -w net.ipv4.conf.all.arp_ignore=1 net.ipv4.conf.all.arp_announce=2"
     for address in addresses:
@@ -54,16 +54,18 @@ def _validate(balancer: LoadBalancer, outlook: Outlook) -> Iterator[Problem]:
     places = balancer.places
     machine = outlook.machine
     if not balancer.bind_to:
-        yield places.problem("direct return needs an address that backends can have: name virtual IPs", "bindTo")
+        yield places.problem("direct server return needs an address that backends can have: name virtual IPs", "bindTo")
     for index, backend in enumerate(balancer.backends):
         if backend.port != balancer.port:
-            message = f"direct return keeps the port: let the backend listen on {balancer.port}, or leave `direct` out"
+            message = (
+                f"direct server return keeps the port: let the backend listen on {balancer.port}, or leave `direct` out"
+            )
             yield places.problem(message, "backends", index)
         with suppress(ValueError):  # the backend is a host name, which is not checked here
             address = ip_address(backend.address)
             is_near = any(machine.has_subnet_for(address, it.name) for it in machine.interfaces)
             if outlook.asker != "elsewhere" and not is_near and not machine.device_of(address):
-                message = f"{address} is in no subnet of this node, and direct return crosses no router"
+                message = f"{address} is in no subnet of this node, and direct server return crosses no router"
                 # An interface may appear later.
                 severity = Severity.WARNING if outlook.asker == "daemon" else Severity.ERROR
                 yield places.problem(f"{message}: move it, or leave `direct` out", "backends", index, severity=severity)

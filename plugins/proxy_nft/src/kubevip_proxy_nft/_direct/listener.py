@@ -70,7 +70,7 @@ class DirectListener(KernelListener):
         before: Sequence[Described],
     ) -> None:
         if listener.address is None:
-            raise ProxyError(f"load balancer {listener.name!r}: direct return needs virtual IPs in bindTo")
+            raise ProxyError(f"load balancer {listener.name!r}: direct server return needs virtual IPs in bindTo")
         self._direct = shared.tables[listener.address.version]
         super().__init__(self._direct, pool, listener, report, is_bound=True)
         self._shared = shared
@@ -165,7 +165,7 @@ class DirectListener(KernelListener):
             key: found for key, it in probes.items() if (found := self._shared.probes.evaluate(it, is_tcp=is_tcp))
         }
         self._dead = {key for key, verdict in verdicts.items() if verdict.ends_connections}
-        others = {str(it): f"direct return keeps the port, {port}" for it in self._backends if it.port != port}
+        others = {str(it): f"direct server return keeps the port, {port}" for it in self._backends if it.port != port}
         return {key: verdict.reason for key, verdict in verdicts.items()} | others
 
     def _apply(self, targets: Sequence[Target]) -> None:

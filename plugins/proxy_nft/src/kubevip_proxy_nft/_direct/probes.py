@@ -92,11 +92,11 @@ class Probes:
         via_own_address = self._results.get((backend, port, backend)) or _Result()
         is_machine_up = bool(via_own_address.answer) and via_own_address.timeouts < FALL
         if via_vip.answer == "routed":
-            return Verdict("it is behind a router, and direct return needs it on a segment of this node")
+            return Verdict("it is behind a router, and direct server return needs it on a segment of this node")
         if via_vip.timeouts >= FALL and is_machine_up:
             return Verdict(f"it does not answer for {ip_address(address)}: put that on its lo, as `kubevip plan` shows")
         if via_vip.timeouts >= FALL and via_vip.answer:
-            return Verdict("it does not answer any more")
+            return Verdict("it stopped responding")
         if is_tcp and is_machine_up and (via_vip.answer, via_own_address.answer) == ("refused", "accepted"):
             return Verdict(f"its server does not listen on {ip_address(address)}", ends_connections=False)
         return None

@@ -139,4 +139,7 @@ class DirectTable(KeptTable):
         if error.errno not in (errno.ENOENT, errno.EOPNOTSUPP):
             return super()._explain(error)
         modules = f"nft_dup_ipv{self.version}, nft_fib_ipv{self.version} and nft_reject_ipv{self.version}"
-        return f"the kernel cannot return directly ({error.strerror}): it needs Linux 5.12 with nft_hash, {modules}"
+        return (
+            f"the kernel does not support direct server return ({error.strerror}): it needs Linux 5.12 with nft_hash, "
+            f"{modules}"
+        )

@@ -115,7 +115,7 @@ class Settings:
             if self._is_nearly_full:
                 log.warning("%s", _conditions.show(_conditions.full_table(self._conditions)))
             else:
-                log.info("the kernel's table of connections has room again")
+                log.info("the kernel's connection tracking table has free space again")
         now = self._conditions
         is_switched = now.forwards != before.forwards or now.routes_loopback != before.routes_loopback
         if self._is_nearly_full != was_nearly_full or is_switched:

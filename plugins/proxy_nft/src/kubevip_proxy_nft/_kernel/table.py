@@ -150,8 +150,8 @@ class Table(KeptTable):
             self._interfaces = ()
             self.has_flowtable = False
             log.warning(
-                "the kernel has no flowtable (%s): established connections take their usual way; it needs the modules "
-                "nf_flow_table, nf_flow_table_inet and nft_flow_offload",
+                "the kernel has no flowtable (%s): established connections take the normal path; it needs the "
+                "modules nf_flow_table, nf_flow_table_inet and nft_flow_offload",
                 os.strerror(error.errno or 0).lower(),
             )
 

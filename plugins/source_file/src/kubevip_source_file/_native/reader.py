@@ -371,7 +371,7 @@ class _Reader:
         if not names:
             self._problem("expected names of virtual IPs, or all", "loadBalancers", index, "bindTo")
         elif "all" in names:
-            self._problem("all stands alone: it includes every address", "loadBalancers", index, "bindTo")
+            self._problem("all must be the only entry: it includes every address", "loadBalancers", index, "bindTo")
         elif len(set(names)) < len(names):
             self._problem("names a virtual IP twice", "loadBalancers", index, "bindTo")
         return names
@@ -383,9 +383,7 @@ class _Reader:
         found: dict[tuple[str, int], Backend] = {}
         routed = [it for section in options.values() for it in _list_backends_of_routes(section.data)]
         if not balancer.backends and not routed and not any(_answers_itself(it.data) for it in options.values()):
-            self._problem(
-                "backends lists nothing: there is nothing to balance over", "loadBalancers", index, "backends"
-            )
+            self._problem("backends is empty: add at least one backend", "loadBalancers", index, "backends")
         for at, entry in enumerate(balancer.backends):
             for backend in self._backends_of(entry, "loadBalancers", index, "backends", at):
                 if (backend.address, backend.port) in found:

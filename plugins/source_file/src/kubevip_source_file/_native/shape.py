@@ -186,7 +186,7 @@ class NativeVirtualIP:
         if self.address.version == 6 and self.address.is_link_local and self.interface == "auto":
             raise ValueError(f"{self.address} is link-local: name the interface")
         if not self.announce:
-            raise ValueError("announce lists nothing: without an announcer no machine would answer for the address")
+            raise ValueError("announce is empty: without an announcer no machine would answer for the address")
         if self.name == "all":
             raise ValueError('a virtual IP cannot be called "all": bindTo uses the word')
 
@@ -238,7 +238,9 @@ class NativeBackend:
             raise ValueError("expected one of address, url, members, source")
         if self.source is not None:
             if (self.port, self.weight, self.backup, self.check) != (None, 1, False, True):
-                raise ValueError("source stands alone: it gives the port, the weight and backup of each backend")
+                raise ValueError(
+                    "source excludes the other keys: it gives the port, the weight and backup of each backend"
+                )
             return
         if not 0 <= self.weight <= 256:
             raise ValueError(f"expected a weight of 0-256, got {self.weight}")

@@ -83,7 +83,7 @@ PREFIX_VARIABLES = ("vip_subnet", "vip_cidr")
 #: Variables of early kube-vip versions that kubevip ignores, each with advice on what to use instead.
 OBSOLETE: Mapping[str, str] = {
     "vip_loglevel": "use --log-level or KUBEVIP_LOG_LEVEL",
-    "vip_configmap": "it stands for a source where there is no file; here write sources: {k8s: {mode: configmap}}",
+    "vip_configmap": "it selects a source where there is no file; here write sources: {k8s: {mode: configmap}}",
     "vip_remotepeers": "kube-vip never read it; use vip_peers",
 }
 

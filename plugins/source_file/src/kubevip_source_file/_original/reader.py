@@ -314,7 +314,7 @@ class _Reader:
             yield backend
         if not self.file.add_peers_as_backends:
             if not balancer.backends:
-                self._problem("there are no backends to balance over", *path)
+                self._problem("there are no backends", *path)
             return
         if not 0 <= balancer.backend_port <= 65535:
             self._problem(f"expected an integer 1-65535, got {balancer.backend_port}", *path, "backendPort")

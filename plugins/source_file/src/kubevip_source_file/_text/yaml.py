@@ -232,7 +232,7 @@ class _Builder:
     def _count(self, values: int) -> None:
         self._values += values
         if self._values > MAX_VALUES:
-            raise _RefusedError(f"more than {MAX_VALUES:,} values, aliases counted as what they stand for")
+            raise _RefusedError(f"more than {MAX_VALUES:,} values, with aliases expanded")
 
     def _alias(self, event: yaml.AliasEvent, path: Path) -> _Node:
         node = self._anchors.get(event.anchor or "")

@@ -68,7 +68,9 @@ def backend_host(_: object, attribute: Attribute[Any], host: IPAddress | str | N
 def interface_name(_: object, attribute: Attribute[Any], name: str) -> None:
     """Validate the name of a network interface. The value "auto" is also valid."""
     if not _INTERFACE.fullmatch(name):
-        raise ValueError(f'expected the name of a network device (1-15 of a-z, 0-9, ".", "_", "-"), got "{name[:40]}"')
+        raise ValueError(
+            f'expected the name of a network interface (1-15 of a-z, 0-9, ".", "_", "-"), got "{name[:40]}"'
+        )
 
 
 def object_name_problem(name: str) -> str:
@@ -92,7 +94,7 @@ def free_text_problem(name: str) -> str:
     """Return why `name` is invalid for a load balancer, or "" if it is valid. Any short printable line is valid."""
     if name.strip() and name.isprintable() and len(name) <= 200:
         return ""
-    return f"expected a name of up to 200 characters that print, got {name[:80]!r}"
+    return f"expected a name of up to 200 printable characters, got {name[:80]!r}"
 
 
 def free_text(_: object, attribute: Attribute[Any], name: str) -> None:

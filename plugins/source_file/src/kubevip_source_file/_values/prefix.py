@@ -40,7 +40,7 @@ def prefix_length(address: IPAddress, text: str) -> int | None:
     max_length = address.max_prefixlen
     if not (text.isascii() and text.isdigit() and len(text) <= 3 and 1 <= int(text) <= max_length):
         raise ValueError(
-            f'expected a prefix length of 1-{max_length} behind the "/", got "{text[:40]}"{_netmask_hint(text)}'
+            f'expected a prefix length of 1-{max_length} after the "/", got "{text[:40]}"{_netmask_hint(text)}'
         )
     length = int(text)
     if length >= max_length - 1:
@@ -49,7 +49,7 @@ def prefix_length(address: IPAddress, text: str) -> int | None:
     if address == network.network_address:
         raise ValueError(f"{address} is the address of the subnet {network} itself: name one that is in it")
     if isinstance(network, IPv4Network) and address == network.broadcast_address:
-        raise ValueError(f"{address} is the broadcast address of {network}: no machine can have it")
+        raise ValueError(f"{address} is the broadcast address of {network}: no machine can use it")
     return length
 
 

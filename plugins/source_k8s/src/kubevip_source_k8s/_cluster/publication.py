@@ -94,7 +94,7 @@ class Publication:
 
         :param api: why the cluster is not followed at the moment, "" if it is.
         """
-        old = [f"kubevip cannot see changes of the cluster, and goes on with what it knows: {api}"] if api else []
+        old = [f"kubevip cannot see changes of the cluster, and keeps using the last known state: {api}"] if api else []
         lines = list(self._problems)
         more = [f"and {len(lines) - _MAX_LINES} more; the log has all"] if len(lines) > _MAX_LINES else []
         return [*old, *lines[:_MAX_LINES], *more]

@@ -290,13 +290,14 @@ class _Reader:
         asked = [it.strip() for it in asked if it.strip()]
         if asked and not rules.knows_clients:
             self._problem(
-                "the configured proxy cannot tell clients apart, so nobody is let in; use proxy tcp or nft", *path
+                "the configured proxy cannot tell clients apart, so all clients are refused; use proxy tcp or nft",
+                *path,
             )
             return None
         try:
             return tuple(ip_network(it, strict=False) for it in asked)
         except ValueError as error:
-            self._problem(f"expected networks such as 192.168.0.0/24, so nobody is let in: {error}", *path)
+            self._problem(f"expected networks such as 192.168.0.0/24, so all clients are refused: {error}", *path)
             return None
 
     def interface(self) -> str:
@@ -307,7 +308,7 @@ class _Reader:
             return "auto"
         if re.fullmatch(INTERFACE_NAME, name):
             return name
-        message = f'expected the name of a network device or "auto", got "{name[:40]}"'
+        message = f'expected the name of a network interface or "auto", got "{name[:40]}"'
         self._problem(message, "metadata", "annotations", annotation)
         return "auto"
 

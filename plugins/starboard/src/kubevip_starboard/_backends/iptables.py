@@ -106,7 +106,7 @@ def _run(tool: str, *arguments: str, given: str = "") -> str:
     if done.returncode == _LOCK_IS_BUSY:
         raise AgentError(f"another program has held the lock of iptables for {_LOCK_SECONDS} s")
     if "Permission denied" in said:
-        raise AgentError("no right to change the packet filter: give kubevip the capability CAP_NET_ADMIN")
+        raise AgentError("no permission to change the packet filter: give kubevip the capability CAP_NET_ADMIN")
     if "Table does not exist" in said or "can't initialize" in said:
         raise NotSupported(f"{tool}: {said}")
     raise AgentError(f"{tool}: {said or f'exit status {done.returncode}'}")

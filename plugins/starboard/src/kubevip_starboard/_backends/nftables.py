@@ -124,7 +124,7 @@ class NftablesBackend:
 
 def _explain(error: OSError) -> AgentError:
     if error.errno in (errno.EPERM, errno.EACCES):
-        return AgentError("no right to change the packet filter: give kubevip the capability CAP_NET_ADMIN")
+        return AgentError("no permission to change the packet filter: give kubevip the capability CAP_NET_ADMIN")
     if error.errno in _UNSUPPORTED:
         return NotSupported(f"the kernel cannot translate addresses in nf_tables ({error.strerror})")
     return AgentError(f"nf_tables: {error.strerror or error}")

@@ -35,3 +35,8 @@ def format_time(seconds: float | None) -> str:
         return "" if seconds is None else f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%d %H:%M:%S} UTC"
     except (OverflowError, ValueError, OSError):
         return ""
+
+
+def format_count(count: int, noun: str) -> str:
+    """Return a count with its noun: "1 request", "1,200 requests"."""
+    return f"{count:,} {noun}" if count == 1 else f"{count:,} {noun}s"

@@ -11,7 +11,7 @@ from urllib.parse import urlencode
 
 from kubevip_web._facts.history import count_failovers
 from kubevip_web._facts.overview import DEFAULT_ROWS, MAX_ROWS
-from kubevip_web._facts.words import format_duration, format_time
+from kubevip_web._facts.words import format_count, format_duration, format_time
 from kubevip_web._page import tables
 from kubevip_web._page.graphs import bars, legend, line
 from kubevip_web._page.markup import Content, Markup, element, join
@@ -45,7 +45,7 @@ def page(view: Overview, pages: Mapping[str, str], assets: Mapping[str, str], *,
         state = "warn"
     else:
         state = "good"
-    summary = _count_of(len(view.problems), "problem") if view.problems else "All is well"
+    summary = format_count(len(view.problems), "problem") if view.problems else "All is well"
     if view.unknown_holders and not view.problems:
         summary = f"No problem here; ask the holder, {' or '.join(view.unknown_holders[:3])}"
 
@@ -72,7 +72,8 @@ def page(view: Overview, pages: Mapping[str, str], assets: Mapping[str, str], *,
         view,
         view.balancers,
         note=_unreachable_note(view.unreachable),
-        nothing="None listens here. A load balancer that is bound to an address listens on its holder.",
+        nothing="No load balancer listens on this node. A load balancer that is bound to an address listens on its "
+        "holder.",
     )
     max_rows = DEFAULT_FAILOVERS if view.row_filter.max_rows == DEFAULT_ROWS else MAX_ROWS
     failovers = tables.failovers(view.failovers[-max_rows:], view.now, pages) if view.failovers else None
@@ -139,7 +140,7 @@ def _summary(view: Overview, summary: str, state: str) -> Markup:
     heard = sum(it.is_heard for it in view.members)
     facts = [
         ("addresses held", "#addresses", f"{view.held:,} of {view.addresses.all:,}"),
-        ("members heard", "#members", f"{heard} of {len(view.members)}") if view.members else None,
+        ("members reachable", "#members", f"{heard} of {len(view.members)}") if view.members else None,
         ("backends up", "#balancers", f"{view.backends_up:,} of {view.backends:,}") if view.backends else None,
         ("connection" + "s" * (view.connections[-1] != 1), "#graphs", f"{view.connections[-1]:,}")
         if view.balancers.all
@@ -189,13 +190,13 @@ def _graphs(view: Overview) -> Markup:
     since = "24 h" if watched == DAY_SECONDS else format_duration(watched)
     counts = count_failovers(view.failovers, view.now, periods=PERIODS, seconds=period)
     titles = [
-        f"from {format_time(view.now - watched + number * period)[11:19]}: {_count_of(count, 'failover')}"
+        f"from {format_time(view.now - watched + number * period)[11:19]}: {format_count(count, 'failover')}"
         for number, count in enumerate(counts)
     ]
-    failovers = _count_of(sum(counts), "failover")
+    failovers = format_count(sum(counts), "failover")
     sampled = format_duration(view.now - view.connections_since)
     connections = _figure(
-        _count_of(view.connections[-1], "connection"),
+        format_count(view.connections[-1], "connection"),
         f"at most {max(view.connections):,} in the last {sampled}",
         line(view.connections, f"open connections in the last {sampled}", is_filled=True),
         f"{sampled} ago",
@@ -206,7 +207,7 @@ def _graphs(view: Overview) -> Markup:
         _figure(
             failovers,
             f"in the last {since}",
-            bars(counts, titles, f"{failovers}, of the last {since}"),
+            bars(counts, titles, f"{failovers} in the last {since}"),
             f"{since} ago",
         ),
         connections if view.balancers.all else None,
@@ -252,12 +253,12 @@ def _more(view: Overview, shown: int, matching: int, count: int) -> Markup:
         message = f"{shown:,} of {matching:,} are shown, those with problems first. "
         more = element("a", f"Show up to {MAX_ROWS:,}", href=f"/?{urlencode({**words, 'all': '1'})}")
         return join(message, more if view.row_filter.max_rows < MAX_ROWS else "Use the filter to find others.")
-    return join(f"{matching:,} of {count:,} fit the filter. ", element("a", "Show all", href="/"))
+    return join(f"{matching:,} of {count:,} match the filter. ", element("a", "Show all", href="/"))
 
 
 def _unreachable_note(unreachable: Sequence[str]) -> Content:
     """Name the nodes whose load balancers are not shown."""
-    return f"without those on {', '.join(unreachable)}, whose pages this one cannot ask" if unreachable else None
+    return f"without those on {', '.join(unreachable)}, which this node cannot reach" if unreachable else None
 
 
 def _plugins(view: Overview) -> Markup:
@@ -283,10 +284,6 @@ def _footer(view: Overview, *, can_sign_out: bool) -> Markup:
     )
     leave = element("form", element("button", "Sign out"), method="post", action="/sign-out") if can_sign_out else None
     return element("footer", element("p", " · ".join(filter(None, facts)), id="facts", data_live=True), leave)
-
-
-def _count_of(count: int, thing: str) -> str:
-    return f"{count:,} {thing}" if count == 1 else f"{count:,} {thing}s"
 
 
 def sign_in_page(node: str, assets: Mapping[str, str], problem: str = "") -> str:
@@ -317,7 +314,7 @@ def sign_in_page(node: str, assets: Mapping[str, str], problem: str = "") -> str
 
 def message_page(node: str, assets: Mapping[str, str], title: str, text: str, *, to: str = "") -> str:
     """Return a page with one message. If `to` is set, the page redirects there immediately."""
-    link = element("a", title if to else "To the page", href=to or "/")
+    link = element("a", title if to else "Back to the status page", href=to or "/")
     message = element("div", element("h1", title), element("p", text), link, class_="sign-in")
     return _small_page(f"{title} · {node} · kubevip", assets, message, to=to)
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from kubevip_web._facts.words import format_duration, format_milliseconds, format_time
+from kubevip_web._facts.words import format_count, format_duration, format_milliseconds, format_time
 from kubevip_web._page.graphs import line, phases
 from kubevip_web._page.markup import Content, Markup, element, join
 
@@ -77,7 +77,7 @@ def members(rows: Iterable[MemberRow], own: str, pages: Mapping[str, str], drain
             it.version or None,
         ], not it.is_heard
 
-    return table(("Member", "State", "Last heard", "Round trip", "Version"), map(row_of, rows))
+    return table(("Member", "State", "Last seen", "Round trip", "Version"), map(row_of, rows))
 
 
 def routers(rows: Iterable[PeerRow], now: float) -> Markup:
@@ -115,17 +115,15 @@ def balancers(rows: Iterable[Balancer], now: float, pages: Mapping[str, str]) ->
 
 def _connections(listener: ListenerRow, samples: Sequence[int]) -> Markup:
     if not listener.is_listening:
-        return join(
-            badge("stands by", "quiet"), element("span", listener.problem or listener.warning, class_="trouble")
-        )
+        return join(badge("standby", "quiet"), element("span", listener.problem or listener.warning, class_="trouble"))
     is_used = len(samples) > 1 and any(samples)
     waiting = listener.waiting
     errors = listener.connect_errors
     return join(
         element("b", f"{listener.connections:,}"),
         element("span", line(samples, "open connections over time"), class_="spark") if is_used else None,
-        _small_print(f"{listener.accepted:,} since it listens"),
-        _small_print(waiting and f"{waiting:,} wait for a backend"),
+        _small_print(f"{listener.accepted:,} accepted in total"),
+        _small_print(waiting and f"{waiting:,} waiting for a backend"),
         _small_print(errors and f"connect errors: {errors:,}"),
         _requests(listener.requests),
         _trouble(listener.problem or listener.warning),
@@ -156,7 +154,7 @@ def _backends(balancer: Balancer, routes: Sequence[RouteRow], now: float) -> Mar
 
 def _route(route: RouteRow, servers: Markup | None) -> Markup:
     kind = "good" if route.backends_up == route.backends else "warn" if route.backends_up else "bad"
-    state = f"{route.backends_up:,} of {route.backends:,} up" if route.backends else "answers itself"
+    state = f"{route.backends_up:,} of {route.backends:,} up" if route.backends else "answered by kubevip"
     return element(
         "div", join(badge(state, kind), f" route {route.name}", _requests(route.requests)), servers, class_="route"
     )
@@ -168,7 +166,8 @@ def _requests(requests: RequestsRow | None) -> Markup | None:
         return None
     classes = ", ".join(f"{code}: {answered:,}" for code, answered in requests.by_class.items() if answered)
     seconds = requests.latency.sum_seconds if requests.latency else 0.0
-    return _small_print(f"{count:,} requests ({classes}), {format_milliseconds(1000 * seconds / count)} on average")
+    mean = format_milliseconds(1000 * seconds / count)
+    return _small_print(f"{format_count(count, 'request')} ({classes}), {mean} on average")
 
 
 def _server(backend: BackendRow, now: float, *, is_expected: bool) -> Markup:

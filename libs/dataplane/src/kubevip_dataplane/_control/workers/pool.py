@@ -212,7 +212,7 @@ class Worker:
             if not self._pool.hosted:
                 with move_on_after(IDLE_PING_SECONDS):
                     await self._has_sent.wait()
-        self.kill("it did not answer any more")
+        self.kill("it stopped responding")
 
     def _handle_message(self, message: Message) -> None:
         self._liveness.record_answer()

@@ -103,7 +103,7 @@ class BackendQueue:
         for queue in tuple(self._queues.values()):
             while queue and next(iter(queue.values())) <= now:
                 requester, _ = queue.popitem(last=False)
-                requester.reject(f"no backend had room within {self._seconds:g} s")
+                requester.reject(f"no backend had free capacity within {self._seconds:g} s")
                 self._changed()
         deadlines = [next(iter(queue.values())) for queue in self._queues.values() if queue]
         if deadlines:

@@ -303,7 +303,11 @@ class Placer:
         """Return why `group` cannot move to the live member `to`, or "" if it can."""
         member = live[to]
         if group not in member.offers:
-            return f"{to} is no candidate for any group" if not member.offers else f"{to} is no candidate for {group}"
+            return (
+                f"{to} is not a candidate for any group"
+                if not member.offers
+                else f"{to} is not a candidate for {group}"
+            )
         if member.is_leaving:
             return f"{to} is being removed" if member.is_being_removed else f"{to} is stopping"
         if member.condition is Condition.HUNG_DISK:

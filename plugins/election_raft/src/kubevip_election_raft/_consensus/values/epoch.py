@@ -56,7 +56,7 @@ def recovered(saved: Saved, *, own: str, keep: Collection[str], rng: Random) -> 
         raise ValueError(f"this is {own}, which has to be among those that are kept")
     unknown = sorted(set(keep) - set(names))
     if unknown:
-        raise ValueError(f"{', '.join(unknown)}: no member (members: {', '.join(names)})")
+        raise ValueError(f"{', '.join(unknown)}: not a member (members: {', '.join(names)})")
     # The state on a non-voter's disk counts from now on, even if the log names another disk.
     disk_id = next((record.disk_id for record in before.members if record.name == own), saved.hard_state.disk_id)
     kept = tuple(evolve(it, disk_id=disk_id if it.name == own else 0) for it in records if it.name in keep)

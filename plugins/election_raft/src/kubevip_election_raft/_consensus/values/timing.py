@@ -59,7 +59,8 @@ class Timing:
         if self.promise_seconds < HEARTBEATS_PER_PROMISE * self.heartbeat_seconds:
             raise ValueError(
                 f"promise {_ms(self.promise_seconds)} is too short for a heartbeat of {_ms(self.heartbeat_seconds)}: "
-                f"at least {_ms(HEARTBEATS_PER_PROMISE * self.heartbeat_seconds)}, so that a lost one is survived"
+                f"at least {_ms(HEARTBEATS_PER_PROMISE * self.heartbeat_seconds)}, so that one lost heartbeat causes "
+                "no failover"
             )
         if self.promise_seconds > LONGEST_PROMISE_SECONDS:
             raise ValueError(f"promise {_ms(self.promise_seconds)} is too long: at most {_ms(LONGEST_PROMISE_SECONDS)}")

@@ -124,6 +124,6 @@ def _why(error: OSError, own: Endpoint) -> str:
         case errno.EADDRNOTAVAIL:
             return f"{own.address} is not an address of this machine; correct the member's address or bring it up"
         case errno.EADDRINUSE:
-            return f"the port is taken; `ss -ltnp sport = {own.port}` shows by whom"
+            return f"the port is in use; `ss -ltnp sport = {own.port}` shows by which program"
         case _:
             return str(error.strerror)
