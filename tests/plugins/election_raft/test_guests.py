@@ -80,6 +80,14 @@ async def test_member_knows_the_marks_of_guests() -> None:
     assert election.marks("g") == ("0", "abc")
 
 
+@pytest.mark.parametrize("target", ["n2", "n4"])
+def test_non_voter_can_confirm_a_move(target) -> None:
+    group = lead("n4")
+    assert group["n1"].move("g", target, group.now) == ""
+    group.advance(0.2)
+    assert [group[name].find_holder("g", group.now) for name in ("n3", "n4")] == [target, target]
+
+
 def test_guests_are_no_majority() -> None:
     """However many guests there are: two of three voters gone leave nobody who decides, and nobody who holds."""
     group = lead("n4", "n5", "n6", "n7")

@@ -122,9 +122,9 @@ class LeaderRequests:
         raise ElectionError(f"group {group!r} cannot move to {to}: {self._with_remedy(refusal)}")
 
     async def _is_held(self, group: str, by: str) -> bool:
-        """Wait until `group` is promised to the member `by`; return whether it was in time."""
+        """Wait until the member `by` has `group`; return whether it was in time."""
         with move_on_after(ANSWER_SECONDS):
-            while self._node.promised_to(group, self._clock.now()) != by:
+            while self._node.find_holder(group, self._clock.now()) != by:
                 await sleep(POLL_SECONDS)
             return True
         return False

@@ -228,6 +228,14 @@ class Node:
         process = self.voter.promises.holder(group, now)
         return process.name if process is not None else None
 
+    def find_holder(self, group: str, now: float) -> str | None:
+        """Return the member that has `group`, as far as this member can tell."""
+        if self.roster.is_member:
+            return self.promised_to(group, now)
+        # Holders ask only the voters for promises, so a non-voter knows no more than the log.
+        placement = self.state.agreed.placements.get(group)
+        return placement.process.name if placement is not None else None
+
     # Events
 
     def tick(self, now: float) -> Ready:
