@@ -43,3 +43,11 @@ def test_audit_lets_a_frozen_node_state_no_wrong_length(outage_ms, is_true):
 def test_audit_may_miss_a_holder_that_stops_at_once(stopped_at, is_true):
     records = [STARTED, failover((500.0,)), HistoryRow(time=stopped_at, kind="daemon")]
     assert is_true != bool(find_untruth("n2", records, [], set(), since=0.0))
+
+
+def test_audit_tells_two_failovers_in_one_second_apart():
+    times = {"n1": (1, 20), "n2": (30, 30.4)}
+    stretches = [Stretch(address="a", host=host, start=start, end=end) for host, (start, end) in times.items()]
+    stretches.append(Stretch(address="a", host="n2", start=30.7, end=40))
+    records = [STARTED, failover((10_000.0,)), failover((300.0,))._replace(time=30.7)]
+    assert not find_untruth("n2", records, [*find_outages(stretches, {"a": "web"})], {("n2", "web")}, since=0.0)

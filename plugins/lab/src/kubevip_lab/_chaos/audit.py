@@ -73,21 +73,28 @@ def find_untruth(
     changes = [record.time for record in records if record.kind == "daemon"]
     starts = [at for at in changes if all(abs(at - thawed) > TOLERANCE_SECONDS for thawed in thawed_at)]
     own = [outage for outage in outages if outage.holder == node and outage.end >= since]
+    own_moves = [record for record in moves if record.holder == node]
     for outage in own:
         if not starts or starts[0] >= outage.start or _is_near(starts, outage):
             continue
-        near = [record for record in moves if record.holder == node and _is_about(record, outage)]
-        for record in near:
+        found = _find_record(own_moves, outage)
+        if found is not None:
             # Groups that move together share a record, which has their longest outage.
-            seen = max(other.seconds for other in own if _is_about(record, other))
-            recorded = sum(record.outage_ms) / 1000
-            is_unknown = not record.outage_ms and _is_near(thawed_at, outage)  # but a stated length has to be right
+            seen = max(other.seconds for other in own if _find_record(own_moves, other) is found)
+            recorded = sum(found.outage_ms) / 1000
+            is_unknown = not found.outage_ms and _is_near(thawed_at, outage)  # but a stated length has to be right
             if abs(recorded - seen) > TOLERANCE_SECONDS and not is_unknown:
-                return f"{node} recorded `{record.message}`, but the client saw an outage of {seen:.1f} s"
+                return f"{node} recorded `{found.message}`, but the client saw an outage of {seen:.1f} s"
         is_durable = outage.held_until > outage.end + _WRITE_SECONDS
-        if not near and is_durable and outage.seconds > NOTICE_SECONDS and not _mentions(records, outage):
+        if found is None and is_durable and outage.seconds > NOTICE_SECONDS and not _mentions(records, outage):
             return f"{node} has no record of an outage of {outage.seconds:.1f} s of group {outage.group}"
     return ""
+
+
+def _find_record(moves: Iterable[HistoryRow], outage: Outage) -> HistoryRow | None:
+    """Return the record of an outage: the nearest one, because a group may come to a node twice in a second."""
+    near = [record for record in moves if _is_about(record, outage)]
+    return min(near, key=lambda record: abs(record.time - outage.end), default=None)
 
 
 def _stops_at_once(records: Iterable[HistoryRow], move: HistoryRow) -> bool:

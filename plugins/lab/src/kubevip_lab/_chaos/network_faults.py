@@ -103,6 +103,10 @@ def add_stranger(cluster: Cluster, planned: Round) -> None:
         before = _find_leaders(cluster, planned)
         cluster.watch(_STRANGER_SECONDS)
         after = _find_leaders(cluster, planned)
+        if after != before:  # one move may have spread the load after the start
+            before = after
+            cluster.watch(_STRANGER_SECONDS)
+            after = _find_leaders(cluster, planned)
         if after != before and len(cluster.list_audited()) == len(cluster.members):
             raise KubevipError(f"the group of {vip} went from {before} to {after}, although no node can take it")
         cluster.wait_until_true()
