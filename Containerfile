@@ -14,6 +14,8 @@ COPY constraints.txt ./
 RUN python -m venv /opt/builder && /opt/builder/bin/pip install --quiet --constraint constraints.txt hatchling
 COPY pyproject.toml README.md CHANGELOG.md LICENSE ./
 COPY core core
+COPY daemon daemon
+COPY testkit testkit
 COPY libs libs
 COPY plugins plugins
 COPY tools tools

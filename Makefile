@@ -85,14 +85,15 @@ check-imports:
 	$(BIN)/lint-imports --no-logo >build/imports.log || { cat build/imports.log; exit 1; }
 
 # Type checkers read the source, not the tests, and run again only when a file or directory of it has changed since.
-SOURCE := core/src $(wildcard libs/*/src plugins/*/src) benchmarks tools
+CORE := core/src daemon/src testkit/src
+SOURCE := $(CORE) $(wildcard libs/*/src plugins/*/src) benchmarks tools
 TYPED = $(shell find $(SOURCE) -name __pycache__ -prune -o -print) pyproject.toml $(STAMP)
 
 build/checked/mypy: $(TYPED)
 	@mkdir -p $(@D) && touch $@.begun
 	$(BIN)/mypy $(filter %/src,$(SOURCE))
 	$(BIN)/mypy --scripts-are-modules $(wildcard benchmarks/*.py) tools/scenarios tools/readability.py tools/reference.py tools/charts.py tools/install tools/manifests.py tools/project.py tools/distributions.py tools/components.py tools/packages.py tools/machines/agent.py # apart: benchmarks/http.py would hide the module http
-	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin core/src
+	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin $(CORE)
 	@mv $@.begun $@
 
 build/checked/pyright: $(TYPED)

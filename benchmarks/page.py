@@ -22,8 +22,8 @@ from report import Row, argument_parser, publish, row
 
 from kubevip import Backend, BackendHealth, ListenerHealth, Snapshot
 from kubevip._contract.snapshot import ListenerStatus, VipStatus
-from kubevip._daemon.node import SWITCH_SECONDS
-from kubevip._daemon.status import status_of
+from kubevip_daemon._process.node import SWITCH_SECONDS
+from kubevip_daemon._process.status import status_of
 from kubevip_observing.server import OK, Request
 from kubevip_web import _site
 from kubevip_web._facts.history import History

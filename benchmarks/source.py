@@ -28,8 +28,8 @@ from attrs import asdict, frozen
 from report import Row, argument_parser, publish, row
 
 from kubevip import Backend, Desired, Feed, Host, Instance, Kind, Latest, Provider, Section, Snapshot
-from kubevip._daemon.scheduling.garbage import GarbageCollection
 from kubevip.testing import running_app
+from kubevip_daemon._process.scheduling.garbage import GarbageCollection
 from kubevip_k8s._http.listing import Listing
 from kubevip_source_k8s._cluster.services_source import ServicesSource
 from kubevip_source_k8s._config import Balance, K8sSourceConfig

@@ -25,11 +25,11 @@ from attrs import frozen
 from report import Row, arguments, enter_network_namespace, publish, row
 
 from kubevip import Backend, Desired, Event, Group, Host, Instance, Kind, LoadBalancer, Provider, Section, VirtualIP
-from kubevip._daemon.node import SWITCH_SECONDS
-from kubevip._daemon.scheduling.garbage import GarbageCollection
 from kubevip.abc import Election, Observer
 from kubevip.testing import ManualElection, running_app
 from kubevip_announce_arp.plugin import ADDRESS, ARP
+from kubevip_daemon._process.node import SWITCH_SECONDS
+from kubevip_daemon._process.scheduling.garbage import GarbageCollection
 from kubevip_lab._programs.kernel_time import ANCILLARY_BYTES, ask_for_stamps, received_at, wall_clock_ahead
 from kubevip_proxy_tcp.plugin import TCP
 

@@ -24,7 +24,7 @@ from attrs import asdict
 from report import Row, argument_parser, publish, row
 
 from cluster import FIRST_ADDRESS, Cluster, manifest, open_cluster, wait_for
-from kubevip._cli.status import unready
+from kubevip_daemon._cli.status import unready
 from kubevip_lab._network import sandbox
 from kubevip_lab._network.daemon import send
 from kubevip_lab._programs.priority import become_punctual

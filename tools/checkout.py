@@ -66,7 +66,8 @@ def build_wheel(directory: str, settings: dict[str, Any] | None = None, metadata
 def build_editable(directory: str, settings: dict[str, Any] | None = None, metadata: str | None = None) -> str:
     """Build a wheel that leads to the source of this checkout."""
     name = build.build_editable(directory, settings, metadata)
-    files = {f"{SITE}.pth": "".join(f"{line}\n" for line in (SITE, *(folder / "src" for folder, _ in PARTS.values())))}
+    sources = [source for folder, _ in PARTS.values() for source in this_project.list_sources(folder)]
+    files = {f"{SITE}.pth": "".join(f"{line}\n" for line in (SITE, *sources))}
     for part, (_, project) in PARTS.items():
         files |= _installed(part, project)
     needed = {

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from hatchling.builders.sdist import SdistBuilder
 from hatchling.builders.wheel import WheelBuilder
-from project import PARTS, ROOT, SETTINGS_FILE, URL, find_commit, version_of
+from project import PARTS, ROOT, SETTINGS_FILE, URL, find_commit, list_sources, version_of
 
 VERSIONS = {tomllib.loads((it / "pyproject.toml").read_text())["project"]["name"]: version_of(it) for it in PARTS}
 
@@ -39,7 +39,13 @@ def copy_source(folder: Path, copy: Path, commit: str) -> None:
         for name in ("README.md", "CHANGELOG.md", "LICENSE"):
             shutil.copy(folder / name, copy)
     else:
-        shutil.copytree(folder, copy, ignore=shutil.ignore_patterns("__pycache__", ".*", "dist"), dirs_exist_ok=True)
+        shutil.copytree(
+            folder, copy, ignore=shutil.ignore_patterns("src", "__pycache__", ".*", "dist"), dirs_exist_ok=True
+        )
+        for source in list_sources(folder):
+            shutil.copytree(
+                source, copy / "src", ignore=shutil.ignore_patterns("__pycache__", ".*"), dirs_exist_ok=True
+            )
     (copy / "pyproject.toml").write_text(complete_pyproject(folder))
     if (ROOT / SETTINGS_FILE).is_relative_to(folder) and folder != ROOT:
         settings = copy / (ROOT / SETTINGS_FILE).relative_to(folder)

@@ -23,6 +23,13 @@ IMAGE = f"{REGISTRY or 'kubevip.invalid'}/kubevip:{VERSION}"
 PARTS = [file.parent for it in ("core", "libs/*", "plugins/*") for file in sorted(ROOT.glob(f"{it}/pyproject.toml"))]
 
 
+def list_sources(folder: Path) -> list[Path]:
+    """Return the source directories of a distribution. kubevip-core also contains the daemon and the test kit."""
+    if folder == ROOT / "core":
+        return [ROOT / name / "src" for name in ("core", "daemon", "testkit")]
+    return [folder / "src"]
+
+
 def version_of(folder: Path) -> str:
     """Return the version of the distribution in a directory."""
     return CORE_VERSION if folder == ROOT / "core" else VERSION

@@ -19,9 +19,9 @@ from typing import Annotated, Any, Literal, Union, get_args, get_origin
 import attrs
 
 from kubevip import BackendCheck, Duration, Kind
-from kubevip._config.structuring.scalars import key_of
 from kubevip._plugins.builtin import StaticConfig
 from kubevip._plugins.registry import PluginRegistry
+from kubevip._structuring.scalars import key_of
 from kubevip.status import ProblemKind, ServiceDetail, Status
 from kubevip_commands._grammar import read_grammar
 from kubevip_metrics._observer import Metrics

@@ -9,7 +9,7 @@ import base64
 import re
 
 import pytest
-from tests.checkout import PARTS
+from tests.checkout import PARTS, find_in_sources
 from tests.plugins.cloud_provider.metallb import PEER, make, pool
 
 from kubevip import Section, structure
@@ -136,7 +136,9 @@ def test_place_accepts_exactly_the_valid_values(place, kind):
 
 
 def distributions_with(pattern):
-    return {part.name for part in PARTS for file in part.glob("src/**/*.py") if re.search(pattern, file.read_text())}
+    return {
+        part.name for part in PARTS for file in find_in_sources(part, "**/*.py") if re.search(pattern, file.read_text())
+    }
 
 
 def test_every_user_of_the_checks_is_listed():

@@ -20,7 +20,7 @@ TESTED_AS = {
 
 
 def duties(module):
-    found = vars(import_module(f"kubevip.testing._checks.{module}"))
+    found = vars(import_module(f"kubevip_testing._checks.{module}"))
     return [it for name, it in found.items() if name.isupper() and isinstance(it, str) and it.endswith(")")]
 
 

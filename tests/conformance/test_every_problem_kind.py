@@ -3,14 +3,14 @@
 import ast
 
 import pytest
-from tests.checkout import LIBRARIES, PLUGINS
+from tests.checkout import LIBRARIES, PLUGINS, find_in_sources
 
 from kubevip._plugins.plugin import installed, load_plugin
 
 
 def find_kinds(part):
     """Return the kinds of all `ProblemDetail`s that the source of a distribution makes."""
-    texts = [file.read_text() for file in part.glob("src/**/*.py")]
+    texts = [file.read_text() for file in find_in_sources(part, "**/*.py")]
     nodes = [node for text in texts if "ProblemDetail" in text for node in ast.walk(ast.parse(text))]
     calls = [it for it in nodes if isinstance(it, ast.Call) and ast.unparse(it.func).endswith("ProblemDetail")]
     return {kind for call in calls for kind in read_kinds(call)}

@@ -4,7 +4,7 @@ import re
 
 import pytest
 import yaml
-from tests.checkout import PARTS
+from tests.checkout import PARTS, find_in_sources
 
 from kubevip_control_plane._manifest.text import render
 from kubevip_import._writing import Dumper
@@ -24,7 +24,7 @@ def test_no_source_writes_yaml_without_the_rule():
     dumping = {
         (part.name, call)
         for part in PARTS
-        for file in part.glob("src/**/*.py")
+        for file in find_in_sources(part, "**/*.py")
         for call in re.findall(r"yaml\.\w*dump\w*\(.*", file.read_text())
     }
     assert {name for name, _ in dumping} == set(WRITERS)

@@ -16,7 +16,7 @@ from tests.event_loops import StallFreeClock
 from kubevip import Backend, Listener, ListenerHealth, Tenure
 from kubevip.errors import ProxyError
 from kubevip.testing import check_proxy
-from kubevip.testing._checks.exchange import GONE
+from kubevip_testing._checks.exchange import GONE
 
 pytestmark = [pytest.mark.anyio, pytest.mark.process]
 

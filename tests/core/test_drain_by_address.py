@@ -3,9 +3,9 @@
 import pytest
 
 from kubevip import Backend
-from kubevip._daemon import backend_drain
 from kubevip.errors import ControlError
 from kubevip.status import BackendRow, ListenerRow
+from kubevip_daemon._process import backend_drain
 
 pytestmark = pytest.mark.anyio
 

@@ -17,7 +17,7 @@ ROOT = Path(__file__).parents[2]
 
 #: These make contexts that never speak with an outside peer.
 EXCEPTIONS = {
-    "core/src/kubevip_keeper/tls.py",
+    "daemon/src/kubevip_keeper/tls.py",
     "libs/dataplane/src/kubevip_dataplane/description.py",  # tests a list of ciphers
     "plugins/election_raft/src/kubevip_election_raft/_tls/keys.py",  # members accept only TLS 1.3, and their own CA
     "plugins/import/src/kubevip_import/_haproxy/binds.py",  # tests a list of ciphers
@@ -25,7 +25,7 @@ EXCEPTIONS = {
 
 
 def test_no_other_code_makes_a_context():
-    sources = [it for pattern in ("core/src", "libs/*/src", "plugins/*/src") for it in ROOT.glob(f"{pattern}/**/*.py")]
+    sources = [it for pattern in ("*/src", "libs/*/src", "plugins/*/src") for it in ROOT.glob(f"{pattern}/**/*.py")]
     makers = {
         str(source.relative_to(ROOT))
         for source in sources
@@ -106,7 +106,7 @@ def test_policy_is_the_same_on_each_delivered_python(pki, delivery):
     script = f"""
 import ssl, sys
 from contextlib import suppress
-sys.path.insert(0, {str(ROOT / "core/src")!r})
+sys.path.insert(0, {str(ROOT / "daemon/src")!r})
 from kubevip_keeper.tls import make_tls_context
 {inspect.getsource(shake_hands)}
 {inspect.getsource(check_defaults)}

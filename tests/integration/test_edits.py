@@ -31,13 +31,13 @@ from tests.stages import long_except
 from tests.waiting import wait_until
 
 from kubevip import BackendCheck, Kind
-from kubevip._config.options import Options
-from kubevip._config.structuring.scalars import key_of
-from kubevip._config.survey import ChangeValidator
-from kubevip._config.validation import errors_of
 from kubevip._plugins.plugin import installed
 from kubevip._plugins.registry import PluginRegistry
+from kubevip._structuring.scalars import key_of
 from kubevip.errors import KubevipError
+from kubevip_daemon._config.options import Options
+from kubevip_daemon._config.survey import ChangeValidator
+from kubevip_daemon._config.validation import errors_of
 from kubevip_source_file._native import shape
 from kubevip_source_file._reading import read_configuration
 

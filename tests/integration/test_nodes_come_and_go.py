@@ -22,8 +22,8 @@ from tests.apiserver.servers import find_kubectl
 from tests.integration import looking
 from tests.integration.test_kubernetes import VIP, addresses, cluster_of, manifests, run_daemonset, service, status
 
-from kubevip._cli.status import unready
 from kubevip.errors import KubevipError
+from kubevip_daemon._cli.status import unready
 from kubevip_k8s import NODES, SECRETS, SERVICES
 from kubevip_lab._network import sandbox
 from kubevip_lab._network.lab import other_address

@@ -9,8 +9,8 @@ from tests.integration.test_upgrade_of_balancers import request, running, upgrad
 from tests.integration.traffic import Connection, backend
 from tests.waiting import wait_until
 
-from kubevip._cli.main import main
 from kubevip.testing import free_port
+from kubevip_daemon._cli.main import main
 
 HOSTS = ("127.0.0.1", "127.0.0.2", "::1")
 

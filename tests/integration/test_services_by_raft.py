@@ -30,7 +30,7 @@ from tests.integration.test_kubernetes import (
     status,
 )
 
-from kubevip._cli.status import unready
+from kubevip_daemon._cli.status import unready
 from kubevip_k8s import ENDPOINT_SLICES, NODES, SERVICES
 from kubevip_k8s.leases import RAFT_HOLDER
 from kubevip_k8s.testing import CLUSTER_ROLES, ROLES

@@ -12,8 +12,8 @@ from tests.integration import looking
 from tests.integration.looking import eventually
 from tests.integration.test_daemon import VIP, holders, lab_of, status
 
-from kubevip._cli.status import degraded
 from kubevip.control import Client
+from kubevip_daemon._cli.status import degraded
 from kubevip_lab._network import sandbox
 from kubevip_lab._network.host import DEVICE
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.checkout import PARTS
+from tests.checkout import PARTS, list_sources
 from tests.integration import looking
 from tests.integration.looking import eventually
 
@@ -43,7 +43,7 @@ SLOW_START = f"import os, time\nif {HANDOVER_VARIABLE!r} in os.environ:\n    tim
 
 def install(folder: Path, version: str) -> None:
     """Have every package of kubevip in a directory, as pip would put it there."""
-    for source in (part / "src" for part in PARTS):
+    for source in (source for part in PARTS for source in list_sources(part)):
         shutil.copytree(source, folder, dirs_exist_ok=True)
     with (folder / "kubevip" / "_version.py").open("a") as module:
         module.write(f'__version__ = "{version}"\n')

@@ -77,9 +77,9 @@ def of_module(name: str) -> Iterator[str]:
 def of_command_line() -> Iterator[str]:
     """Yield every command with its arguments."""
     try:
-        main = import_module("kubevip._cli.main")
+        main = import_module("kubevip_daemon._cli.main")
     except ImportError:  # the first release
-        main = import_module("kubevip._cli")
+        main = import_module("kubevip_daemon._cli")
     parser = main._make_parser()
     main._add_plugin_commands(parser)
     yield from _arguments("kubevip", parser.whole)

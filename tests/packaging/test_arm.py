@@ -39,7 +39,7 @@ print(nftables.batch(FenceTables("x").add_keys({1: 150}), 1)[0].hex())
 
 #: What an administrator types first.
 COMMANDS = """
-from kubevip._cli.main import main
+from kubevip_daemon._cli.main import main
 
 assert main(["version"]) == 0
 assert main(["check", sys.argv[2]]) == 0

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
-from tests.checkout import CORE, LIBRARIES, PARTS, PLUGINS, ROOT
+from tests.checkout import CORE, LIBRARIES, PARTS, PLUGINS, ROOT, find_in_sources
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -54,7 +54,7 @@ def project_of(part: Path) -> dict[str, Any]:
 
 
 def own_packages(part: Path) -> set[str]:
-    return {path.parent.name for path in part.glob("src/*/__init__.py")}
+    return {path.parent.name for path in find_in_sources(part, "*/__init__.py")}
 
 
 @cache
@@ -62,7 +62,7 @@ def nodes(part: Path) -> list[tuple[Path, ast.Import | ast.ImportFrom | ast.Call
     """Return all imports and calls of the source."""
     return [
         (file, node)
-        for file in sorted(part.glob("src/**/*.py"))
+        for file in find_in_sources(part, "**/*.py")
         for node in ast.walk(ast.parse(file.read_text()))
         if isinstance(node, ast.Import | ast.ImportFrom | ast.Call)
     ]
@@ -123,7 +123,7 @@ def test_distribution_imports_only_the_layers_below_it(part: Path) -> None:
 
 
 def test_folder_plugins_holds_all_plugins_and_no_library() -> None:
-    assert [part for part in PARTS if list(part.glob("src/*/plugin.py"))] == list(PLUGINS)
+    assert [part for part in PARTS if list(find_in_sources(part, "*/plugin.py"))] == list(PLUGINS)
 
 
 def test_only_the_client_imports_the_kubernetes_packages() -> None:

@@ -98,8 +98,10 @@ def test_wheels_contain_every_package_of_the_source_folder(folder: Path) -> None
 
 
 def _wheel_packages(folder: Path) -> list[str]:
-    packages: list[str] = PYPROJECTS[folder]["tool"]["hatch"]["build"]["targets"]["wheel"]["packages"]
-    return packages
+    wheel = PYPROJECTS[folder]["tool"]["hatch"]["build"]["targets"]["wheel"]
+    if wheel.get("only-include") == ["src"]:
+        return [f"src/{file.parent.name}" for file in folder.glob("src/*/__init__.py")]
+    return wheel["packages"]
 
 
 def test_extra_all_contains_every_extra() -> None:

@@ -16,7 +16,7 @@ import attrs
 import pytest
 
 from kubevip import Desired, Provider, hookspecs
-from kubevip._config.structuring.scalars import key_of
+from kubevip._structuring.scalars import key_of
 from kubevip.testing import FakeAnnouncer, FakeProxy, Recorder, running_app
 from kubevip_keeper._exit_status import BAD_RESULT, NO_DAEMON, NOT_PERMITTED, REFUSED, USAGE
 from kubevip_source_file._native import shape as native
@@ -133,8 +133,8 @@ def test_every_variable_of_the_original_format_is_documented() -> None:
 
 
 def test_every_variable_of_the_environment_is_documented() -> None:
-    source = "".join(file.read_text() for file in (ROOT / "core" / "src").rglob("*.py"))
-    internal = set(re.findall(r'"(KUBEVIP_[A-Z_]+)"', (ROOT / "core/src/kubevip_keeper/_protocol.py").read_text()))
+    source = "".join(file.read_text() for file in ROOT.glob("*/src/**/*.py"))
+    internal = set(re.findall(r'"(KUBEVIP_[A-Z_]+)"', (ROOT / "daemon/src/kubevip_keeper/_protocol.py").read_text()))
     names = {name for name in re.findall(r'"(KUBEVIP_[A-Z_]+)"', source)} - internal
     assert names
     assert names - code_words("docs/reference/commands.md") == set()

@@ -12,7 +12,7 @@ import yaml
 from tests.packaging.helm import ROOT, helm_command, needs_helm, write_chart
 
 from kubevip import __version__
-from kubevip._cli.main import main
+from kubevip_daemon._cli.main import main
 
 pytestmark = [needs_helm, pytest.mark.slow]
 

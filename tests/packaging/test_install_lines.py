@@ -10,9 +10,9 @@ import yaml
 from packaging.requirements import Requirement
 from tests.checkout import PARTS
 
-from kubevip._cli.main import main
-from kubevip._config.resolve import resolve
 from kubevip._plugins.registry import PluginRegistry
+from kubevip_daemon._cli.main import main
+from kubevip_daemon._config.resolve import resolve
 from kubevip_source_file._reading import read_configuration
 
 from .conftest import ROOT

@@ -82,7 +82,7 @@ def test_core_can_be_imported_on_other_systems() -> None:
 def test_check_judges_a_file_on_other_systems(command: str, tmp_path: Path) -> None:
     file = tmp_path / "config.yaml"
     file.write_text(CONFIG)
-    code = "from kubevip._cli.main import main\nsys.exit(main(sys.argv[1:]))\n"
+    code = "from kubevip_daemon._cli.main import main\nsys.exit(main(sys.argv[1:]))\n"
     result = run(code, command, str(file), "--node", "n2")
     assert result.returncode == 0, result.stdout + result.stderr
     if command == "plan":
@@ -93,7 +93,7 @@ def test_check_refuses_a_bad_file_on_other_systems(tmp_path: Path) -> None:
     file = tmp_path / "config.yaml"
     file.write_text(CONFIG.replace("port: 6443,", "port: 70000,"))
     result = run(
-        "from kubevip._cli.main import main\nsys.exit(main(sys.argv[1:]))\n", "check", str(file), "--node", "n2"
+        "from kubevip_daemon._cli.main import main\nsys.exit(main(sys.argv[1:]))\n", "check", str(file), "--node", "n2"
     )
     assert result.returncode == 78
     assert "loadBalancers[0].port" in result.stdout + result.stderr

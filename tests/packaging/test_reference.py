@@ -34,7 +34,13 @@ def test_keys_show_default_extra_and_interruption():
 
 def test_map_of_the_source_names_every_folder() -> None:
     listed = set(re.findall(r"^  (\w+)/ ", (DOCS.parent / "CONTRIBUTING.md").read_text(), re.MULTILINE))
-    rooms = {it.parent.name for it in CORE.glob("src/kubevip/*/__init__.py")}
+    rooms = {
+        it.parent.name
+        for it in (
+            *CORE.glob("src/kubevip/*/__init__.py"),
+            *CORE.parent.glob("daemon/src/kubevip_daemon/*/__init__.py"),
+        )
+    }
     assert {*rooms, *(it.name for it in (*LIBRARIES, *PLUGINS))} <= listed
 
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from packaging.requirements import Requirement
-from tests.checkout import CORE, PARTS
+from tests.checkout import CORE, PARTS, list_sources
 
 from kubevip import __version__ as VERSION  # noqa: N812
 from kubevip._version import CORE_VERSION
@@ -61,9 +61,9 @@ def test_make_wheels_builds_a_wheel_and_an_sdist_of_each(dist: Path) -> None:
 @each_distribution
 def test_wheel_contains_the_source_and_nothing_else(dist: Path, name: str) -> None:
     folder, _ = PROJECTS[name]
-    source = folder / "src"
     expected = {
         str(path.relative_to(source))
+        for source in list_sources(folder)
         for path in source.glob("**/*")
         if path.is_file() and not any(part.startswith((".", "__pycache__")) for part in path.parts)
     }

@@ -12,7 +12,6 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from kubevip._config.structuring.structure import structure as structure
     from kubevip._contract.backend_check import BackendCheck as BackendCheck
     from kubevip._contract.backend_check import CheckStep as CheckStep
     from kubevip._contract.calls.descriptions import Description as Description
@@ -87,6 +86,7 @@ if TYPE_CHECKING:
     from kubevip._contract.toolbox.turns import in_turns as in_turns
     from kubevip._contract.usable import why_unusable as why_unusable
     from kubevip._plugins.builtin import StaticSource as StaticSource
+    from kubevip._structuring.structure import structure as structure
     from kubevip._version import IMAGE_REGISTRY as IMAGE_REGISTRY
     from kubevip._version import __version__ as __version__
     from kubevip.abc import AgentProvider as AgentProvider
@@ -107,7 +107,7 @@ if TYPE_CHECKING:
 _HOMES = {
     name: module
     for module, names in {
-        "kubevip._config.structuring.structure": "structure",
+        "kubevip._structuring.structure": "structure",
         "kubevip._contract.calls.descriptions": "Description Finding Opening Outlook Socket",
         "kubevip._contract.calls.events": "Event",
         "kubevip._contract.calls.feed": "Feed",

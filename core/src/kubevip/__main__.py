@@ -19,7 +19,7 @@ def main() -> int:
     if arguments[:1] == ["run"] and KEEPER_VARIABLE not in os.environ and "--rehearse" not in arguments:
         # exec drops the modules loaded so far, because the keeper runs as long as the daemon and must stay small.
         os.execv(sys.executable, [sys.executable, "-P", "-m", "kubevip_keeper", *arguments])
-    from kubevip._cli.main import run_as_process
+    from kubevip_daemon._cli.main import run_as_process
 
     return run_as_process(arguments)
 

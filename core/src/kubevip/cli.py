@@ -5,15 +5,15 @@
 - `needs_quotes` tells you whether a string needs quotes in the YAML that your command prints.
 """
 
-from kubevip._cli.main import add_configuration_arguments, whole_parser
-from kubevip._cli.quoting import needs_quotes
-from kubevip._config.options import Options, options_from
-from kubevip._config.resolved import ResolvedInstance
-from kubevip._config.review.files import ConfiguredFile
-from kubevip._config.structuring.scalars import key_of
-from kubevip._config.survey import Answer, Survey, survey
 from kubevip._plugins.machine import read_machine
 from kubevip._plugins.registry import installed_providers
+from kubevip._runtime.resolved import ResolvedInstance
+from kubevip._structuring.scalars import key_of
+from kubevip_daemon._cli.main import add_configuration_arguments, whole_parser
+from kubevip_daemon._cli.quoting import needs_quotes
+from kubevip_daemon._config.options import Options, options_from
+from kubevip_daemon._config.review.files import ConfiguredFile
+from kubevip_daemon._config.survey import Answer, Survey, survey
 
 __all__ = [
     "Answer",

@@ -29,13 +29,13 @@ from kubevip import (
     Target,
     VirtualIP,
 )
-from kubevip._config.resolved import Resolved, ResolvedInstance
-from kubevip._daemon.events.move_logs import logging_moves
 from kubevip._runtime.context import Context, Observers
 from kubevip._runtime.reconciler import Reconciler
+from kubevip._runtime.resolved import Resolved, ResolvedInstance
 from kubevip._runtime.status_store import StatusStore
 from kubevip.errors import ElectionError, Permanent
 from kubevip.testing import FakeAnnouncer, FakeProxy, ManualElection, Recorder, make_host
+from kubevip_daemon._process.events.move_logs import logging_moves
 
 
 @frozen

@@ -14,7 +14,6 @@ import pytest
 from anyio import create_task_group, current_time, get_running_tasks, sleep
 
 from kubevip import Group, Latest, Leading, Lease, LoadBalancer, Placement, Tenure, VirtualIP
-from kubevip._daemon.events.move_logs import logging_moves
 from kubevip._runtime.address_mover import AddressMover
 from kubevip._runtime.bound_listeners import BoundListener
 from kubevip._runtime.context import Context, Observers
@@ -26,6 +25,7 @@ from kubevip._runtime.status_store import StatusStore
 from kubevip._runtime.virtual_ip import VirtualIPTask
 from kubevip.abc import Announcer
 from kubevip.testing import FakeAnnouncer, FakeStandbyProxy, ManualElection, Recorder
+from kubevip_daemon._process.events.move_logs import logging_moves
 
 pytestmark = pytest.mark.anyio
 

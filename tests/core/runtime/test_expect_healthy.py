@@ -3,12 +3,12 @@
 import pytest
 from anyio import sleep
 from tests.core.runtime.node_rig import API, FakeCheck
-from tests.core.testing.test_running_app import providing
+from tests.testkit.test_running_app import providing
 
 from kubevip import Desired, Group, NodeCheck
-from kubevip._daemon.status import status_of
 from kubevip.status import problems_of
 from kubevip.testing import FakeAnnouncer, ManualElection, Recorder, running_app
+from kubevip_daemon._process.status import status_of
 
 pytestmark = pytest.mark.anyio
 

@@ -7,8 +7,8 @@ from ipaddress import IPv4Address
 from attrs import evolve
 
 from kubevip import Backend, Group, LoadBalancer, NodeCheck, Place, Places, VirtualIP
-from kubevip._config.resolved import Resolved
 from kubevip._runtime.plan import Plan, Units, plan, units
+from kubevip._runtime.resolved import Resolved
 
 VIP = VirtualIP(name="api4", address=IPv4Address("192.0.2.1"), group="api")
 WEB = VirtualIP(name="web", address=IPv4Address("192.0.2.2"), group="web")

@@ -26,9 +26,9 @@ from kubevip import (
     Backend,
     Kind,
 )
-from kubevip._config.resolved import ResolvedInstance
 from kubevip._contract.toolbox.sizes import REST_SECONDS
 from kubevip._runtime.reconciler import TRANSFER_SECONDS
+from kubevip._runtime.resolved import ResolvedInstance
 from kubevip._runtime.unit_tasks import STOP_DRAIN_SECONDS
 
 pytestmark = pytest.mark.anyio

@@ -38,8 +38,8 @@ from kubevip import (
     Tenure,
     VirtualIP,
 )
-from kubevip._config.resolved import Resolved, ResolvedInstance
 from kubevip._runtime.leadership.delays import RISE_SECONDS
+from kubevip._runtime.resolved import Resolved, ResolvedInstance
 from kubevip.errors import AnnounceError, ProxyError
 
 pytestmark = pytest.mark.anyio

@@ -14,8 +14,8 @@ from anyio import CancelScope, create_task_group, sleep, sleep_forever
 from attrs import frozen
 
 from kubevip import Host, Kind, Provider
-from kubevip._config.resolved import ResolvedInstance
 from kubevip._runtime.context import Context, Observers
+from kubevip._runtime.resolved import ResolvedInstance
 from kubevip._runtime.service import ServiceTask
 from kubevip._runtime.slot import Slot
 from kubevip._runtime.status_store import StatusStore

@@ -17,7 +17,7 @@ import anyio
 import pytest
 from anyio.to_thread import run_sync
 from attrs import evolve
-from tests.checkout import PARTS
+from tests.checkout import PARTS, find_in_sources
 from tests.plugins.proxy_nft.kernels import KINDS, PORT, VIPS, Scene, ignore, listener, run, say, scene
 from tests.stages import long_except
 from tests.waiting import until
@@ -210,9 +210,9 @@ def test_every_writer_of_nf_tables_has_a_row() -> None:
         r"WriterSocket\(|NftablesSocket\b[\s\S]*\.commit\(|NFTables\([\s\S]*\"add\"|\"nft\", \"(add|-f)"
     )
     writers = {
-        file.relative_to(part / "src").parts[0]
+        file.parts[file.parts.index("src", len(part.parts) - 1) + 1]
         for part in PARTS
-        for file in (part / "src").rglob("*.py")
+        for file in find_in_sources(part, "**/*.py")
         if writes.search(file.read_text())
     }
     assert writers - NO_ROW == ROWS.keys()

@@ -13,7 +13,6 @@ from tests.plugins.cloud_provider.running import change, cluster_with, put_servi
 from tests.plugins.source_k8s.following import Following
 
 import kubevip_address_dhcp.plugin
-from kubevip._cli.main import main
 from kubevip.testing import check_plugin, make_host
 from kubevip_address_dhcp import _agent, _client, _source
 from kubevip_address_dhcp._agent_config import DhcpAgentConfig
@@ -21,6 +20,7 @@ from kubevip_address_dhcp._client import Client
 from kubevip_address_dhcp._config import DhcpSourceConfig, LeasedIPConfig
 from kubevip_address_dhcp._lease import Identity, make_hardware_address, read_lease, write_lease
 from kubevip_address_dhcp._messages import Kind, Reply, Request, build_request, peek_xid, read_reply
+from kubevip_daemon._cli.main import main
 from kubevip_k8s import SERVICES
 from kubevip_k8s.pools import LEASED, condition_of, leased_address
 from kubevip_k8s.testing import Fail

@@ -18,8 +18,8 @@ from tests.plugins.announce_bgp.routers import (
 )
 from tests.stages import long_except
 
-from kubevip._cli.status import render
 from kubevip.control import HungUpError
+from kubevip_daemon._cli.status import render
 from kubevip_lab._network.daemon import send
 
 pytestmark = [pytest.mark.netns, pytest.mark.slow]

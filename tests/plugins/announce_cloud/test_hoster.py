@@ -12,10 +12,10 @@ from tests.plugins.announce_cloud.isolation import OWN, isolated, run, served
 from tests.plugins.announce_cloud.nodes import find_faults, make_outlook, make_vip, open_node, read_keys
 from tests.waiting import until
 
-from kubevip._cli.main import main
 from kubevip.errors import ConfigError
 from kubevip.testing import Wire, check_announcer, make_host
 from kubevip_announce_cloud.plugin import AWS, HETZNER, HOSTER
+from kubevip_daemon._cli.main import main
 
 VIP = "203.0.113.5"
 

@@ -8,7 +8,7 @@ from tests.plugins.cloud_provider.metallb import NAMESPACE, OLD_FORMAT, PEER, ma
 from tests.plugins.cloud_provider.running import addresses, change, cluster_with, providing, put_service, show
 
 from kubevip import Section
-from kubevip._config.structuring.structure import structure
+from kubevip._structuring.structure import structure
 from kubevip_announce_bgp._config import PeerConfig
 from kubevip_k8s import EVENTS, NAMESPACES
 from kubevip_k8s.pools import LastValid, Route, read_pools

@@ -7,12 +7,12 @@ import anyio
 import pytest
 from tests.plugins.cloud_provider.running import cluster_with, providing, put_pools, put_service, show
 
-from kubevip._cli.main import main
 from kubevip_cloud_provider._allocation.allocator import Allocator
 from kubevip_cloud_provider._allocation.overview import overview
 from kubevip_cloud_provider._cluster.view import View
 from kubevip_cloud_provider._commands.pools import as_json, as_lines
 from kubevip_cloud_provider._config import CloudProviderConfig
+from kubevip_daemon._cli.main import main
 from kubevip_k8s import NODES
 
 pytestmark = pytest.mark.anyio

@@ -8,11 +8,11 @@ import pytest
 from anyio import create_task_group, fail_after, run, sleep
 from tests.apiserver import servers
 
-from kubevip._cli.main import main
 from kubevip_cloud_provider._allocation.claim import ADDRESSES, FINALIZER, INTERFACE
 from kubevip_cloud_provider._cluster.agent import CloudProvider
 from kubevip_cloud_provider._config import CloudProviderConfig
 from kubevip_cloud_provider._removal.traces import STATUS_WRITTEN
+from kubevip_daemon._cli.main import main
 from kubevip_k8s import CONFIG_MAPS, LEASES, NAMESPACES, SERVICES, open_api
 from kubevip_k8s.leases import micro_time
 from kubevip_k8s.pools import ALLOCATED, LEASED, OF_NODES

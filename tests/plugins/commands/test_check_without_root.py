@@ -6,7 +6,7 @@ import shutil
 import pytest
 from tests.users import needs_other_users
 
-from kubevip._cli.main import main
+from kubevip_daemon._cli.main import main
 from kubevip_election_raft._tls.keys import KeysError, load_keys
 from kubevip_netfilter import unit
 from kubevip_observing.commands.programs import UnsafeProgramError, find_program

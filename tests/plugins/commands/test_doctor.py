@@ -10,14 +10,14 @@ import pytest
 from attrs import evolve, frozen
 
 from kubevip import Finding, Outlook, Provider
-from kubevip._config.options import Options
-from kubevip._config.survey import survey
-from kubevip._daemon.control_socket import Request, serve
 from kubevip._plugins.builtin import SINGLE
 from kubevip._plugins.plugin import Plugin, built_in, load_plugin
 from kubevip._plugins.registry import PluginRegistry
 from kubevip.errors import ElectionError
 from kubevip_commands._doctor import diagnose
+from kubevip_daemon._config.options import Options
+from kubevip_daemon._config.survey import survey
+from kubevip_daemon._process.control_socket import Request, serve
 from kubevip_source_file.plugin import FILE
 
 if TYPE_CHECKING:

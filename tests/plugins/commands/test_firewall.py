@@ -10,15 +10,15 @@ from ipaddress import ip_address
 from pathlib import Path
 
 import pytest
-from tests.checkout import PARTS
+from tests.checkout import PARTS, find_in_sources
 from tests.integration.pair import ADDRESSES, find_program, open_pair
 
 from kubevip import Opening
-from kubevip._config.options import Options
 from kubevip.cli import survey
 from kubevip_commands._doctor import diagnose
 from kubevip_commands._firewall import advice, closed
 from kubevip_commands._preview import render_plan
+from kubevip_daemon._config.options import Options
 from kubevip_lab._network.sandbox import call
 from kubevip_netfilter.nftables_reader import Chain
 
@@ -223,7 +223,7 @@ def test_provider_that_names_a_port_gives_it_as_data_too() -> None:
     without = {
         part.name
         for part in PARTS
-        for file in part.glob("src/**/*.py")
+        for file in find_in_sources(part, "**/*.py")
         if "firewall=" in (text := file.read_text())
         for node in ast.walk(ast.parse(text))
         if isinstance(node, ast.Call) and {it.arg for it in node.keywords} & {"firewall", "openings"} == {"firewall"}

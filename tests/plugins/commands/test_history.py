@@ -11,12 +11,12 @@ import pytest
 from tests.waiting import until
 
 from kubevip import Event
-from kubevip._cli.main import main
 from kubevip.status import HistoryRow
 from kubevip.testing import make_host
 from kubevip_commands._history import observer
 from kubevip_commands._history.file import FILE_NAME, MAX_RECORDS, HistoryFile, read_records
 from kubevip_commands._history.observer import open_history
+from kubevip_daemon._cli.main import main
 
 FAILOVER = Event(name="failover", message="web moved", fields={"groups": ("web",), "holder": "n1", "cause": "lost"})
 

@@ -21,10 +21,10 @@ from kubevip import (
     Severity,
     VirtualIP,
 )
-from kubevip._config.options import Options
-from kubevip._config.resolved import Resolved, ResolvedInstance
-from kubevip._config.survey import Answer, Survey
+from kubevip._runtime.resolved import Resolved, ResolvedInstance
 from kubevip_commands._preview import WIDTH, render_check, render_plan, render_refusal
+from kubevip_daemon._config.options import Options
+from kubevip_daemon._config.survey import Answer, Survey
 
 MISSING = Problem(
     place=Place(file="config.yaml", line=18, path=("virtualIPs", 2, "interface")),

@@ -7,10 +7,10 @@ from cryptography import x509
 from tests.plugins.control_plane.api_servers import ApiServer, Authority
 
 from kubevip import Port, Target
-from kubevip._cli.main import main
 from kubevip_control_plane._check.apiserver import ApiServerCheck
 from kubevip_control_plane._config import ApiServerConfig
 from kubevip_control_plane._installers import INSTALLERS
+from kubevip_daemon._cli.main import main
 
 
 @pytest.fixture

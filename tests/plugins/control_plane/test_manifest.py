@@ -13,8 +13,6 @@ import pytest
 import yaml
 
 from kubevip import IMAGE_REGISTRY, Desired, Kind, NodeCheck, structure
-from kubevip._cli.main import main
-from kubevip._config.resolve import resolve
 from kubevip._plugins.registry import PluginRegistry
 from kubevip_control_plane._check import credentials as _credentials
 from kubevip_control_plane._config import ApiServerConfig
@@ -22,6 +20,8 @@ from kubevip_control_plane._installers import INSTALLERS
 from kubevip_control_plane._manifest.command import configure, read_options
 from kubevip_control_plane._manifest.pod import CAPABILITIES
 from kubevip_control_plane._manifest.rights import SERVICE_RIGHTS, config_map_rights, election_rights
+from kubevip_daemon._cli.main import main
+from kubevip_daemon._config.resolve import resolve
 from kubevip_election_k8s._config import LeaseConfig
 from kubevip_election_raft._config import RaftConfig
 from kubevip_keeper._state.place import instance_name

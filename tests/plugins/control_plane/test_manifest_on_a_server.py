@@ -13,7 +13,7 @@ import yaml
 from tests.apiserver.servers import find_kubectl
 from tests.plugins.control_plane.test_manifest import EVERY, K8S, SERVICES, words
 
-from kubevip._cli.main import main
+from kubevip_daemon._cli.main import main
 
 if TYPE_CHECKING:
     from pathlib import Path

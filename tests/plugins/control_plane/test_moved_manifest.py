@@ -4,8 +4,8 @@ import pytest
 from tests.plugins.control_plane.test_routing_manifest import manifest
 
 from kubevip import Kind
-from kubevip._config.resolve import resolve
 from kubevip._plugins.registry import PluginRegistry
+from kubevip_daemon._config.resolve import resolve
 from kubevip_source_file._reading import read_configuration
 
 POOL = "--services --pool global=192.168.0.200/29"

@@ -6,12 +6,12 @@ import pytest
 import yaml
 
 from kubevip import Kind
-from kubevip._cli.main import main
-from kubevip._config.resolve import resolve
 from kubevip._plugins.registry import PluginRegistry
 from kubevip_control_plane._manifest import objects as _objects
 from kubevip_control_plane._manifest.command import configure, read_options
 from kubevip_control_plane._manifest.rights import LIST_RIGHTS, POOL_RIGHTS, rules
+from kubevip_daemon._cli.main import main
+from kubevip_daemon._config.resolve import resolve
 from kubevip_k8s.pools import read_pools
 from kubevip_source_file._reading import read_configuration
 

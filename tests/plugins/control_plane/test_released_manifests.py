@@ -14,9 +14,9 @@ import pytest
 import yaml
 
 from kubevip import Kind
-from kubevip._cli.main import main
-from kubevip._config.resolve import resolve
 from kubevip._plugins.registry import PluginRegistry
+from kubevip_daemon._cli.main import main
+from kubevip_daemon._config.resolve import resolve
 from kubevip_source_file._reading import read_configuration
 
 RELEASED = Path(__file__).with_name("released")

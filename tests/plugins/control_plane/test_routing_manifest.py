@@ -5,11 +5,11 @@ import argparse
 import pytest
 
 from kubevip import Kind
-from kubevip._config.resolve import resolve
 from kubevip._plugins.registry import PluginRegistry
 from kubevip_control_plane._manifest import objects
 from kubevip_control_plane._manifest.command import configure, read_options
 from kubevip_control_plane._manifest.pod import CONFIGURATION
+from kubevip_daemon._config.resolve import resolve
 from kubevip_source_file._reading import read_configuration
 from kubevip_source_k8s.plugin import K8S
 

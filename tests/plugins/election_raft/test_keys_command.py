@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from kubevip._cli.main import main
 from kubevip.errors import how_to_install
+from kubevip_daemon._cli.main import main
 from kubevip_election_raft._tls.channel import ChannelError, TlsChannel
 from kubevip_election_raft._tls.key_store import KeyStore, Step
 from kubevip_election_raft._tls.keys import Keys, KeysError, load_keys

@@ -9,8 +9,8 @@ from attrs import evolve
 from tests.plugins.election_vrrp.segment import VIP, config_of, machine_of
 
 from kubevip import Interface, Machine, Outlook, Severity
-from kubevip._cli.main import main
 from kubevip.errors import ConfigError
+from kubevip_daemon._cli.main import main
 from kubevip_election_vrrp.plugin import VRRP
 
 OUTLOOK = Outlook(node_name="n1.example.org", instance="default", machine=machine_of("n1"), vips=(VIP,))

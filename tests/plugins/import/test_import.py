@@ -11,8 +11,8 @@ import yaml
 from tests.users import outside_user_namespace
 
 from kubevip import Kind, Machine
-from kubevip._cli.main import main
 from kubevip.errors import ConfigError
+from kubevip_daemon._cli.main import main
 from kubevip_import._command import convert
 from kubevip_import._draft import RemarkKind
 from kubevip_import._files import File, read_file

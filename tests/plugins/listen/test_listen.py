@@ -15,7 +15,7 @@ from scapy.layers.l2 import ARP, Ether
 from scapy.layers.vrrp import VRRP, VRRPv3
 from scapy.utils import wrpcap
 
-from kubevip._cli.main import main
+from kubevip_daemon._cli.main import main
 from kubevip_lab._network.network import open_network
 from kubevip_lab._network.sandbox import call
 

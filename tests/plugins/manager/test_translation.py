@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 from kubevip import Machine
-from kubevip._cli.main import main
+from kubevip_daemon._cli.main import main
 from kubevip_manager._translation.configuration import ADMIN_CONF, Pod, configuration, instance_of
 from kubevip_manager._translation.settings import Settings
 

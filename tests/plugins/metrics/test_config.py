@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from kubevip import Machine, Outlook, Socket
-from kubevip._cli.main import main
 from kubevip.testing import check_provider
+from kubevip_daemon._cli.main import main
 from kubevip_metrics._config import MetricsConfig
 from kubevip_metrics.plugin import METRICS
 

@@ -9,9 +9,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kubevip import Severity
-from kubevip._config.resolve import resolve
 from kubevip._plugins.registry import PluginRegistry
 from kubevip.errors import ConfigError
+from kubevip_daemon._config.resolve import resolve
 from kubevip_source_file._reading import read_configuration
 from kubevip_source_file._sample import NATIVE, ORIGINAL
 

@@ -11,9 +11,9 @@ from jsonschema import Draft7Validator
 from tests.checkout import ROOT
 
 from kubevip import Duration, Kind, Provider
-from kubevip._cli.main import main
 from kubevip.cli import installed_providers
 from kubevip.errors import ConfigError
+from kubevip_daemon._cli.main import main
 from kubevip_source_file._native.shape import KINDS
 from kubevip_source_file._reading import read_configuration
 from kubevip_source_file._sample import NATIVE, ORIGINAL, schema

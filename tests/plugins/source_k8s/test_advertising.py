@@ -10,8 +10,8 @@ from tests.plugins.cloud_provider.running import cluster_with, put_pools
 from tests.plugins.source_k8s.following import following
 from tests.plugins.source_k8s.objects import endpoint_slice, service
 
-from kubevip._config.resolve import resolve
 from kubevip._plugins.registry import PluginRegistry
+from kubevip_daemon._config.resolve import resolve
 from kubevip_k8s import ENDPOINT_SLICES, NODES, SERVICES
 from kubevip_k8s.options import PoolPlaces
 from kubevip_k8s.pools import LEASED

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from kubevip import Kind
-from kubevip._cli.main import main
-from kubevip._config.resolve import resolve
 from kubevip._plugins.registry import PluginRegistry
+from kubevip_daemon._cli.main import main
+from kubevip_daemon._config.resolve import resolve
 from kubevip_source_file._reading import read_configuration
 from kubevip_source_k8s._config import K8sSourceConfig
 from kubevip_source_k8s._description import make_sample_state

@@ -8,8 +8,8 @@ import pytest
 from tests.plugins.web.states import NOW
 
 from kubevip import Machine, Outlook, Socket
-from kubevip._cli.main import main
 from kubevip.testing import check_provider
+from kubevip_daemon._cli.main import main
 from kubevip_web import _access as access
 from kubevip_web._config import WebConfig
 from kubevip_web._observer import WebError, read_token

@@ -9,8 +9,8 @@ import pytest
 from tests.plugins.web.states import DOWN, NOW, backend, election, listener, member, service, status, vip
 
 from kubevip import Event
-from kubevip._cli.status import degraded
 from kubevip.status import HistoryRow, read_status
+from kubevip_daemon._cli.status import degraded
 from kubevip_web._facts.history import MAX_FAILOVERS, MAX_SAMPLES, Failover, History, Holding, count_failovers
 from kubevip_web._facts.overview import DEFAULT_ROWS, Filter, Overview, overview
 from kubevip_web._facts.report import Report, decode_report, encode_report, report_of

@@ -22,14 +22,14 @@ from typing import TYPE_CHECKING, Literal
 
 from attrs import evolve, field, frozen
 
-from kubevip._config.resolved import Resolved, ResolvedInstance
 from kubevip._contract.desired import AgentItem, Group, LoadBalancer, NodeCheck, VirtualIP
 from kubevip._contract.toolbox.persistent_map import PersistentMap
+from kubevip._runtime.resolved import Resolved, ResolvedInstance
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator, Mapping
 
-    from kubevip._config.resolved import PartName
+    from kubevip._runtime.resolved import PartName
 
 #: ("service", "election", "raft"), ("group", "api"), ("vip", "api4"), ("listener", "shop"), ("agent", "starboard")
 Key = tuple[str, ...]

@@ -31,11 +31,11 @@ if TYPE_CHECKING:
 
     from anyio.abc import TaskGroup, TaskStatus
 
-    from kubevip._config.resolved import Resolved
     from kubevip._contract.calls.host import Host
     from kubevip._contract.desired import VirtualIP
     from kubevip._runtime.context import Context
     from kubevip._runtime.plan import Key, Unit
+    from kubevip._runtime.resolved import Resolved
     from kubevip._runtime.service import ServiceTask
     from kubevip._runtime.unit_tasks import UnitTask, WhileOpen
 

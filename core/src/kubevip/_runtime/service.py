@@ -25,11 +25,11 @@ from kubevip.abc import SupportsBatches, SupportsStatus
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from kubevip._config.resolved import ResolvedInstance
     from kubevip._contract.calls.host import Host
     from kubevip._contract.desired import AgentItem
     from kubevip._runtime.context import Context
     from kubevip._runtime.leadership.campaign import Campaign
+    from kubevip._runtime.resolved import ResolvedInstance
     from kubevip._runtime.slot import Slot
     from kubevip.abc import Agent
 

@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from anyio import CancelScope, Event
 from attrs import evolve
 
-from kubevip._config.resolved import ResolvedInstance
 from kubevip._contract.desired import AgentItem, Kind, LoadBalancer
 from kubevip._contract.health import Health, Level
 from kubevip._contract.toolbox.latest import Latest
@@ -29,6 +28,7 @@ from kubevip._runtime.leadership.node_check import NodeCheckTask
 from kubevip._runtime.listener import ListenerTask
 from kubevip._runtime.plan import CheckUnit, GroupUnit, Units, VipUnit
 from kubevip._runtime.reports.listeners import SETTLE_SECONDS
+from kubevip._runtime.resolved import ResolvedInstance
 from kubevip._runtime.service import AgentTask, ServiceTask
 from kubevip._runtime.slot import Slot
 from kubevip._runtime.virtual_ip import VirtualIPTask

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import fields
 
-from kubevip._config.resolved import ResolvedInstance
-from kubevip._config.structuring.scalars import key_of
 from kubevip._contract.desired import Group, Kind, LoadBalancer, VirtualIP
+from kubevip._runtime.resolved import ResolvedInstance
+from kubevip._structuring.scalars import key_of
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

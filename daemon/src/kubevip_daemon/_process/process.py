@@ -1,0 +1,56 @@
+"""Answers the requests of the control socket that concern the process itself: its configuration file, and its end."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from anyio import CapacityLimiter
+
+from kubevip._contract.toolbox.background import in_background
+from kubevip.errors import ConfigError
+from kubevip_daemon._config.loading import base_of, load
+from kubevip_daemon._config.validation import errors_of
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from kubevip._contract.desired import Desired
+    from kubevip._contract.places import Problem
+    from kubevip_daemon._config.survey import ChangeValidator
+    from kubevip_daemon._process.keeper import KeeperLink, NoKeeper
+
+
+class Process:
+    """This process, with the options and plugins that `validator` has."""
+
+    def __init__(self, validator: ChangeValidator, link: KeeperLink | NoKeeper) -> None:
+        self._validator = validator
+        self._link = link
+        self._thread = CapacityLimiter(1)
+
+    @property
+    def config_file(self) -> str | None:
+        """The absolute path of the configuration file."""
+        file = self._validator.options.config
+        return None if file is None else os.path.abspath(file)
+
+    async def validate(self, file: str, running: Desired) -> Mapping[str, object]:
+        """Return the "errors" and "warnings" that a reload would report if `file` replaced the file of `running`."""
+        problems = await in_background(lambda: self._find_problems(Path(file), running), self._thread)
+        errors = errors_of(problems)
+        return {"errors": list(map(str, errors)), "warnings": [] if errors else list(map(str, problems))}
+
+    def stop(self) -> str:
+        """Stop the daemon, as SIGTERM does."""
+        self._link.request_stop()
+        return "stopping"
+
+    def _find_problems(self, file: Path, running: Desired) -> Sequence[Problem]:
+        options = self._validator.options
+        try:
+            loaded = load(options._replace(config=file, is_config_named=True), self._validator.registry)
+        except ConfigError as error:
+            return error.problems
+        return self._validator((base_of(options.config),), loaded.file, running)

@@ -1,0 +1,1 @@
+"""The implementation of `kubevip.testing`. All of it is private."""

@@ -1,0 +1,48 @@
+"""`kubevip status` with the answers of the other members."""
+
+from kubevip.status import BackendRow, ElectionRow, ListenerRow, MemberRow, OutageRow, Status, VipRow, row_to_json
+from kubevip_daemon._cli.cluster_status import Others, list_problems
+from kubevip_daemon._cli.status import render
+
+MEMBERS = tuple(MemberRow(name=name, state="follower") for name in ("n1", "n2", "n3"))
+WEB = VipRow(name="web", address="192.0.2.1", group="web", holder="n1")
+STANDBY = Status(node="n2", elections=(ElectionRow(name="raft", members=MEMBERS),), vips=(WEB,))
+HOLDER = STANDBY._replace(
+    node="n1",
+    vips=(WEB._replace(is_held=True, held_since=1.0, why="n3 is silent", last_outage=OutageRow(190.0)),),
+    listeners=(ListenerRow(name="site", on="192.0.2.1:80", backends=(BackendRow(name="b1:80", reason="refused"),)),),
+)
+
+
+def answers(**others):
+    return Others.from_json({name: it if isinstance(it, dict) else row_to_json(it) for name, it in others.items()})
+
+
+def find_line(text, start):
+    return next(line for line in text.splitlines() if line.startswith(start))
+
+
+def test_standby_shows_what_only_the_holder_knows():
+    text = render(STANDBY, others=answers(n1=HOLDER, n3=STANDBY._replace(node="n3", is_drained=True)))
+    assert "n3 is silent  190 ms" in find_line(text, "web")
+    assert "192.0.2.1:80 on n1" in find_line(text, "site")
+    assert "follower, drained" in find_line(text, "n3")
+    assert "degraded: on n1: listener site: b1:80 down: refused" in text
+
+
+def test_problem_of_this_node_is_not_repeated():
+    assert list_problems(HOLDER._replace(node="n2"), answers(n1=HOLDER)) == []
+
+
+def test_member_without_answer_is_a_problem_once():
+    others = answers(n3={"error": "timeout"})
+    assert list_problems(STANDBY, others) == ["n3 cannot be asked: timeout"]
+    silent = ElectionRow(members=(MemberRow(name="n3", state="unreachable"),))
+    assert list_problems(STANDBY._replace(elections=(silent,)), others) == []
+
+
+def test_pair_gets_members_and_the_name_of_its_holder():
+    backup = Status(node="n2", elections=(ElectionRow(name="vrrp"),), vips=(WEB._replace(holder="192.0.2.70"),))
+    text = render(backup, others=answers(n1=HOLDER._replace(elections=backup.elections)))
+    assert "running" in find_line(text, "n1")
+    assert find_line(text, "web").split()[3] == "n1"
