@@ -21,7 +21,7 @@ _MULTIHOP = 50  # as kube-vip has it
 _ROUTE_TYPES = {0: "unicast", 1: "unicast", 2: "local", 6: "blackhole"}  # RTN_...
 #: One item of `bgp_peers`: ADDRESS:AS[:PASSWORD[:MULTIHOP[:PORT[:MPBGP[:BFD]]]]], such as `192.168.0.1:65000::false`.
 _PEER = re.compile(
-    r"(?:\[(?P<six>[^]]+)\]|unnumbered:(?P<interface>[^:]+)|(?P<four>[^:\[]+))"
+    r"(?:\[(?P<six>[^]]+)\]|unnumbered:(?P<device>[^:]+)|(?P<four>[^:\[]+))"
     r"(?::(?P<asn>[0-9]{1,10})(?::(?P<password>[^:]*)(?::(?P<multihop>[^:]*)(?::(?P<port>[0-9]{0,5})"
     r"(?::(?P<families>[^:]*)(?::(?P<bfd>\w+;[0-9]{0,9};[0-9]{0,9};[0-9]{0,3})?)?)?)?)?)?)?"
 )
