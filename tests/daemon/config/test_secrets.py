@@ -32,6 +32,10 @@ PLACES = {
     ),
     "exec.HookConfig.environment": (HEAD + "observers: {exec: {command: [sh], %s}}", "environment"),
     "exec.AnnouncerConfig.environment": (HEAD + "announcers: {exec: {before: [sh], environment: {%s}}}", "TOKEN"),
+    "announce_cloud.HosterConfig.environment": (
+        HEAD + "announcers: {hoster: {isHere: [sh], moveHere: [sh], environment: {%s}}}",
+        "TOKEN",
+    ),
     "kubevip.BackendCheck.send": (HEAD + BALANCER % "healthCheck: {type: tcp, %s}", "send"),
     "kubevip.BackendCheck.sendHex": (HEAD + BALANCER % "healthCheck: {type: tcp, %s}", "sendHex"),
     "kubevip.CheckStep.send": (HEAD + BALANCER % "healthCheck: {type: tcp, expect: a, then: [{%s}]}", "send"),

@@ -172,7 +172,7 @@ async def test_link_keeps_only_the_newest_of_each_for_a_full_pipe(keeper: Keeper
     ],
 )
 async def test_link_refuses_a_will_that_no_keeper_would_take(function: str, payload: bytes) -> None:
-    with pytest.raises(ValueError, match="will"):
+    with pytest.raises(ValueError, match="cleanup action"):
         NoKeeper().will(1, function, payload)
 
 

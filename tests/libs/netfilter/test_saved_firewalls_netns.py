@@ -200,8 +200,9 @@ ROWS = {
     "kubevip_starboard": [starboard],
     "kubevip_firewall": [egress, port_filter],
 }
-#: The library is the means of all rows, and the lab writes only in network namespaces of its own.
-NO_ROW = {"kubevip_netfilter", "kubevip_lab"}
+#: The library is the means of all rows, and the lab writes only in network namespaces of its own. The cloud's table
+#: is for IPv4 only, and test_anchors.py flushes and loads it.
+NO_ROW = {"kubevip_netfilter", "kubevip_lab", "kubevip_announce_cloud"}
 FORMS = [Form(4, "tcp", 1), Form(6, "udp", 1), Form(4, "udp", 1000), Form(6, "tcp", 1000)]
 
 

@@ -11,7 +11,6 @@ from kubevip import IPAddress, Port
 PROVIDER = "cluster"
 DEFAULT_PORT = Port(10010)
 #: The kind of the problem that a node lacks the newest version of the configuration.
-OUTDATED = "cluster-outdated"
 
 
 @frozen(kw_only=True)

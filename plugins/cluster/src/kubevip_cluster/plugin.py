@@ -16,7 +16,7 @@ from attrs import frozen
 
 from kubevip import Command, Description, Duration, Opening, Provider, Section, Socket, hookimpl, structure
 from kubevip.errors import ConfigError, KubevipError, NotPermittedError
-from kubevip_cluster._config import DEFAULT_PORT, OUTDATED, PROVIDER, ClusterConfig
+from kubevip_cluster._config import DEFAULT_PORT, PROVIDER, ClusterConfig
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Iterable
@@ -69,7 +69,7 @@ CLUSTER = Provider(
     sockets=lambda config: (Socket(port=config.port),),
     claims=lambda config: "the channel between members",
     problem_kinds={
-        OUTDATED: "Another member has a newer version of the configuration, which this node cannot install."
+        "cluster-outdated": "Another member has a newer version of the configuration, which this node cannot install."
     },
 )
 

@@ -20,7 +20,6 @@ from anyio import CancelScope, CapacityLimiter, Lock, current_time, sleep
 from kubevip import in_background
 from kubevip.errors import KubevipError
 from kubevip.status import HistoryRow, ProblemDetail, items, list_some, part, text
-from kubevip_cluster._config import OUTDATED
 from kubevip_cluster._versions.store import EDIT_SUFFIX, Store
 from kubevip_cluster._versions.version import Rank, Version, VersionError
 
@@ -165,7 +164,7 @@ class Updates:
         node = self._host.node_name
         reason = str(error).partition("\n")[0]
         problem = ProblemDetail(
-            kind=OUTDATED,
+            kind="cluster-outdated",
             objects=(node,),
             message=f"{node} lacks version {version.number} of the configuration: {reason}",
             consequence="it serves an older configuration than the other members",
