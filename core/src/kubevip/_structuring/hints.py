@@ -37,7 +37,7 @@ _SYNONYMS = {
         "failBack": "preemptdelay",
         "healthCheck": "check httpchk trackscript vrrpscript",
         "id": "virtualrouterid vrid",
-        "interface": "dev interface",
+        "interface": "dev device",
         "interval": "advertint inter delayloop",
         "loadBalancers": "frontend frontends virtualserver virtualservers",
         "maxConnections": "maxconn",
