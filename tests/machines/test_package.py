@@ -133,6 +133,9 @@ def test_package_replaces_the_released_one_under_a_client(fleet, released_packag
         for node in NODES:
             assert "NOT upgraded" not in install(fleet, node, package)
             assert (fleet.status(node)["version"], fleet.holders()) == (__version__, ["n1"])
+        assert "NOT upgraded" not in install(fleet, "n1", released_package)
+        assert fleet.status("n1")["version"] != __version__
+        assert fleet.holders() == ["n1"]
     for node in NODES:
         fleet.sh(node, "apt-get purge -y kubevip")
 

@@ -19,6 +19,7 @@ from tests.stages import two_quick
 
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.promise import holder_side
+from kubevip_election_raft._consensus.promise.claimed import ClaimState
 from kubevip_election_raft._consensus.promise.voter_side import AddressedResponse, Promises
 from kubevip_election_raft._consensus.state.introductions import Introductions
 from kubevip_election_raft._consensus.values.entries import Entry, Grant, MemberRecord, Placement, Process
@@ -261,9 +262,9 @@ def releases_what_is_still_up(node: Node) -> None:
     withdraw = node.leases.holder.withdraw
 
     def hasty(groups: list[str], now: float) -> tuple[Claim, ...]:
-        agreed = [
-            group for lot in node.leases.holder._claim_sets.select(groups) if lot.is_committed for group in lot.claims
-        ]
+        claim_sets = node.leases.holder._claim_sets.select(groups)
+        committed = [claim_set for claim_set in claim_sets if claim_set.state is not ClaimState.PROPOSED]
+        agreed = [group for claim_set in committed for group in claim_set.claims]
         return withdraw(agreed, now) + node.leases.holder.release(agreed, now)
 
     node.leases.holder.withdraw = hasty
