@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, cast
 
 from kubevip.errors import ControlError, NoDaemonError, NotPermittedError
 from kubevip.status import read_status
-from kubevip_keeper._state.place import DEFAULT_INSTANCE, has_systemd_unit, instance_name, state_dir_path
+from kubevip_keeper._state.place import has_systemd_unit, instance_name, state_dir_path
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Generator
@@ -106,7 +106,8 @@ class Client:
         return _result(answer)
 
     def _how_to_start(self) -> str:
-        is_default = str(self.path.parent) == state_dir_path(None, {}, DEFAULT_INSTANCE)  # the unit starts no other
+        default_dir = state_dir_path(None, {}, instance_name(None, {}))
+        is_default = str(self.path.parent) == default_dir  # the unit starts no other
         command = "systemctl start kubevip" if is_default and has_systemd_unit() else "kubevip run"
         return f"start it with `{command}`"
 
