@@ -37,7 +37,9 @@ def list_answering(site):
 def test_groups_leave_a_dead_link_unless_all_are_dead(tmp_path):
     with ExitStack() as stack:
         site = Site(tmp_path, stack)
-        ip(site.hosts["router"], "link add data up type bridge", "address add 10.8.0.254/24 dev data")
+        # A bridge takes the MAC address of a port by default, and that port would still answer ARP when it is detached.
+        ip(site.hosts["router"], "link add data up address 02:00:00:00:08:fe type bridge")
+        ip(site.hosts["router"], "address add 10.8.0.254/24 dev data")
         vips = [
             {"name": f"{election}-arp", "address": f"10.8.0.{100 + number}", "interface": "data", "group": election}
             for number, election in enumerate(ELECTIONS)

@@ -211,7 +211,7 @@ def test_no_client_of_the_kernel_notices_an_upgrade(tmp_path: Path) -> None:
         install(tmp_path / name, "1.0.0")
     with (tmp_path / "new" / "kubevip" / "_version.py").open("a") as module:
         module.write(SLOW_START)
-    with (tmp_path / "earlier" / "kubevip" / "_daemon" / "handover.py").open("a") as module:
+    with (tmp_path / "earlier" / "kubevip_daemon" / "_process" / "handover.py").open("a") as module:
         module.write("FORMATS = (1,)\n")
 
     def body() -> list[Any]:
@@ -241,7 +241,7 @@ def test_old_version_goes_on_when_the_new_one_cannot(tmp_path: Path) -> None:
     """
     install(tmp_path / "old", "1.0.0")
     install(tmp_path / "new", "1.1.0")
-    broken = tmp_path / "new" / "kubevip" / "_config" / "validation.py"
+    broken = tmp_path / "new" / "kubevip_daemon" / "_config" / "validation.py"
 
     def body() -> list[Any]:
         seen: list[Any] = []

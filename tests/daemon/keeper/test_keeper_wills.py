@@ -69,7 +69,7 @@ if incarnation == 1:
         "cleaning up after the dead process failed: RuntimeError: second function=_kubevip_test_will:fail order=20"
         in daemon.log()
     )
-    assert "telling others that the process is dead: left out" in daemon.log()
+    assert "telling others that the process is dead: skipped" in daemon.log()
 
 
 @pytest.mark.parametrize(
@@ -100,7 +100,7 @@ if incarnation == 1:
     assert facts[1][:2] == ["started", 2]
     daemon.signal(signal.SIGTERM)
     assert daemon.ended() == 0
-    assert "telling others that the process is dead: left out" in daemon.log()
+    assert "telling others that the process is dead: skipped" in daemon.log()
 
 
 def test_keeper_tells_others_when_all_deeds_worked(start: Callable[..., Daemon]) -> None:

@@ -297,7 +297,7 @@ async def test_announcer_ignores_malformed_frames(wire: Wire, tmp_path: Path) ->
 
 @pytest.mark.parametrize(
     ("setup", "device", "message"),
-    [("true", "lo", "lo is a loopback device"), ("ip link set e0 arp off", "e0", "e0 is a NOARP device")],
+    [("true", "lo", "lo is a loopback interface"), ("ip link set e0 arp off", "e0", "e0 is a NOARP interface")],
     ids=["loopback", "noarp"],
 )
 async def test_announcer_refuses_a_device_without_neighbours(
