@@ -25,7 +25,7 @@ EXCLUDED = "node.kubernetes.io/exclude-from-external-load-balancers"
 
 #: These values of the label do not exclude a node, as in Kubernetes' service controller (strconv.ParseBool). Any other
 #: value does, including the empty value.
-NOT_EXCLUDED = ("0", "f", "F", "false", "False", "FALSE")
+_NOT_EXCLUDED = ("0", "f", "F", "false", "False", "FALSE")
 
 #: With this taint an administrator declares that a node is powered off.
 OUT_OF_SERVICE_TAINT = "node.kubernetes.io/out-of-service"
@@ -87,10 +87,15 @@ def read_node(node: JsonObject, *, keeps_labels: bool = False, annotation_prefix
         annotations=_select_annotations(node, annotation_prefix),
         is_control_plane=CONTROL_PLANE_LABEL in labels,
         is_leaving=is_cordoned or is_terminating or not taints.isdisjoint(DELETION_TAINTS),
-        is_excluded=labels.get(EXCLUDED, "false") not in NOT_EXCLUDED,
+        is_excluded=is_excluded(labels),
         is_out_of_service=OUT_OF_SERVICE_TAINT in taints,
         lacks_network=conditions.get(NO_NETWORK) == "True",
     )
+
+
+def is_excluded(labels: Mapping[str, str]) -> bool:
+    """Return whether the labels of a Node exclude it from load balancers."""
+    return labels.get(EXCLUDED, "false") not in _NOT_EXCLUDED
 
 
 def _find_address(node: JsonObject) -> str:

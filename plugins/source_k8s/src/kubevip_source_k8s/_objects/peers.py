@@ -17,7 +17,7 @@ from kubevip import Instance, Kind, Section
 from kubevip_netfilter.bgp_options import check_password, read_asn, read_peer_address
 from kubevip_source_k8s._config import NodeState
 from kubevip_source_k8s._objects.advertising import BGP
-from kubevip_source_k8s._objects.node import EXCLUDED, NOT_EXCLUDED
+from kubevip_source_k8s._objects.node import is_excluded
 from kubevip_source_k8s._objects.settings import PLACES
 
 if TYPE_CHECKING:
@@ -60,8 +60,7 @@ def make_announcer(
     if added and isinstance(peers, list | tuple):
         section["peers"] = [*peers, *added]
 
-    is_excluded = labels.get(EXCLUDED, "false") not in NOT_EXCLUDED
-    if is_excluded and NodeState.EXCLUDED in config.drain_when and not config.last_resort:
+    if is_excluded(labels) and NodeState.EXCLUDED in config.drain_when and not config.last_resort:
         # This node is labelled as excluded from load balancers and will announce nothing, so it opens no session.
         # A router accepts one BGP session from each address, and the control plane's Pod may need that session.
         section["peers"] = []
