@@ -14,9 +14,9 @@ if TYPE_CHECKING:
 
     from kubevip.status import ProblemDetail, Status
 
-#: What a node reports in addition when it has no quorum.
+#: A node without a quorum also reports these problems.
 _EFFECTS_OF_NO_QUORUM = (ProblemKind.MEMBER_SILENT, ProblemKind.MEMBER_UNREACHABLE, ProblemKind.VIP_UNHELD)
-#: What a node reports when its firewall blocks the messages of its election.
+#: A node reports these problems when its firewall blocks the messages of its election.
 _EFFECTS_OF_BLOCKED_ELECTION = (ProblemKind.NO_MAJORITY, ProblemKind.NO_SPARE, *_EFFECTS_OF_NO_QUORUM)
 _LISTENER_KINDS = (ProblemKind.LISTENER_FAILED, ProblemKind.LISTENER_AT_RISK, ProblemKind.ROUTE_DOWN)
 
