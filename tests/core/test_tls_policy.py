@@ -84,9 +84,12 @@ def test_any_ca_of_the_chain_is_trusted_and_no_other(pki, ca, judge):
 def check_defaults():
     for context in (make_tls_context(), make_tls_context(verify=False), make_tls_context(is_server=True)):
         ciphers = context.get_ciphers()
-        assert {it["kea"] for it in ciphers} == {"kx-any", "kx-ecdhe", "kx-dhe"}  # the first is that of TLS 1.3
+        exchanges = {it["kea"] for it in ciphers}
+        assert exchanges <= {"kx-any", "kx-ecdhe", "kx-dhe"}  # the first is that of TLS 1.3
+        assert "kx-ecdhe" in exchanges  # a peer with TLS 1.2 needs it; some builds of OpenSSL lack DHE
         assert not {"sha1", "md5"} & {it["digest"] for it in ciphers}
-        assert (context.security_level, context.minimum_version) == (2, ssl.TLSVersion.TLSv1_2)
+        assert context.security_level >= 2
+        assert context.minimum_version >= ssl.TLSVersion.TLSv1_2  # the machine's policy may be stricter
         assert context.options & ssl.OP_NO_COMPRESSION
 
 
