@@ -128,7 +128,7 @@ def in_lab(body: Callable[[], dict[str, Any]]) -> dict[str, Any]:
 
 @pytest.mark.long
 def test_late_api_costs_neither_address_nor_restart(tmp_path: Path) -> None:
-    """Scenario 122: each answer takes longer than the retry period (1 s), and less than the deadline (3 s)."""
+    """Each answer takes longer than the retry period (1 s), and less than the deadline (3 s)."""
 
     def body() -> dict[str, Any]:
         with rig_of(tmp_path) as rig:
@@ -145,7 +145,7 @@ def test_late_api_costs_neither_address_nor_restart(tmp_path: Path) -> None:
 
 
 def test_silent_api_costs_the_address_but_no_two_nodes_hold_it(tmp_path: Path) -> None:
-    """Scenario 121, by a Lease: it is held up to the renew deadline, then by nobody; status says what is waited for."""
+    """By a Lease: it is held up to the renew deadline, then by nobody; status says what is waited for."""
 
     def body() -> dict[str, Any]:
         with rig_of(tmp_path) as rig:
@@ -170,7 +170,7 @@ def test_silent_api_costs_the_address_but_no_two_nodes_hold_it(tmp_path: Path) -
 
 @pytest.mark.long
 def test_silent_api_costs_nothing_with_raft(tmp_path: Path) -> None:
-    """Scenario 121, by raft: what the API said last stays for as long as the nodes see one another.
+    """By raft: what the API said last stays for as long as the nodes see one another.
 
     What comes meanwhile is a Service of the policy Local, whose address raft places as well.
     """
@@ -202,7 +202,7 @@ def test_silent_api_costs_nothing_with_raft(tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_expired_token_is_told_and_read_again(tmp_path: Path) -> None:
-    """Scenario 126: 401 for a while, then another token in the same file; and 403, which names the rights."""
+    """401 for a while, then another token in the same file; and 403, which names the rights."""
 
     def body() -> dict[str, Any]:
         seen: dict[str, Any] = {}
@@ -241,7 +241,7 @@ def test_expired_token_is_told_and_read_again(tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_holder_renews_when_the_api_throttles(tmp_path: Path) -> None:
-    """Scenario 125: everything but Leases is answered 429 with Retry-After; what came meanwhile is seen afterwards."""
+    """Everything but Leases is answered 429 with Retry-After; what came meanwhile is seen afterwards."""
 
     def body() -> dict[str, Any]:
         with rig_of(tmp_path) as rig:

@@ -106,7 +106,7 @@ TYPED = {
 
 
 def test_daemon_keeps_its_clients_when_a_file_is_mistyped(tmp_path: Path) -> None:
-    """Scenario 111: one connection lasts through every mistake, and the address never leaves the device."""
+    """One connection lasts through every mistake, and the address never leaves the device."""
 
     def body() -> dict[str, Any]:
         seen: dict[str, Any] = {}
@@ -135,7 +135,7 @@ def test_daemon_keeps_its_clients_when_a_file_is_mistyped(tmp_path: Path) -> Non
 
 
 def test_daemon_keeps_connections_when_its_file_changes(tmp_path: Path) -> None:
-    """Scenarios 109, 110, 111, 114, 118: connections of what did not change go on, whatever the file does."""
+    """Connections of what did not change go on, whatever the file does."""
 
     def body() -> dict[str, Any]:
         seen: dict[str, Any] = {}
@@ -178,7 +178,6 @@ def test_daemon_keeps_connections_when_its_file_changes(tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_daemon_adds_a_new_address_before_it_removes_the_old(tmp_path: Path) -> None:
-    """Scenario 115."""
 
     def body() -> list[list[str]]:
         with lab_of(1, tmp_path, SINGLE + balancer("one", 80, 21)) as (lab, _):
@@ -285,7 +284,7 @@ def test_daemon_goes_on_when_nobody_reads_its_log(tmp_path: Path) -> None:
 
 
 def test_cleanup_removes_what_a_crash_left(tmp_path: Path) -> None:
-    """Scenario 36: the whole tree is killed; the kernel's fence shuts, whatever address is still there."""
+    """The whole tree is killed; the kernel's fence shuts, whatever address is still there."""
 
     def body() -> dict[str, Any]:
         with lab_of(1, tmp_path, SINGLE + balancer("one", 80, 21)) as (lab, subject):
@@ -365,7 +364,6 @@ def test_two_instances_on_one_host_leave_each_other_alone(tmp_path: Path) -> Non
 
 
 def test_daemon_restores_an_address_that_was_removed_by_hand(tmp_path: Path) -> None:
-    """Scenario 39."""
 
     def body() -> bool:
         with lab_of(1, tmp_path, SINGLE + balancer("one", 80, 21)) as (lab, _):
@@ -379,7 +377,7 @@ def test_daemon_restores_an_address_that_was_removed_by_hand(tmp_path: Path) -> 
 
 
 def test_minority_gives_the_address_up_when_it_is_cut_off(tmp_path: Path) -> None:
-    """Scenarios 4, 6, 34: the holder is cut off from the others, though not from clients."""
+    """The holder is cut off from the others, though not from clients."""
 
     def body() -> dict[str, Any]:
         with lab_of(3, tmp_path) as (lab, _):
@@ -397,7 +395,7 @@ def test_minority_gives_the_address_up_when_it_is_cut_off(tmp_path: Path) -> Non
 
 @pytest.mark.long
 def test_group_replaces_dead_holders_while_it_has_a_majority(tmp_path: Path) -> None:
-    """Scenarios 25, 27: five nodes, the holder killed again and again; with two left nobody holds."""
+    """Five nodes, the holder killed again and again; with two left nobody holds."""
 
     def body() -> dict[str, Any]:
         with lab_of(5, tmp_path) as (lab, subject):

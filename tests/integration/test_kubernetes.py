@@ -251,7 +251,7 @@ def make_pod(directory: Path) -> Callable[[Any, Any, Kubectl], Kubevip]:
 
 @pytest.mark.long
 def test_cluster_serves_the_entries_of_a_config_map(tmp_path: Path) -> None:
-    """Scenario 78: the Deployment of the manifest, with its rights and without a file; nothing is left of what goes."""
+    """The Deployment of the manifest, with its rights and without a file; nothing is left of what goes."""
 
     def body() -> dict[str, Any]:
         seen: dict[str, Any] = {}

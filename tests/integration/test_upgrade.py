@@ -88,7 +88,7 @@ def lab_of(nodes: int, folder: Path, vips: int = 1, proxy: str = "tcp") -> Gener
 
 @pytest.mark.timed
 def test_no_client_notices_an_upgrade_of_the_holder(tmp_path: Path) -> None:
-    """Scenario 119. There and back, while clients ask a hundred times a second.
+    """There and back, while clients ask a hundred times a second.
 
     Then a member refuses whose vote is needed, and the keeper cleans up after the new version as after the old one.
     """

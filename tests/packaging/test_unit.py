@@ -111,7 +111,6 @@ def wait(status: Callable[[], dict[str, Any]], test: Callable[[dict[str, Any]], 
 
 @pytest.mark.netns
 def test_daemon_serves_with_the_capabilities_of_the_unit(tmp_path: Path) -> None:
-    """Scenario 154."""
     with daemon(tmp_path, CAPABILITIES) as status:
         now = wait(status, lambda now: any(vip["is_held"] for vip in now["vips"]), tmp_path / "log")
         healthy = {"level": "good", "reason": "", "is_in_use": False, "down_reason": ""}
@@ -122,7 +121,6 @@ def test_daemon_serves_with_the_capabilities_of_the_unit(tmp_path: Path) -> None
 @pytest.mark.netns
 @pytest.mark.parametrize("missing", ["net_raw", "net_admin"])
 def test_daemon_exits_with_77_when_a_capability_is_missing(missing: str, tmp_path: Path) -> None:
-    """Scenario 154."""
     process = start(tmp_path, [name for name in CAPABILITIES if name != missing])
     try:
         assert process.wait(SECONDS) == 77, (tmp_path / "log").read_text()

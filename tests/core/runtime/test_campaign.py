@@ -229,7 +229,7 @@ async def test_report_after_the_campaign_starts_nothing() -> None:
 
 
 async def test_work_restarts_within_a_tenure() -> None:
-    """Scenario 38: work that restarts while the node leads gets the current tenure."""
+    """Work that restarts while the node leads gets the current tenure."""
     rig = Rig(unwind_seconds=0)
     async with create_task_group() as tg:
         tg.start_soon(stand, rig.campaign, rig.election)

@@ -94,7 +94,7 @@ async def test_rise_counts_only_after_it_has_lasted() -> None:
 
 
 async def test_flapping_interface_keeps_the_node_unfit() -> None:
-    """Scenario 30: the carrier goes faster than the debounce time."""
+    """The carrier goes faster than the debounce time."""
     async with running() as fitness:
         fitness.report("device", FAILED)
         for _ in range(20):
@@ -109,7 +109,7 @@ async def test_flapping_interface_keeps_the_node_unfit() -> None:
 
 
 async def test_flapping_node_changes_fitness_once_per_bad_spell() -> None:
-    """Scenario 33: an address is not dragged back and forth."""
+    """An address is not dragged back and forth."""
     changes: list[int] = []
     async with running() as fitness:
 

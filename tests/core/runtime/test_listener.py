@@ -173,7 +173,6 @@ async def test_listener_that_leaves_before_it_listens_ends(rig: Rig) -> None:
 
 
 async def test_listener_tries_a_taken_port_again(rig: Rig) -> None:
-    """Scenario 106."""
     rig.proxy.fake.refusal = ProxyError("*:80 is taken by process 42")
     task = rig.task()
     async with create_task_group() as tg:

@@ -41,7 +41,6 @@ def test_plan_starts_items_before_candidacies() -> None:
 
 
 def test_plan_does_nothing_without_a_change() -> None:
-    """Scenario 109."""
     assert change(RESOLVED) == Plan()
 
 
@@ -75,7 +74,6 @@ def test_plan_keeps_an_address_when_its_listeners_change() -> None:
 
 
 def test_plan_raises_a_new_address_before_the_old_one_goes() -> None:
-    """Scenario 115."""
     moved = evolve(VIP, address=IPv4Address("192.0.2.7"))
     assert change(evolve(RESOLVED, vips=(moved, WEB))) == Plan(replace=(("vip", "api4"),))
 

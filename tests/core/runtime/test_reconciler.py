@@ -150,7 +150,6 @@ async def test_node_opens_announcers_before_it_stands(rig: Rig) -> None:
 
 
 async def test_address_stays_while_its_listeners_change(rig: Rig) -> None:
-    """Scenario 110."""
     async with rig.running(rig.resolved(API)):
         rig.election.lead("api", 1000)
         await sleep(1)
@@ -165,7 +164,6 @@ async def test_address_stays_while_its_listeners_change(rig: Rig) -> None:
 
 
 async def test_changed_address_comes_up_before_the_old_one_goes(rig: Rig) -> None:
-    """Scenario 115."""
     async with rig.running(rig.resolved(API)):
         rig.election.lead("api", 1000)
         await sleep(1)

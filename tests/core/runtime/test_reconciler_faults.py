@@ -58,7 +58,6 @@ def rig(tmp_path: Path) -> Rig:
 async def test_address_that_cannot_be_raised_fails_alone(
     rig: Rig,
 ) -> None:
-    """Scenario 118."""
     rig.election.follows_fitness = True  # as raft does
     api6 = VirtualIP(name="api6", address=IPv4Address("192.0.2.6"), group="api")
     async with rig.running(rig.resolved(API, api6)):
@@ -182,7 +181,6 @@ async def test_unfit_leader_stands_aside_for_a_moment(
 
 
 async def test_address_is_raised_although_a_port_is_taken(rig: Rig) -> None:
-    """Scenario 106."""
     rig.proxy.refusal = ProxyError("192.0.2.1:6443 is taken by process 42")
     async with rig.running(rig.resolved(API, balancers=(BOUND,))):
         rig.election.lead("api", 1000)

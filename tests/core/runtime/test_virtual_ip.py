@@ -254,7 +254,6 @@ async def test_address_refused_for_good_is_not_tried_again(rig: Rig) -> None:
 
 
 async def test_address_is_raised_again_after_a_failed_withdrawal(rig: Rig) -> None:
-    """Scenario 37."""
     failing = [True]
 
     class Stuck(FakeAnnouncer):

@@ -145,7 +145,6 @@ async def test_newest_snapshot_of_a_source_replaces_its_last(rig: Rig) -> None:
 
 
 async def test_snapshot_changes_nothing_when_it_says_nothing_new(rig: Rig, caplog: pytest.LogCaptureFixture) -> None:
-    """Scenario 109."""
     caplog.set_level(logging.INFO, logger="kubevip.config")
     async with create_task_group() as tg:
         first, _ = await rig.start(tg)
@@ -160,7 +159,6 @@ async def test_snapshot_changes_nothing_when_it_says_nothing_new(rig: Rig, caplo
 
 
 async def test_refusal_is_shown_until_a_good_snapshot_follows(rig: Rig, caplog: pytest.LogCaptureFixture) -> None:
-    """Scenario 111."""
     async with create_task_group() as tg:
         first, _ = await rig.start(tg)
         await rig.publish(first, ONE)

@@ -29,7 +29,6 @@ def test_backends_choose_nobody_when_there_is_none() -> None:
 
 
 def test_backends_choose_none_that_was_tried() -> None:
-    """Scenario 84."""
     backends = Backends(_targets("abc"))
     tried: list[Target] = []
     while (target := backends.choose(0.0, tried)) is not None:
@@ -76,7 +75,6 @@ def test_next_connection_tries_when_one_gave_up() -> None:
 
 
 def test_backends_choose_one_that_refused_when_all_are_down() -> None:
-    """Scenario 86."""
     a, b, c = _targets("abc")
     backends = Backends([a, b, c])
     for target, is_silent in ((a, False), (b, True), (c, False)):

@@ -95,7 +95,7 @@ GOOD, BAD = b"HTTP/1.1 204 No Content\r\n\r\n", b"HTTP/1.1 503 x\r\nContent-Leng
 
 
 def test_backend_that_answers_badly_is_down(make_bench: Callable[..., CheckBench]) -> None:
-    """Scenario 87: after `fall` answers, until `rise` good ones."""
+    """After `fall` answers, until `rise` good ones."""
     ill = Server()
     bench = make_bench(ill, type="http", path="/healthz")
     taken = bench.next_probe(ill)
@@ -131,7 +131,6 @@ def test_first_bad_answer_counts(
 
 
 def test_backends_that_do_not_accept_are_down(make_bench: Callable[..., CheckBench]) -> None:
-    """Scenario 88: and no others."""
     refusing, silent, well = Server(), SilentServer(), Server()
     refusing.stop()
     bench = make_bench(refusing, silent, well)

@@ -23,7 +23,6 @@ weights = st.lists(st.integers(1, 20), min_size=1, max_size=8)
     ],
 )
 def test_round_robin_spreads_turns(given_weights: list[int], turns: str) -> None:
-    """Scenario 83."""
     robin = RoundRobin(given_weights)
     everybody = range(len(given_weights))
     assert "".join("abc"[robin.choose(everybody) or 0] for _ in turns) == turns
@@ -31,7 +30,6 @@ def test_round_robin_spreads_turns(given_weights: list[int], turns: str) -> None
 
 @given(weights, st.integers(1, 3))
 def test_round_robin_gives_each_its_weight(given_weights: list[int], cycles: int) -> None:
-    """Scenario 83."""
     robin = RoundRobin(given_weights)
     everybody = range(len(given_weights))
     counts = Counter(robin.choose(everybody) for _ in range(cycles * sum(given_weights)))
@@ -70,7 +68,6 @@ def test_rendezvous_gives_each_candidate_its_share() -> None:
 
 
 def test_rendezvous_moves_only_clients_of_the_one_that_goes() -> None:
-    """Scenario 103."""
     before, after = Rendezvous("abcd", [1] * 4), Rendezvous("dac", [1] * 3)  # in any order, in any process
     for client in CLIENTS[:500]:
         old = "abcd"[before.choose(range(4), client) or 0]

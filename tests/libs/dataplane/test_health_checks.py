@@ -81,7 +81,7 @@ async def answered_by(port: int, *names: str) -> None:
 @pytest.mark.process
 @pytest.mark.parametrize(("provider", "config"), [(TCP, TcpConfig(workers=2)), (HTTP, HttpConfig(workers=2))])
 async def test_ill_backend_gets_no_clients(provider: Any, config: object, tmp_path: Path) -> None:
-    """Scenario 86: when all are ill, clients are refused at once."""
+    """When all are ill, clients are refused at once."""
     port, reports = free_port(), list[ListenerHealth]()
     async with AsyncExitStack() as stack:
         proxy = await stack.enter_async_context(provider.open(config, make_host(tmp_path)))

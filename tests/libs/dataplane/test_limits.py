@@ -101,7 +101,6 @@ def turned_away(bench: Bench, client: socket.socket, reason: bytes) -> bool:
 
 
 def test_client_that_waits_leaves_its_place(make: Make) -> None:
-    """Scenario 96."""
     server = Server()
     bench = make([server], LIMIT)
     first, second, third = ask(bench), ask(bench), ask(bench)

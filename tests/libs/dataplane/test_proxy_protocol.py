@@ -53,6 +53,5 @@ def test_header_without_an_address_is_skipped(header: bytes) -> None:
     ],
 )
 def test_header_that_is_not_right_is_refused(data: bytes) -> None:
-    """Scenario 102."""
     with pytest.raises(ValueError, match=r"PROXY header|no address"):
         decode_header(data)

@@ -97,7 +97,6 @@ async def kill(proxy: Any, rng: Random) -> None:
 @pytest.mark.process
 @pytest.mark.parametrize(("provider", "config"), [(TCP, TcpConfig()), (HTTP, HttpConfig())])
 async def test_proxy_leaks_nothing_under_chaos(provider: Any, config: object, tmp_path: Path) -> None:
-    """Scenarios 85, 87 and 96."""
     reports, rng = list[ListenerHealth](), Random(1)
     backends = tuple(Backend(address="127.0.0.1", port=free_port()) for _ in range(3))
     listener = Listener(name="x", protocol="tcp", address=None, port=free_port(), backends=backends)

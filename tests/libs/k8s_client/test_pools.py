@@ -36,7 +36,6 @@ def test_pool_has_every_address_of_lists_of_both_families():
 
 
 def test_network_with_host_bits_stands_for_the_whole_network():
-    """Scenario 73."""
     pools = read_pools(config_map(cidr_plunder="192.168.0.210/29"))
     assert shown(pools.pool_of("plunder")) == ["192.168.0.208-192.168.0.215"]
 
@@ -52,7 +51,6 @@ def test_network_with_host_bits_stands_for_the_whole_network():
     ],
 )
 def test_namespace_has_the_first_pool_in_order(keys, found):
-    """Scenario 77."""
     pools = read_pools({"data": {key: f"10.0.{at}.1" for at, key in enumerate(keys)}})
     pool = pools.pool_of("shop")
     assert (pool and pool.key) == found
@@ -70,7 +68,6 @@ def test_namespace_has_the_first_pool_in_order(keys, found):
     ],
 )
 def test_ends_of_networks_are_skipped_when_asked(network, usable):
-    """Scenario 72."""
     pools = read_pools(config_map(cidr_global=network, skip_end_ips_in_cidr="true"))
     assert shown(pools.pool_of("any"), "usable") == [usable]
     assert pools.pool_of("any").networks == (ip_network(network),)
@@ -114,7 +111,6 @@ def test_settings_of_a_namespace_come_before_the_global_ones():
     ],
 )
 def test_bad_value_gets_one_error_with_its_key(key, value, message):
-    """Scenarios 133, 134, 139 and 142."""
     found = errors(read_pools({"metadata": {"namespace": "kube-system", "name": "plndr"}, "data": {key: value}}))
     assert len(found) == 1
     assert found[0].startswith(f"ConfigMap kube-system/plndr: data.{key}: ")
@@ -131,7 +127,6 @@ def test_bad_part_of_a_list_leaves_the_others():
 
 
 def test_overlapping_and_unused_pools_are_told():
-    """Scenario 75."""
     pools = read_pools(
         config_map(cidr_a="10.0.0.0/24", cidr_b="10.0.0.128/25", cidr_c="10.0.1.0/24", range_c="10.0.0.1", nonsense="1")
     )

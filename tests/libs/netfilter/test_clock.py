@@ -1,4 +1,4 @@
-"""The clock of the protocol; scenario A 12: a step of the wall clock has no effect."""
+"""The clock of the protocol: a step of the wall clock has no effect."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def times(monkeypatch: pytest.MonkeyPatch) -> Times:
 
 
 def test_only_the_clocks_that_nobody_can_set_are_read(times: Times) -> None:
-    """Scenario A 12: `Times` knows no other clock."""
+    """`Times` knows no other clock."""
     clock = Clock()
     assert clock.now() == 1000.0
     assert not clock.has_slept()

@@ -56,7 +56,7 @@ async def test_server_hands_on_the_whole_request() -> None:
 
 
 async def test_server_answers_bad_requests_shortly(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Another method, a head or a body that is too long, no HTTP, and a client that does not go on. Scenario 156."""
+    """Another method, a head or a body that is too long, no HTTP, and a client that does not go on."""
     port = free_port()
 
     async def answer(request: Request) -> Answer:
@@ -76,7 +76,6 @@ async def test_server_answers_bad_requests_shortly(monkeypatch: pytest.MonkeyPat
 
 
 async def test_server_turns_away_too_many_clients(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Scenario 156."""
     monkeypatch.setattr(server, "MOST_REQUESTS", 1)
     port, is_asked = free_port(), Event()
 

@@ -296,7 +296,6 @@ async def test_announcer_restores_the_address_when_its_device_returns(wire: Wire
 async def test_address_stays_on_a_renamed_device_and_log_says_how(
     wire: Wire, shell: Shell, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Scenario 48."""
     places = Places(root=Place(file="config.yaml", line=7, path=("virtualIPs", 0)))
     recorded, vip = Recorded(tmp_path), attrs.evolve(VIP4, interface="e0", places=places)
     caplog.set_level(logging.INFO, "kubevip.address")
@@ -324,7 +323,6 @@ async def test_address_stays_on_a_renamed_device_and_log_says_how(
 
 
 async def test_fence_works_on_a_renamed_device(wire: Wire, shell: Shell, tmp_path: Path) -> None:
-    """Scenario 48."""
     recorded = Recorded(tmp_path)
     async with ADDRESS.open(QUIET, recorded.host) as announcer:
         tenure = make_tenure(group="api", seconds=5)

@@ -160,7 +160,6 @@ async def test_announcer_announces_on_a_device_that_came_back(wire: Wire, shell:
 
 
 async def test_announcer_announces_on_a_renamed_device(wire: Wire, shell: Shell, tmp_path: Path) -> None:
-    """Scenario 48."""
     shell("sysctl -q -w net.ipv6.conf.e0.forwarding=1")
     async with ARP.open(ArpConfig(count=1), make_host(tmp_path)) as announcer:
         async with announcer.announce(VIP6, make_tenure(group="api"), lambda health: None):

@@ -67,7 +67,6 @@ async def test_service_gets_its_address_where_consumers_look():
 
 
 async def test_service_is_told_why_it_waits_until_pools_are_there():
-    """Scenarios 77 and 78."""
     cluster = cluster_with()
     put_service(cluster, "shop/web")
     async with providing(cluster):
@@ -90,7 +89,6 @@ async def test_pools_of_todays_kube_vip_count_as_well():
 
 
 async def test_address_is_released_when_the_service_is_deleted():
-    """Scenarios 64, 65 and 66."""
     cluster = cluster_with(cidr_global="192.168.0.200/32")
     put_service(cluster, "shop/a")
     async with providing(cluster):
@@ -128,7 +126,6 @@ async def test_address_leaves_one_list_before_it_enters_another():
 
 
 async def test_service_deleted_unseen_frees_its_address():
-    """Scenarios 61 and 65."""
     cluster = cluster_with(cidr_shop="192.168.0.200/31")
     put_service(cluster, "shop/a")
     put_service(cluster, "shop/b")
@@ -143,7 +140,6 @@ async def test_service_deleted_unseen_frees_its_address():
 
 
 async def test_requested_address_is_refused_and_left_as_written():
-    """Scenarios 67, 76 and 151."""
     cluster = cluster_with(cidr_shop="192.168.0.200/29")
     cluster.put(
         NODES,
@@ -245,7 +241,6 @@ async def test_list_that_cannot_be_written_holds_up_nobody(caplog):
 
 
 async def test_conflict_is_tried_again_from_a_fresh_read():
-    """Scenario 80."""
     cluster = cluster_with(cidr_global="192.168.0.200/29")
     conflict = Fail(status=409, reason="Conflict", message="the object has been modified")
     for path in ("/services/", "/configmaps/plndr", "/configmaps/kubevip-reservations"):
@@ -290,7 +285,6 @@ async def test_missing_right_is_reported_and_recovers():
 
 
 async def test_two_cloud_providers_never_give_an_address_twice():
-    """Scenarios 63 and 79."""
     cluster = cluster_with(cidr_global="192.168.0.200/27")
     names = []
     async with providing(cluster, seed=1), providing(cluster, seed=2), providing(cluster, seed=3):
@@ -307,7 +301,7 @@ async def test_two_cloud_providers_never_give_an_address_twice():
 @pytest.mark.computing
 @pytest.mark.parametrize("seed", range(2))
 async def test_no_address_is_given_twice_whatever_fails(seed):
-    """Scenarios 79, 81 and 132: three cloud providers at once, Services that come and go, slow and lost answers."""
+    """Three cloud providers at once, Services that come and go, slow and lost answers."""
     rng = Random(seed)
     cluster = cluster_with(cidr_global="192.168.0.208/28")
     cluster.fail(Delay(seconds=0.7), when=lambda it: rng.random() < 0.1)

@@ -48,7 +48,6 @@ def test_highest_free_address_comes_first_when_asked():
     ],
 )
 def test_pool_of_any_size_gives_its_addresses(network, given):
-    """Scenarios 72 and 74."""
     cluster = Cluster(cidr_shop=network)
     names = ("shop/a", "shop/b", "shop/c")
     for name in names:
@@ -57,7 +56,6 @@ def test_pool_of_any_size_gives_its_addresses(network, given):
 
 
 def test_restarted_allocator_gives_the_same_before_anything_new():
-    """Scenarios 61, 62 and 65."""
     cluster = Cluster(cidr_shop="10.0.0.8/30")
     for name in ("shop/a", "shop/b", "shop/c"):
         cluster.put(name)
@@ -91,7 +89,6 @@ def test_address_that_is_given_again_is_reserved_again():
 
 
 def test_released_address_goes_to_the_oldest_that_waits():
-    """Scenarios 63, 64 and 66."""
     cluster = Cluster(cidr_shop="10.0.0.8/32")
     for name in ("shop/a", "shop/b", "shop/c"):
         cluster.put(name)
@@ -106,7 +103,6 @@ def test_released_address_goes_to_the_oldest_that_waits():
 
 
 def test_all_who_wait_get_an_address_when_the_pool_grows():
-    """Scenario 78."""
     cluster = Cluster(cidr_blog="10.0.0.1/32")
     names = [f"shop/{at}" for at in range(20)]
     for name in names:
@@ -133,7 +129,6 @@ def test_all_who_wait_get_an_address_when_the_pool_grows():
 )
 @pytest.mark.parametrize("where", ["annotation", "specification"])
 def test_requested_address_is_given_or_refused_with_the_reason(asked, why, where):
-    """Scenarios 67, 76, 151 and 152."""
     cluster = Cluster(cidr_shop="10.0.0.8/30", cidr_blog="10.0.0.8/32")
     cluster.allocator.set_node("n1", [ip_address("10.0.0.10")])
     cluster.put("blog/web")
@@ -164,7 +159,6 @@ def test_refused_request_waits_and_keeps_its_old_address():
 
 
 def test_service_keeps_its_address_when_the_pool_shrinks_or_goes():
-    """Scenario 68."""
     cluster = Cluster(cidr_shop="10.0.0.8/30")
     for name in ("shop/a", "shop/b"):
         cluster.put(name)
@@ -178,7 +172,6 @@ def test_service_keeps_its_address_when_the_pool_shrinks_or_goes():
 
 
 def test_dual_stack_service_gets_both_families_or_none():
-    """Scenario 69."""
     cluster = Cluster(cidr_shop="10.0.0.8/30,fd00::1/128")
     cluster.put("shop/a", families=BOTH, ipFamilyPolicy="RequireDualStack")
     cluster.put("shop/b", families=BOTH, ipFamilyPolicy="RequireDualStack")
@@ -190,7 +183,6 @@ def test_dual_stack_service_gets_both_families_or_none():
 
 
 def test_service_becomes_dual_stack_and_single_stack_again():
-    """Scenario 70."""
     cluster = Cluster(cidr_shop="10.0.0.8/30,fd00::/126")
     cluster.put("shop/a")
     assert cluster.addresses("shop/a") == "10.0.0.8"
@@ -203,7 +195,6 @@ def test_service_becomes_dual_stack_and_single_stack_again():
 
 
 def test_address_is_shared_only_where_ports_and_protocols_differ():
-    """Scenario 71."""
     cluster = Cluster(cidr_shop="10.0.0.8/31", allow_share_shop="true")
     cluster.put("shop/web", ports=("TCP:80", "TCP:443"))
     cluster.put("shop/dns", ports=("UDP:443",))
@@ -237,7 +228,6 @@ def test_service_without_an_interface_shares_with_any():
 
 
 def test_key_for_sharing_is_heeded_when_it_is_added():
-    """Scenario 71."""
     cluster = Cluster(cidr_shop="10.0.0.8/32")
     cluster.put("shop/web")
     cluster.put("shop/ssh", ports=("TCP:22",))
@@ -337,7 +327,6 @@ class Model:
 @pytest.mark.computing
 @pytest.mark.parametrize("seed", range(5))
 def test_no_address_is_given_twice_in_random_operations(seed):
-    """Scenario 81."""
     model = Model(seed)
     for at in range(2000):
         model.operate()

@@ -42,7 +42,6 @@ def services(server):
 
 
 def test_two_processes_give_each_service_its_own_address(api_server, tmp_path):
-    """Scenario 79."""
     server = api_server
     data = {"cidr-left": "192.168.0.0/27", "cidr-right": "192.168.0.0/26"}
     server.ask("POST", CONFIG_MAPS.path("kube-system"), {"metadata": {"name": "pools"}, "data": data})

@@ -121,7 +121,6 @@ async def is_enough(objects, calls):
 
 @pytest.mark.parametrize("options", [(), ("--namespace-lists",)], ids=["default", "lists"])
 async def test_cloud_provider_needs_no_more_rights_than_granted(options, tmp_path):
-    """Scenario 158."""
     api = await run_pod([*manifest(*POOL, *options).values()], tmp_path, entries=bool(options))
     assert api.forbidden == []
 

@@ -29,7 +29,6 @@ def urls(members: list[Member], first: Member) -> list[str]:
 async def test_holder_keeps_the_group_when_its_endpoint_fails(
     members: list[Member], tmp_path: Path, fault: signal.Signals
 ) -> None:
-    """Scenario 131."""
     follower = next(member for member in members if not member.is_leader)
     async with standing(tmp_path, urls(members, follower), "n1", "n2", ttl=5.0) as nodes:
         follower.send(fault)
@@ -47,7 +46,6 @@ async def test_holder_keeps_the_group_when_its_endpoint_fails(
 async def test_holder_keeps_the_group_when_etcd_loses_its_leader(
     members: list[Member], tmp_path: Path, fault: signal.Signals
 ) -> None:
-    """Scenario 131."""
     leader = next(member for member in members if member.is_leader)
     async with standing(tmp_path, urls(members, leader), "n1", "n2", ttl=5.0) as nodes:
         leader.send(fault)

@@ -41,7 +41,6 @@ class Late:
 
 
 async def test_follower_lists_again_after_a_compaction(etcd_server: Member, tmp_path: Path) -> None:
-    """Scenario 131."""
     keys = Keys(prefix=f"/{tmp_path.name}")
     table, writer, keeper = GroupTable("n1", keys), Writer(), LeaseRenewer(Timing(ttl_seconds=3), list, list)
     seen = Event()

@@ -161,7 +161,7 @@ def holders(server: Leases) -> list[str]:
 
 @pytest.mark.computing
 async def test_address_without_a_ready_node_leaves_its_group_alone(server: Leases, tmp_path: Path) -> None:
-    """Scenario 118: the interface that a Service names is nowhere."""
+    """The interface that a Service names is nowhere."""
     async with world(server, tmp_path, ground=lambda ground: ground.unready.add("c")) as it:
         await sleep(TEN_MINUTES)
         assert holders(server) == ["n1"]
@@ -175,7 +175,7 @@ async def test_address_without_a_ready_node_leaves_its_group_alone(server: Lease
 
 @pytest.mark.computing
 async def test_address_in_use_elsewhere_leaves_its_group_alone(server: Leases, tmp_path: Path) -> None:
-    """Scenario 118: nobody knows before it is tried, and then it is known for the one who tried only."""
+    """Nobody knows before it is tried, and then it is known for the one who tried only."""
     async with world(server, tmp_path, ground=lambda ground: ground.refused.add("c")) as it:
         await sleep(TEN_MINUTES)
         assert holders(server) == ["n1"]

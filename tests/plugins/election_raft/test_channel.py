@@ -98,7 +98,6 @@ def test_channel_hides_what_it_sends(keys: Path) -> None:
 
 
 def test_channel_ends_when_a_record_was_tampered_with(keys: Path) -> None:
-    """Scenario 147."""
     asking, serving = standing_pair(keys)
     first = asking.seal(b"one")
     second = asking.seal(b"two")
@@ -117,7 +116,6 @@ def test_channel_ends_when_a_record_was_tampered_with(keys: Path) -> None:
 
 
 def test_member_of_another_ca_is_not_believed_and_hears_why(keys: Path, tmp_path: Path) -> None:
-    """Scenario 145."""
     stranger = make_keys(tmp_path / "keys")
     assert meet(client(stranger / "n1"), server(keys / "n2"))[0] == "wrong CA"
     trusting = tmp_path / "trusting"  # believes the group, and is not believed by it
@@ -130,7 +128,6 @@ def test_member_of_another_ca_is_not_believed_and_hears_why(keys: Path, tmp_path
 
 
 def test_member_refuses_a_peer_without_a_certificate(keys: Path) -> None:
-    """Scenario 145."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.load_verify_locations(keys / "n1" / "ca.crt")
@@ -160,7 +157,7 @@ def test_another_tools_certificate_is_good_in_its_time_only(
 
 
 def test_kubevips_keys_are_valid_whatever_the_clock_says(keys: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Scenario 148: a board without a battery for its clock starts in 1970."""
+    """A board without a battery for its clock starts in 1970."""
     for folder in ("n1", "n2", "n3"):
         loaded = load_keys(keys / folder, folder)
         assert loaded.valid_until is None
@@ -227,7 +224,7 @@ def test_handshake_with_one_byte_changed_proves_nothing(keys: Path, at: int, val
 
 
 def test_endless_handshake_is_ended(keys: Path) -> None:
-    """Scenario 149: a stranger's handshake has a limit in bytes."""
+    """A stranger's handshake has a limit in bytes."""
     serving = server(keys / "n2")
     hello = client(keys / "n1")
     hello.shake(b"")

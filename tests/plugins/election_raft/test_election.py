@@ -32,7 +32,7 @@ pytestmark = [pytest.mark.anyio, on_asyncio, pytest.mark.process]
 
 
 async def test_three_members_have_one_holder_that_all_know(tmp_path: Path) -> None:
-    """Scenario A 1, with real sockets and disks."""
+    """With real sockets and disks."""
     rig = Rig(tmp_path)
     async with rig.running():
         holder = await rig.holder()
@@ -164,7 +164,7 @@ async def test_member_refuses_one_group_too_many_and_holds_the_others(
 
 
 async def test_move_returns_when_the_target_holds(tmp_path: Path) -> None:
-    """Scenario A 17: asked of the leader and of a follower; to itself; to a stranger."""
+    """Asked of the leader and of a follower; to itself; to a stranger."""
     rig = Rig(tmp_path)
     async with rig.running():
         first = await rig.holder()

@@ -103,7 +103,6 @@ MESSAGES: tuple[Payload, ...] = (
 
 
 def test_member_speaks_with_a_peer_of_the_first_version() -> None:
-    """Scenario 22."""
     frames = (WRITTEN / "frames.jsonl").read_bytes().splitlines()
     expected = [Frame(cluster="rack-7", sender=N1, message=message) for message in MESSAGES]
     assert [decode(frame) for frame in frames] == expected

@@ -148,7 +148,6 @@ def test_keys_warn_when_they_include_the_ca_key(tmp_path: Path) -> None:
 
 
 def test_secrets_do_not_show(keys: Path) -> None:
-    """Scenario 155."""
     secret = (keys / "n1" / "tls.key").read_text().splitlines()[1]
     assert secret not in repr(load_keys(keys / "n1", "n1"))
     assert secret not in repr(new_authority())

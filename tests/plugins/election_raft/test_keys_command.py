@@ -52,7 +52,6 @@ def test_init_makes_files_that_only_the_owner_can_read(out: str) -> None:
 
 
 def test_keys_command_prints_no_key(out: str, capsys: pytest.CaptureFixture[str]) -> None:
-    """Scenario 155."""
     run("renew", "--out", out)
     run("show", out)
     said = capsys.readouterr()
@@ -161,7 +160,7 @@ def meets(one: Keys, other: Keys) -> str:
 
 
 def test_members_one_ca_step_apart_accept_each_other(tmp_path: Path) -> None:
-    """Scenario 146: the copies of a step may arrive in any order."""
+    """The copies of a step may arrive in any order."""
     store = KeyStore(tmp_path / "keys")
     store.create(("n1", "n2"))
 

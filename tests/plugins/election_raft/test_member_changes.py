@@ -37,7 +37,7 @@ pytestmark = [pytest.mark.anyio, on_asyncio]
 
 @pytest.mark.process
 async def test_group_is_held_while_members_are_changed(tmp_path: Path) -> None:
-    """Scenario A 15: asked of any member, also to remove the leader."""
+    """Asked of any member, also to remove the leader."""
     rig = Rig(tmp_path)
     async with rig.running():
         holder = await rig.holder()
@@ -207,7 +207,7 @@ async def test_group_records_the_disk_of_a_member_when_it_is_heard(tmp_path: Pat
 
 @pytest.mark.process
 async def test_member_that_lost_its_disk_waits_until_it_is_replaced(tmp_path: Path) -> None:
-    """Scenario A 16: the others go on; the member votes for nobody, names the remedy, and joins again afterwards."""
+    """The others go on; the member votes for nobody, names the remedy, and joins again afterwards."""
     rig = Rig(tmp_path)
     async with rig.running():
         await until(lambda: all(knows_all(election) for election in rig.elections.values()))

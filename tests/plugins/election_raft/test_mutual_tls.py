@@ -66,7 +66,6 @@ async def test_members_with_keys_hear_each_other(port: int, keys: Path) -> None:
 async def test_member_of_another_ca_is_refused_and_counted(
     port: int, keys: Path, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Scenario 145."""
     one = member("n1", port, keys)
     two = member("n2", port, make_keys(tmp_path / "other"))
     with caplog.at_level(logging.INFO, "kubevip.raft"):
@@ -95,7 +94,7 @@ async def test_status_says_that_a_member_of_another_ca_is_waited_for(port: int, 
 async def test_member_trusts_the_certificate_not_the_address(
     port: int, keys: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Scenario 145: n3 is at n2's address with keys of its own, which are good, and says that it is n2."""
+    """n3 is at n2's address with keys of its own, which are good, and says that it is n2."""
     one = member("n1", port, keys)
     three = member("n2", port, keys, owner="n3")
     async with one.running(), three.running():
@@ -147,7 +146,7 @@ async def test_stranger_with_good_keys_is_told_it_is_no_member(port: int, tmp_pa
 async def test_member_reads_no_frame_before_the_handshake(
     port: int, keys: Path, noise: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Scenario 149: a member decodes no frame of a client that has not proven its name."""
+    """A member decodes no frame of a client that has not proven its name."""
 
     def refuse(decoder: Decoder, data: bytes) -> list[object]:
         raise AssertionError("decoded")
@@ -180,7 +179,7 @@ async def test_handshake_that_does_not_go_on_is_ended(
 
 
 async def test_admission_limits_handshakes_with_strangers(port: int, keys: Path) -> None:
-    """Scenario 156: each handshake costs a millisecond; strangers get so many in a row, and members their own."""
+    """Each handshake costs a millisecond; strangers get so many in a row, and members their own."""
     one = member("n1", port, keys)
     two = member("n2", port, keys)
     async with AsyncExitStack() as stack:
@@ -232,7 +231,7 @@ def install(store: KeyStore, place: Path, name: str) -> None:
 
 @pytest.mark.usefixtures("soon")
 async def test_member_whose_ca_is_trusted_no_more_is_hung_up_on(port: int, tmp_path: Path) -> None:
-    """Scenario 146: a connection does not outlive the keys that allowed it."""
+    """A connection does not outlive the keys that allowed it."""
     store = KeyStore(tmp_path / "keys")
     store.create(NAMES)
     place = tmp_path / "pki"
@@ -255,7 +254,7 @@ async def test_member_whose_ca_is_trusted_no_more_is_hung_up_on(port: int, tmp_p
 @pytest.mark.process
 @pytest.mark.usefixtures("soon")
 async def test_new_ca_costs_no_leader(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Scenario 146: three members, three steps, each copied to one member after the other.
+    """Three members, three steps, each copied to one member after the other.
 
     New keys make a member connect anew, which loses messages. So the next member gets its keys when the lease has been
     renewed again, as it has when a person copies them.

@@ -31,7 +31,7 @@ pytestmark = [pytest.mark.anyio, on_asyncio]
 
 @pytest.mark.process
 async def test_restarted_member_goes_on_in_its_term(tmp_path: Path) -> None:
-    """Scenario A 2: alone, it elects itself, in a term that it never had, and the decision is a new one."""
+    """Alone, it elects itself, in a term that it never had, and the decision is a new one."""
     settings = config(1)
     terms: list[int] = []
     for expected in (1, 2, 3):

@@ -472,7 +472,7 @@ def test_holder_forgets_rounds_that_cannot_count_any_more() -> None:
 def test_lease_ends_before_the_promise_whatever_clocks_do(
     holder_rate: float, voter_rate: float, seconds: float, travel: float
 ) -> None:
-    """Scenario A 13: real times; asked at 0, received after `travel`."""
+    """Real times; asked at 0, received after `travel`."""
     holder = Holder(A1, Timing(promise_seconds=seconds))
     holder.set_voters("b", 0, 0.0)
     holder.place(["g"], grant(1), TAKEOVER, is_committed=True, now=0.0)

@@ -1,4 +1,4 @@
-"""A majority that is lost for good, in simulation: old members come back, and never two hold (scenario A 18).
+"""A majority that is lost for good, in simulation: old members come back, and never two hold.
 
 KUBEVIP_SEEDS=5000 plays more schedules.
 """

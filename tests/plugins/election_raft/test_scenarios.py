@@ -1,8 +1,4 @@
-"""Scenarios A 1-14, 16, 17, 19 and 20 that are not tested elsewhere in this directory.
-
-4, 6, 7, 8, 11 and 16: test_thesis_*. 13: test_promise. 14 and 17: testdata/split_vote.txt and transfer.txt. 19 and 20:
-test_storage. 5, 9, 10, 11, 13 and 19 together and at random: test_simulation. 12: test_clock.
-"""
+"""Elections in simulation: first starts, lost leaders, slow and one-way links, and pauses."""
 
 from __future__ import annotations
 
@@ -30,7 +26,6 @@ def no_op(term: int) -> Entry:
 @pytest.mark.parametrize("size", [3, 5, 7])
 @pytest.mark.parametrize("timing", [DEFAULT, FAST, RELAXED])
 def test_first_start_has_one_leader_within_two_promises(size: int, timing: Timing) -> None:
-    """Scenario A 1."""
     for seed in range(10):
         group = Group(size, timing=timing, rng=lambda name, seed=seed: Random(f"{seed}{name}"))
         group.advance(2 * timing.promise_seconds)
@@ -40,7 +35,6 @@ def test_first_start_has_one_leader_within_two_promises(size: int, timing: Timin
 
 @pytest.mark.parametrize("disk", [Saved(), fresh(41, vote="n1", promise_seconds=P)])
 def test_single_member_elects_itself_after_one_promise(disk: Saved) -> None:
-    """Scenario A 2."""
     group = Group(1, disks={"n1": disk})
     group.advance(P - 0.001)
     assert group.holders == []
@@ -51,7 +45,6 @@ def test_single_member_elects_itself_after_one_promise(disk: Saved) -> None:
 
 @pytest.mark.parametrize("knows", [True, False], ids=["connection reset", "silence"])
 def test_killed_leader_is_succeeded_after_one_promise(knows: bool) -> None:
-    """Scenario A 3."""
     for moment in (0.001, 0.025, 0.049):
         group = Group(3, rng=lambda name: Random(name))
         group.elect()
@@ -70,7 +63,6 @@ def test_killed_leader_is_succeeded_after_one_promise(knows: bool) -> None:
 
 
 def test_group_of_five_survives_the_loss_of_two_leaders() -> None:
-    """Scenario A 5."""
     group = Group(5)
     led: list[str] = []
     for _ in range(8):
@@ -88,7 +80,7 @@ def test_group_of_five_survives_the_loss_of_two_leaders() -> None:
 
 @pytest.mark.parametrize("slow", [VoteRequest, VoteResponse])
 def test_group_elects_a_leader_although_votes_are_slow(slow: type) -> None:
-    """Scenario A 9: votes, or their answers, take 100 ms each."""
+    """Votes, or their answers, take 100 ms each."""
     group = Group(3)
     late: list[tuple[float, InFlight]] = []
     while group.now < 2.0 and not group.holders:
@@ -103,7 +95,7 @@ def test_group_elects_a_leader_although_votes_are_slow(slow: type) -> None:
 
 
 def test_follower_that_does_not_hear_the_leader_cannot_unseat_it() -> None:
-    """Scenario A 10: n1 hears n3, n3 does not hear n1; n2 hears both, and sticks to n1."""
+    """n1 hears n3, n3 does not hear n1; n2 hears both, and sticks to n1."""
     group = Group(3)
     group.elect()
     group.blocked.add(("n1", "n3"))
@@ -113,7 +105,7 @@ def test_follower_that_does_not_hear_the_leader_cannot_unseat_it() -> None:
 
 
 def test_leader_follows_its_successor_when_nobody_hears_it() -> None:
-    """Scenario A 10: it hears all others, who do not hear it."""
+    """It hears all others, who do not hear it."""
     group = Group(3)
     group.elect()
     group.blocked |= {("n1", "n2"), ("n1", "n3")}
@@ -123,7 +115,7 @@ def test_leader_follows_its_successor_when_nobody_hears_it() -> None:
 
 
 def test_leader_steps_down_when_it_hears_nobody() -> None:
-    """Scenario A 10: all hear the leader, and it hears no answer; its term and its leases end, and others hold."""
+    """All hear the leader, and it hears no answer; its term and its leases end, and others hold."""
     group = Group(3)
     group.elect()
     group.blocked |= {("n2", "n1"), ("n3", "n1")}
@@ -136,7 +128,7 @@ def test_leader_steps_down_when_it_hears_nobody() -> None:
 
 
 def test_frozen_leader_finds_its_lease_over() -> None:
-    """Scenario A 11: the others have elected meanwhile; it follows without a word of its own lease."""
+    """The others have elected meanwhile; it follows without a word of its own lease."""
     group = Group(3)
     group.elect()
     group.advance(0.1)

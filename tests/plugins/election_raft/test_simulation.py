@@ -1,7 +1,7 @@
 """The simulator finds no fault in the protocol, and finds the fault of each broken variant of it.
 
-KUBEVIP_SEEDS=5000 plays more schedules. Scenarios A 5 (repeated partitions, also of five), A 9 (slow links), A 10
-(asymmetric links), A 11 (pauses), A 13 (clocks at different rates) and A 19 (crashes around a save) are part of them.
+KUBEVIP_SEEDS=5000 plays more schedules. They include repeated partitions, slow and asymmetric links, pauses, clocks at
+different rates, and crashes around a save.
 """
 
 from __future__ import annotations

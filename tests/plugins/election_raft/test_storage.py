@@ -1,4 +1,4 @@
-"""The state file: scenarios A 19 (a crash between any two steps) and A 20 (damaged, half-written, foreign)."""
+"""The state file: a crash between any two steps, and files that are damaged, half-written or foreign."""
 
 from __future__ import annotations
 
@@ -158,7 +158,6 @@ def crash_at(monkeypatch: pytest.MonkeyPatch, step: int, *, is_before: bool) -> 
 def test_crash_during_a_save_leaves_the_old_state_or_the_new(
     used: Storage, monkeypatch: pytest.MonkeyPatch, step: int, is_before: bool
 ) -> None:
-    """Scenario A 19."""
     with monkeypatch.context() as patch:
         crash_at(patch, step, is_before=is_before)
         with pytest.raises(PowerCutError):
@@ -179,7 +178,7 @@ def interrupted(storage: Storage) -> tuple[bytes, int, int]:
 
 @pytest.mark.process
 def test_save_that_was_interrupted_at_any_byte_is_cut_off(used: Storage) -> None:
-    """Scenario A 19: the process was killed while the system copied; the save was never confirmed."""
+    """The process was killed while the system copied; the save was never confirmed."""
     whole, start, end = interrupted(used)
     size = len(whole[start:end].rstrip(b"\0"))
     for length in sorted(
@@ -194,7 +193,7 @@ def test_save_that_was_interrupted_at_any_byte_is_cut_off(used: Storage) -> None
 
 
 def test_save_of_which_any_sector_is_missing_is_cut_off(used: Storage) -> None:
-    """Scenario A 19: the machine lost its power while the disk wrote, in any order."""
+    """The machine lost its power while the disk wrote, in any order."""
     whole, start, end = interrupted(used)
     sectors = range(start, end, SECTOR_BYTES)
     assert len(sectors) > 2
@@ -213,7 +212,6 @@ def test_save_of_which_any_sector_is_missing_is_cut_off(used: Storage) -> None:
 def test_crash_during_the_first_save_leaves_nothing_or_the_state(
     storage: Storage, monkeypatch: pytest.MonkeyPatch, step: int, is_before: bool
 ) -> None:
-    """Scenario A 19."""
     with monkeypatch.context() as patch:
         crash_at(patch, step, is_before=is_before)
         with pytest.raises(PowerCutError):
@@ -229,7 +227,7 @@ def test_crash_during_the_first_save_leaves_nothing_or_the_state(
 def test_crash_during_a_compaction_leaves_the_old_or_new_state(
     used: Storage, monkeypatch: pytest.MonkeyPatch, step: int
 ) -> None:
-    """Scenario A 21: a snapshot that is interrupted."""
+    """The snapshot is interrupted."""
     snapshot = Snapshot(index=2, term=6)
     with monkeypatch.context() as patch:
         crash_at(patch, step, is_before=False)
@@ -267,7 +265,7 @@ def test_storage_syncs_before_it_renames_and_returns(storage: Storage, monkeypat
 
 @pytest.mark.computing
 def test_file_with_any_byte_changed_is_refused(used: Storage) -> None:
-    """Scenario A 20: in any block, the last one as well, whose saving was reported."""
+    """In any block, the last one as well, whose saving was reported."""
     text = used.path.read_bytes()
     end = end_of(used)
     for position in range(len(text[:end].rstrip(b"\0"))):
@@ -281,7 +279,7 @@ def test_file_with_any_byte_changed_is_refused(used: Storage) -> None:
 
 
 def test_block_that_is_gone_before_another_is_refused(used: Storage) -> None:
-    """Scenario A 20: only the last save can have been interrupted."""
+    """Only the last save can have been interrupted."""
     text = bytearray(used.path.read_bytes())
     for block in (0, SECTOR_BYTES):
         damaged = text.copy()
@@ -294,7 +292,7 @@ def test_block_that_is_gone_before_another_is_refused(used: Storage) -> None:
 
 
 def test_file_cut_short_anywhere_is_refused(used: Storage) -> None:
-    """Scenario A 20: half-written is not silently empty."""
+    """Half-written is not silently empty."""
     text = used.path.read_bytes()
     for length in (*range(0, 4 * SECTOR_BYTES, 7), len(text) - ROOM_BYTES, len(text) - 1):
         used.path.write_bytes(text[:length])

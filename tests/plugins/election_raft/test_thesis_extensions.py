@@ -47,7 +47,7 @@ def test_5_1_log_that_has_become_long_is_replaced_by_its_state() -> None:
 
 
 def test_5_3_follower_that_is_behind_the_snapshot_gets_it_whole() -> None:
-    """Scenario A 21: also when the first copy is lost on its way."""
+    """Also when the first copy is lost on its way."""
     group = Group(3)
     group.elect()
     group.cut_off("n3")
@@ -88,7 +88,7 @@ def test_5_3_snapshot_ends_what_it_places_elsewhere() -> None:
 
 
 def test_6_2_leader_steps_down_without_a_majority() -> None:
-    """Scenarios A 4 and A 6: the leader's leases end before a rival can hold, and the minority elects nobody."""
+    """The leader's leases end before a rival can hold, and the minority elects nobody."""
     group = Group(5)
     group.elect()
     group.advance(0.2)
@@ -107,7 +107,7 @@ def test_6_2_leader_steps_down_without_a_majority() -> None:
 
 
 def test_6_2_leader_that_was_frozen_notices_before_anything_else() -> None:
-    """Scenario A 11: the first thing that it does after it runs again is to step down."""
+    """The first thing that it does after it runs again is to step down."""
     group = Group(3)
     group.elect()
     group.advance(0.1)
@@ -171,7 +171,6 @@ def test_9_6_candidate_with_the_newer_log_goes_first() -> None:
 
 
 def test_9_6_returning_follower_does_not_unseat_the_leader() -> None:
-    """Scenario A 7."""
     group = Group(3)
     group.elect()
     group.cut_off("n3")
@@ -183,7 +182,7 @@ def test_9_6_returning_follower_does_not_unseat_the_leader() -> None:
 
 
 def test_9_6_returning_follower_would_unseat_it_without_pre_vote() -> None:
-    """Shows that the test above can fail; scenario A 8 (one member without PreVote) is safe and loses a term."""
+    """Shows that the test above can fail. One member without PreVote is safe, but costs a term."""
     group = Group(3)
     group.elect()
     group.cut_off("n3")

@@ -34,7 +34,6 @@ def change(group: Group, name: str, *, is_removal: bool, at: str = "n1") -> str:
 
 
 def test_4_1_member_is_in_effect_as_soon_as_it_is_in_the_log() -> None:
-    """Scenario A 15."""
     group = Group(5)
     group.elect()
     group.advance(2 * P)
@@ -281,7 +280,6 @@ def test_4_2_3_leader_refuses_votes_while_it_is_heard() -> None:
 
 
 def test_4_2_3_member_ignores_strangers() -> None:
-    """Scenario A 16."""
     group = free_group()
     request = PreVoteRequest(term=9, last_index=0, last_term=0, fitness=100, rank=0)
     for message in (vote_request(9), append(9), request, Goodbye()):

@@ -187,7 +187,6 @@ async def test_transport_sends_simultaneous_messages_in_one_write(port: int, mon
 async def test_members_speak_the_newest_version_that_both_know(
     port: int, monkeypatch: pytest.MonkeyPatch, ours: tuple[int, ...], theirs: tuple[int, ...], spoken: int
 ) -> None:
-    """Scenario 22."""
     one = Peer("n1", port, versions=ours)
     two = Peer("n2", port, versions=theirs)
     writes: list[bytes] = []
@@ -210,7 +209,6 @@ async def test_members_speak_the_newest_version_that_both_know(
 async def test_members_without_a_common_version_do_not_hear_each_other(
     port: int, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Scenario 22."""
     caplog.set_level(logging.INFO, logger="kubevip.raft")
     one = Peer("n1", port, versions=(1,))
     two = Peer("n2", port, versions=(3,))
@@ -280,7 +278,7 @@ async def test_transport_waits_when_descriptors_run_out(
 
 
 async def test_link_knows_why_it_has_no_connection(port: int) -> None:
-    """Scenario A 16: another cluster, a member of another name, nobody."""
+    """Another cluster, a member of another name, nobody."""
     one = Peer("n1", port)
     other_cluster = Peer("n2", port, cluster="rack-8")
     impostor = Peer("n2", port)
@@ -339,7 +337,6 @@ def frame(message: Payload, *, name: str = "n2", cluster: str = "rack-7", incarn
 async def test_stranger_is_told_why_it_is_not_heard(
     port: int, greeting: bytes, source: str, refusal: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Scenario A 16."""
     one = Peer("n1", port)
     async with one.running():
         with caplog.at_level(logging.WARNING, "kubevip.raft.transport"):

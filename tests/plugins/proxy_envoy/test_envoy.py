@@ -126,7 +126,7 @@ async def answered_by(port: int, *names: bytes) -> None:
 @pytest.mark.process
 @may_drop_a_connection
 async def test_grpc_goes_through_envoy(tmp_path: Path) -> None:
-    """Scenario 86: and a backend that ends is left out, and reported."""
+    """And a backend that ends is left out, and reported."""
     port, reports = free_port(), list[ListenerHealth]()
     async with AsyncExitStack() as stack:
         proxy = await stack.enter_async_context(ENVOY.open(EnvoyConfig(), make_host(tmp_path)))

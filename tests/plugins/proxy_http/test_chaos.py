@@ -126,7 +126,6 @@ class Chaos:
 
 @pytest.mark.parametrize("seed", range(4))
 def test_relay_leaves_nothing_behind_after_chaos(make_bench: Make, seed: int) -> None:
-    """Scenarios 85 and 96."""
     servers = [Server(), Server()]
     bench = make_bench(servers)
     chaos = Chaos(bench, servers, Random(seed))

@@ -112,7 +112,7 @@ def test_backend_with_the_fewest_clients_is_next(make_bench: Make) -> None:
 
 @pytest.mark.parametrize("is_trusted", [True, False])
 def test_trusted_proxy_is_believed(make_bench: Make, tmp_path: Path, is_trusted: bool) -> None:
-    """Scenario 101: an untrusted proxy is not believed, not in the log either."""
+    """An untrusted proxy is not believed, not in the log either."""
     file = tmp_path / "access.log"
     networks = (IPv4Network("127.0.0.0/8"), IPv4Network("10.0.0.0/8")) if is_trusted else ()
     log = AccessLog(file=file, format="json")

@@ -92,7 +92,6 @@ async def _pieces(body: bytes) -> AsyncIterator[bytes]:
 
 
 async def test_aiohttp_uploads_streams_and_speaks_websocket(tmp_path: Path) -> None:
-    """Scenario 97: many at once."""
     async with _proxied(tmp_path) as url, ClientSession(url, connector=TCPConnector(limit=20)) as session:
 
         async def upload(size: int, is_chunked: bool) -> None:
@@ -118,7 +117,6 @@ async def test_aiohttp_uploads_streams_and_speaks_websocket(tmp_path: Path) -> N
 
 
 async def test_httpx_uploads_and_streams(tmp_path: Path) -> None:
-    """Scenario 97."""
     body = os.urandom(1_000_000)
     async with _proxied(tmp_path) as url, httpx.AsyncClient(base_url=url) as client:
         for content in (body, _pieces(body)):
@@ -130,7 +128,7 @@ async def test_httpx_uploads_and_streams(tmp_path: Path) -> None:
 
 
 async def test_websockets_talks_through_the_proxy(tmp_path: Path) -> None:
-    """Scenario 97: messages, pings and the reason of the end arrive."""
+    """Messages, pings and the reason of the end arrive."""
 
     async def echo(connection: websockets.ServerConnection) -> None:
         async for message in connection:
@@ -149,7 +147,6 @@ async def test_websockets_talks_through_the_proxy(tmp_path: Path) -> None:
 @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
 @pytest.mark.parametrize("options", [[], ["-H", "Expect: 100-continue"], ["-H", "Transfer-Encoding: chunked"], ["-0"]])
 async def test_curl_uploads_a_file(tmp_path: Path, options: list[str]) -> None:
-    """Scenario 97."""
     file = tmp_path / "file"
     file.write_bytes(os.urandom(2_000_000))
     async with _proxied(tmp_path) as url:

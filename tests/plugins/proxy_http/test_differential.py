@@ -147,7 +147,6 @@ def changed(rng: Random, message: bytes) -> bytes:
 
 @pytest.mark.parametrize("is_request", [True, False], ids=["requests", "responses"])
 def test_parsers_agree_on_what_is_accepted(is_request: bool) -> None:
-    """Scenario 98."""
     rng, accepted = Random(20), 0
     for _ in range(ROUNDS):
         data = changed(rng, rng.choice(REQUESTS if is_request else RESPONSES))

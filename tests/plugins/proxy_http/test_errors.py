@@ -38,7 +38,7 @@ POST = b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\nhi"
     ],
 )
 def test_request_that_is_not_right_is_refused(make_bench: Make, sent: bytes, status: int, reason: str) -> None:
-    """Scenarios 98 and 99: the client gets an error, and no backend sees a complete request."""
+    """The client gets an error, and no backend sees a complete request."""
     server = Server()
     bench = make_bench([server])
     client = bench.client()
@@ -52,7 +52,6 @@ def test_request_that_is_not_right_is_refused(make_bench: Make, sent: bytes, sta
 
 
 def test_header_that_stops_gets_a_408(make_bench: Make) -> None:
-    """Scenario 156."""
     bench = make_bench()
     client = bench.client()
     for _ in range(4):
@@ -87,7 +86,7 @@ def test_backend_that_does_not_answer_gets_a_504(make_bench: Make) -> None:
 
 
 def test_backends_that_refuse_get_a_502(make_bench: Make) -> None:
-    """Scenario 86: at once, and the connection goes on."""
+    """At once, and the connection goes on."""
     servers = [Server(), Server()]
     for server in servers:
         server.stop()
@@ -103,7 +102,7 @@ def test_backends_that_refuse_get_a_502(make_bench: Make) -> None:
 
 
 def test_request_goes_to_the_next_backend(make_bench: Make) -> None:
-    """Scenario 84: with any method, as long as no backend has seen it."""
+    """With any method, as long as no backend has seen it."""
     refusing, silent, server = Server(), SilentServer(), Server()
     refusing.stop()
     bench = make_bench([refusing, silent, server])
@@ -123,7 +122,6 @@ def test_request_goes_to_the_next_backend(make_bench: Make) -> None:
     ],
 )
 def test_truncated_response_ends_with_a_reset(make_bench: Make, part: bytes) -> None:
-    """Scenario 100."""
     server = Server()
     bench = make_bench([server])
     client = bench.client()
@@ -215,7 +213,6 @@ def test_early_answer_reaches_a_client_that_still_sends(make_bench: Make) -> Non
 
 
 def test_client_that_leaves_frees_its_backend(make_bench: Make) -> None:
-    """Scenario 96."""
     server = Server()
     bench = make_bench([server])
     client = bench.client()
@@ -229,7 +226,7 @@ def test_client_that_leaves_frees_its_backend(make_bench: Make) -> None:
 
 @pytest.mark.parametrize("answer", [OK, b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n", b"HTTP/1.1 204 x\r\n\r\n"])
 def test_nobody_gets_what_is_behind_a_response(make_bench: Make, answer: bytes) -> None:
-    """Scenario 98: the bytes would pass for the response to the next request."""
+    """The bytes would pass for the response to the next request."""
     server = Server()
     bench = make_bench([server])
     client = bench.client()

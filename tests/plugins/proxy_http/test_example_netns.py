@@ -57,7 +57,7 @@ def _holders(states: dict[str, Path]) -> list[str]:
 
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl is not installed")
 def test_first_example_is_served_and_taken_over(tmp_path: Path) -> None:
-    """Scenario 104: the backend shows a certificate that these machines trust, and nothing is added to the example."""
+    """The backend shows a certificate that these machines trust, and nothing is added to the example."""
     authority = Authority(tmp_path)
     certificate = authority.issue("10.77.0.70")
     states = {node: tmp_path / node for node in NODES}

@@ -34,7 +34,6 @@ def anyio_backend() -> str:
 
 
 async def test_kubectl_works_through_the_proxy(api_server: ApiServer, tmp_path: Path) -> None:
-    """Scenario 97."""
     program = find_kubectl()
     assert program is not None  # the mark says so
     authority, known = Authority(tmp_path), tmp_path / "cluster.crt"

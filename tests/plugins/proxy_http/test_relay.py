@@ -55,7 +55,6 @@ def forwarded(host: str = "127.0.0.1", name: str = "x") -> bytes:
 )
 @pytest.mark.parametrize("is_slow", [False, True], ids=["at-once", "byte-by-byte"])
 def test_backend_gets_request(make_bench: Make, sent: bytes, taken: bytes, is_slow: bool) -> None:
-    """Scenarios 97 and 101."""
     server = Server()
     bench = make_bench([server])
     client = bench.client()
@@ -88,7 +87,7 @@ def test_backend_gets_request(make_bench: Make, sent: bytes, taken: bytes, is_sl
     ids=["length", "chunked", "204", "304", "head", "interim"],
 )
 def test_client_gets_response_and_stays(make_bench: Make, request_: bytes, answer: bytes, heard: bytes) -> None:
-    """Scenario 97: both connections carry the next request, too."""
+    """Both connections carry the next request, too."""
     server = Server()
     bench = make_bench([server])
     client = bench.client()
@@ -115,7 +114,6 @@ def test_client_gets_response_and_stays(make_bench: Make, request_: bytes, answe
     ids=["close", "1.0", "1.0-chunked"],
 )
 def test_client_that_wants_one_response_is_left(make_bench: Make, request_: bytes, answer: bytes, heard: bytes) -> None:
-    """Scenario 97."""
     server = Server()
     bench = make_bench([server])
     client = bench.client()
@@ -127,7 +125,6 @@ def test_client_that_wants_one_response_is_left(make_bench: Make, request_: byte
 
 
 def test_response_without_length_ends_with_connection(make_bench: Make) -> None:
-    """Scenario 97."""
     server = Server()
     bench = make_bench([server])
     client = bench.client()
@@ -142,7 +139,6 @@ def test_response_without_length_ends_with_connection(make_bench: Make) -> None:
 
 
 def test_pipelined_requests_are_answered_in_order(make_bench: Make) -> None:
-    """Scenario 97."""
     server = Server()
     bench = make_bench([server])
     client = bench.client()
@@ -158,7 +154,6 @@ def test_pipelined_requests_are_answered_in_order(make_bench: Make) -> None:
 
 
 def test_client_waits_for_continue(make_bench: Make) -> None:
-    """Scenario 97."""
     server = Server()
     bench = make_bench([server])
     client = bench.client()
@@ -174,7 +169,6 @@ def test_client_waits_for_continue(make_bench: Make) -> None:
 
 
 def test_connection_that_changes_protocol_is_a_tunnel(make_bench: Make) -> None:
-    """Scenario 97."""
     server = Server()
     bench = make_bench([server])
     client = bench.client()
@@ -224,7 +218,6 @@ def test_large_body_passes_unchanged(make_bench: Make, is_chunked: bool, is_uplo
 
 
 def test_slow_reader_stops_its_sender(make_bench: Make) -> None:
-    """Scenario 93."""
     server = Server()
     bench = make_bench([server])
     client = bench.client()

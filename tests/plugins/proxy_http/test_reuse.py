@@ -39,7 +39,7 @@ def test_put_is_not_repeated_without_its_body(make_bench: Make) -> None:
 
 
 def test_response_is_whole_after_one_that_was_spliced(make_bench: Make) -> None:
-    """Scenario 100: the first one ends with a piece that is too short for a pipe, the second has a slow client."""
+    """The first one ends with a piece that is too short for a pipe, the second has a slow client."""
     server = Server()
     bench = make_bench([server])
     client, taken = begin(bench, server)
@@ -55,7 +55,7 @@ def test_response_is_whole_after_one_that_was_spliced(make_bench: Make) -> None:
 
 
 def test_backend_connection_ends_with_a_body_in_the_pipe(make_bench: Make) -> None:
-    """Scenario 98: a backend that answered early would take the next request for the rest of that body."""
+    """A backend that answered early would take the next request for the rest of that body."""
     server = Server()
     server.listening.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1)
     bench = make_bench([server])
@@ -86,7 +86,7 @@ def test_backend_comes_back_beside_an_idle_connection(make_bench: Make) -> None:
 
 @pytest.mark.parametrize("said", [b"", b"SSH-2.0-x\r\n"])
 def test_backend_that_only_accepts_is_left_out(make_bench: Make, said: bytes) -> None:
-    """Scenario 89: such a backend would pass a health check of the type tcp."""
+    """Such a backend would pass a health check of the type tcp."""
     bad = Server()
     bench = make_bench([bad], tries=1)
     good = bench.server()

@@ -46,7 +46,7 @@ def test_connections_of_many_listeners_are_listed_at_once() -> None:
 
 @pytest.mark.parametrize(("version", "is_bound"), [(4, True), (4, False), (6, False)])
 def test_udp_client_gets_a_backend_that_comes_late(version: int, is_bound: bool) -> None:
-    """Scenarios 86 and 91: it sends everything from one port. A flow to that port of another machine stays."""
+    """It sends everything from one port. A flow to that port of another machine stays."""
 
     async def act(scene: Scene, proxy: Proxy) -> list[Any]:
         run("sysctl", "-w", f"net.ipv{version}.ip_nonlocal_bind=1")

@@ -37,7 +37,7 @@ pytestmark = pytest.mark.netns
 @pytest.mark.parametrize("version", [4, 6])
 @pytest.mark.parametrize("protocol", ["tcp", "udp"])
 def test_kernel_shares_out_new_connections(protocol: str, version: int) -> None:
-    """Scenario 83: by weight; a connection keeps its backend through all changes, until the listener goes."""
+    """By weight; a connection keeps its backend through all changes, until the listener goes."""
 
     async def act(scene: Scene, proxy: Proxy) -> dict[str, Any]:
         a, b = scene.backend("a", version, weight=3), scene.backend("b", version)
@@ -62,7 +62,7 @@ def test_kernel_shares_out_new_connections(protocol: str, version: int) -> None:
 
 
 def test_connections_outlive_changes_of_backends() -> None:
-    """Scenarios 85, 90, 91, 92 and 105: each client learns of its own end, and of no other one's."""
+    """Each client learns of its own end, and of no other one's."""
 
     async def act(scene: Scene, proxy: Proxy) -> dict[str, Any]:
         seen: dict[str, Any] = {}
@@ -93,7 +93,7 @@ def test_connections_outlive_changes_of_backends() -> None:
 
 
 def test_idle_client_hears_of_the_end() -> None:
-    """Scenario 104: it waits for an answer and says nothing; the address may go at any moment."""
+    """It waits for an answer and says nothing; the address may go at any moment."""
 
     async def act(scene: Scene, proxy: Proxy) -> list[str]:
         heard: list[str] = []
@@ -111,7 +111,7 @@ def test_idle_client_hears_of_the_end() -> None:
 
 
 def test_dead_backend_gets_nobody() -> None:
-    """Scenarios 84, 86 and 87: neither new connections nor datagrams of clients that it had, until it answers."""
+    """Neither new connections nor datagrams of clients that it had, until it answers."""
 
     async def act(scene: Scene, proxy: Proxy) -> list[Any]:
         said: list[ListenerHealth] = []
@@ -144,7 +144,7 @@ def test_dead_backend_gets_nobody() -> None:
 
 
 def test_listener_on_every_address_has_affinity() -> None:
-    """Scenario 103: without masquerade backends see the client, whose answers come back through the node."""
+    """Without masquerade backends see the client, whose answers come back through the node."""
 
     async def act(scene: Scene, proxy: Proxy) -> list[Any]:
         for host in scene.backends.values():
@@ -163,7 +163,7 @@ def test_listener_on_every_address_has_affinity() -> None:
 
 @pytest.mark.parametrize("place", ["bound", "everywhere"])
 def test_backends_take_turns(place: str) -> None:
-    """Scenario 83: also beside another listener, which has its own turns; each connection is counted."""
+    """Also beside another listener, which has its own turns; each connection is counted."""
 
     async def act(scene: Scene, proxy: Proxy) -> list[Any]:
         said: list[ListenerHealth] = []
@@ -225,7 +225,7 @@ def test_node_that_forwards_nothing_says_so() -> None:
 
 
 def test_taken_port_is_refused() -> None:
-    """Scenario 106: on every address it would take all clients of that server."""
+    """On every address it would take all clients of that server."""
 
     async def act(scene: Scene, proxy: Proxy) -> list[str]:
         told: list[str] = []
@@ -246,7 +246,7 @@ def test_taken_port_is_refused() -> None:
 
 
 def test_will_cleanup_and_stop_remove_only_the_own_table(tmp_path: Path) -> None:
-    """Scenarios 107 and 108: a process that is killed leaves nothing, and the next one touches nothing of others."""
+    """A process that is killed leaves nothing, and the next one touches nothing of others."""
     wills: list[bytes | None] = []
     host = evolve(make_host(tmp_path), will=lambda order, function, payload: wills.append(payload))
 
@@ -312,7 +312,7 @@ def test_kernel_without_a_flowtable_balances_on(caplog: pytest.LogCaptureFixture
 
 
 def test_udp_client_gets_a_backend_after_a_flush() -> None:
-    """Scenario 108: firewalls flush everything when they start. The kernel remembers a flow that got no backend."""
+    """Firewalls flush everything when they start. The kernel remembers a flow that got no backend."""
 
     async def act(scene: Scene, proxy: Proxy) -> str:
         async with proxy.serve(listener("udp", 4, scene.backend("a")), ignore):

@@ -119,7 +119,7 @@ def test_counts_go_on_when_the_table_is_made_anew() -> None:
 
 
 def test_full_table_of_connections_is_named_until_it_has_room(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Scenario 95: the kernel drops new connections when it cannot track more."""
+    """The kernel drops new connections when it cannot track more."""
     told: list[str] = []
     seen = iter((0, 899, 900, 999, 850, 799, 899))
     monkeypatch.setattr(settings, "read_conditions", lambda: Conditions(tracked=next(seen), max_tracked=1000))

@@ -42,7 +42,6 @@ async def serve_a_while(scene: Scene, proxy: Proxy, rng: Random) -> None:
 
 
 def test_kernel_leaks_nothing_under_chaos() -> None:
-    """Scenarios 87 and 107."""
 
     async def act(scene: Scene, proxy: Proxy) -> str:
         rng, empty = Random(1), run("nft", "list", "ruleset")

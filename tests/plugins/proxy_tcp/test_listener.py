@@ -30,7 +30,6 @@ def _key(server: Server) -> str:
 
 
 def test_listener_gives_each_backend_its_share(make_bench: Make) -> None:
-    """Scenario 83."""
     servers = [Server(), Server(), Server()]
     bench = make_bench(servers)
     bench.listener.set_backends([server.target(weight) for server, weight in zip(servers, (1, 2, 3), strict=True)], 0)
@@ -47,7 +46,7 @@ def test_listener_gives_each_backend_its_share(make_bench: Make) -> None:
 
 
 def test_client_notices_nothing_when_a_backend_refuses(make_bench: Make) -> None:
-    """Scenarios 84 and 89: no health check has found it ill."""
+    """No health check has found it ill."""
     refusing, server = Server(), Server()
     refusing.stop()
     bench = make_bench([refusing, server])
@@ -59,7 +58,6 @@ def test_client_notices_nothing_when_a_backend_refuses(make_bench: Make) -> None
 
 
 def test_client_waits_once_for_a_silent_backend(make_bench: Make) -> None:
-    """Scenario 84."""
     silent, server = SilentServer(), Server()
     bench = make_bench([silent, server])
     first = bench.client()
@@ -76,7 +74,6 @@ def test_client_waits_once_for_a_silent_backend(make_bench: Make) -> None:
 
 
 def test_one_client_at_a_time_tries_a_silent_backend(make_bench: Make) -> None:
-    """Scenario 84."""
     silent, server = SilentServer(), Server()
     bench = make_bench([silent, server])
     bench.client()
@@ -94,7 +91,6 @@ def test_one_client_at_a_time_tries_a_silent_backend(make_bench: Make) -> None:
 
 
 def test_client_is_reset_after_its_tries(make_bench: Make) -> None:
-    """Scenario 84: limited retries."""
     silent = [SilentServer() for _ in range(4)]
     bench = make_bench(list(silent), tries=2)
     client = bench.client()
@@ -107,7 +103,6 @@ def test_client_is_reset_after_its_tries(make_bench: Make) -> None:
 
 
 def test_client_is_reset_at_once_when_all_backends_are_down(make_bench: Make) -> None:
-    """Scenario 86."""
     server, silent = Server(), SilentServer()
     server.stop()
     bench = make_bench([server, silent])
@@ -124,7 +119,6 @@ def test_client_is_reset_at_once_when_all_backends_are_down(make_bench: Make) ->
 
 
 def test_client_is_reset_at_once_when_there_are_no_backends(make_bench: Make) -> None:
-    """Scenario 91."""
     server = Server()
     bench = make_bench([server])
     old, at_server = bench.pair(server)
@@ -150,7 +144,6 @@ def test_a_client_of_a_listed_network_is_let_in(make_bench: Make) -> None:
 
 
 def test_connections_to_a_removed_backend_drain(make_bench: Make) -> None:
-    """Scenario 90."""
     removed, kept = Server(), Server()
     bench = make_bench([removed, kept])
     old, at_removed = bench.pair(removed)
@@ -195,7 +188,7 @@ def test_listener_keeps_clients_at_their_backends_when_asked_to(make_bench: Make
 
 
 def test_drain_begins_when_a_backend_was_last_removed(make_bench: Make) -> None:
-    """Scenario 90: removed, back, removed again."""
+    """Removed, back, removed again."""
     server = Server()
     bench = make_bench([server])
     client, _taken = bench.pair(server)
@@ -219,7 +212,6 @@ def test_client_gets_another_backend_when_its_own_is_removed(make_bench: Make) -
 
 
 def test_listener_lets_go_of_a_client_that_gives_up_early(make_bench: Make) -> None:
-    """Scenario 96."""
     from .bench import reset
 
     silent = SilentServer()
@@ -234,7 +226,6 @@ def test_listener_lets_go_of_a_client_that_gives_up_early(make_bench: Make) -> N
 
 
 def test_clients_wait_in_the_queue_when_the_limit_is_reached(make_bench: Make) -> None:
-    """Scenario 95."""
     server = Server()
     bench = make_bench([server], mostConnections=3)
     pairs = [bench.pair(server) for _ in range(3)]
@@ -252,7 +243,6 @@ def test_clients_wait_in_the_queue_when_the_limit_is_reached(make_bench: Make) -
 
 
 def test_listener_does_not_spin_when_it_is_full(make_bench: Make, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Scenario 95."""
     server = Server()
     bench = make_bench([server], mostConnections=1)
     bench.pair(server)
@@ -265,7 +255,7 @@ def test_listener_does_not_spin_when_it_is_full(make_bench: Make, monkeypatch: p
 
 
 def test_listener_loses_no_client_when_descriptors_run_out(make_bench: Make, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Scenario 95: accepting stops, and goes on when there are descriptors again."""
+    """Accepting stops, and goes on when there are descriptors again."""
     server = Server()
     bench = make_bench([server])
     is_out = [True]
@@ -318,7 +308,7 @@ def test_backend_is_not_blamed_for_an_error_of_this_machine(make_bench: Make, mo
 
 
 def test_listener_resets_all_clients_before_it_reports_closed(make_bench: Make) -> None:
-    """Scenario 104: the address is still there when clients are reset."""
+    """The address is still there when clients are reset."""
     server = Server()
     bench = make_bench([server])
     pairs = [bench.pair(server) for _ in range(100)]
@@ -331,7 +321,6 @@ def test_listener_resets_all_clients_before_it_reports_closed(make_bench: Make) 
 
 
 def test_drain_resets_what_is_left_at_its_end(make_bench: Make) -> None:
-    """Scenario 120."""
     server = Server()
     bench = make_bench([server])
     ending, at_ending = bench.pair(server)
@@ -408,7 +397,7 @@ def test_ipv4_client_reaches_an_ipv6_backend(make_bench: Make) -> None:
 
 
 def test_listener_leaves_out_a_backend_without_a_route(make_bench: Make) -> None:
-    """Scenario 84: connect fails at once, before any packet."""
+    """Connect fails at once, before any packet."""
     server = Server()
     bench = make_bench([server])
     bench.listener.set_backends([Target("bad", "255.255.255.255", 1), server.target()], 0)

@@ -43,7 +43,7 @@ async def test_clients_are_served_that_came_before_the_worker_ran(server: Server
 
 
 async def test_proxy_listens_on_an_address_that_is_not_there_yet(proxy: Proxy, server: Server) -> None:
-    """Scenario 105: IP_FREEBIND and IPV6_FREEBIND; documentation addresses, on no machine."""
+    """IP_FREEBIND and IPV6_FREEBIND; documentation addresses, on no machine."""
     for address in (ip_address("192.0.2.9"), ip_address("2001:db8::9")):
         listener = _listener(server, address=address, port=6443, is_bound=True)
         async with proxy.serve(listener, Reports()):
@@ -75,7 +75,6 @@ async def test_proxy_listens_on_ipv4_when_there_is_no_ipv6(
 
 
 async def test_proxy_names_the_process_that_has_its_port(proxy: Proxy) -> None:
-    """Scenario 106."""
     listener = _listener()
     with socket.create_server((str(listener.address), listener.port)):
         with pytest.raises(ProxyError) as caught:
@@ -89,7 +88,6 @@ async def test_proxy_names_the_process_that_has_its_port(proxy: Proxy) -> None:
 
 
 async def test_proxy_names_the_process_that_has_the_port_everywhere(proxy: Proxy) -> None:
-    """Scenario 106."""
     code = "import socket; s = socket.create_server(('0.0.0.0', 0)); print(s.getsockname()[1], flush=True); input()"
     other = subprocess.Popen([sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)  # noqa: ASYNC220 -- it prints at once
     assert other.stdin is not None
@@ -112,7 +110,7 @@ async def test_proxy_refuses_a_bound_listener_after_its_tenure(proxy: Proxy) -> 
 
 
 async def test_proxy_resets_connections_when_a_bound_listener_is_left(proxy: Proxy, server: Server) -> None:
-    """Scenario 104: clients are reset while the address is still there; also when cancelled."""
+    """Clients are reset while the address is still there; also when cancelled."""
     listener = _listener(server, is_bound=True)
     pairs: list[tuple[socket.socket, socket.socket]] = []
     with CancelScope() as scope:
@@ -157,7 +155,7 @@ async def test_proxy_drains_an_unbound_listener_that_is_left(proxy: Proxy, serve
 
 
 async def test_proxy_drains_as_long_as_it_is_told_to(proxy: Proxy, server: Server) -> None:
-    """Scenario 120: also that of a bound listener that is removed while its address stays."""
+    """Also that of a bound listener that is removed while its address stays."""
     listener = _listener(server, is_bound=True)
     serving: list[Any] = []
     left: list[bool] = []
@@ -187,7 +185,6 @@ async def test_proxy_drains_as_long_as_it_is_told_to(proxy: Proxy, server: Serve
 
 
 async def test_successor_listens_while_its_predecessor_drains(proxy: Proxy, server: Server) -> None:
-    """Scenario 110: a load balancer that changed."""
     listener = _listener(server)
     async with create_task_group() as tg:
         scope, entered = CancelScope(), list[bool]()
@@ -212,7 +209,6 @@ async def test_successor_listens_while_its_predecessor_drains(proxy: Proxy, serv
 
 
 async def test_connections_stay_when_another_listener_closes(proxy: Proxy, server: Server) -> None:
-    """Scenario 110."""
     kept = _listener(server)
     async with proxy.serve(kept, Reports()):
         client, taken = _pair(kept, server)
@@ -228,7 +224,6 @@ async def test_connections_stay_when_another_listener_closes(proxy: Proxy, serve
 
 
 async def test_listener_uses_new_backends_while_it_runs(proxy: Proxy, server: Server) -> None:
-    """Scenarios 90, 91."""
     new = Server()
     listener = _listener(server, drain_seconds=0.0)
     async with proxy.serve(listener, Reports()) as serving:
@@ -268,7 +263,6 @@ async def test_connections_stay_when_their_backend_rests(proxy: Proxy, server: S
 
 
 async def test_health_tells_of_connections_and_backends(proxy: Proxy, server: Server) -> None:
-    """Scenario 86."""
     gone = Server()
     gone.close()
     listener, reports = _listener(gone, server, drain_seconds=0.0), Reports()

@@ -139,7 +139,6 @@ def test_client_gets_the_end_of_a_server_that_leaves_at_once(make_bench: Make) -
 
 
 def test_client_gets_the_answer_after_its_half_close(make_bench: Make) -> None:
-    """Scenario 92."""
     server = Server()
     bench = make_bench([server])
     client, taken = bench.pair(server)
@@ -156,7 +155,6 @@ def test_client_gets_the_answer_after_its_half_close(make_bench: Make) -> None:
 
 
 def test_server_hears_the_client_after_its_half_close(make_bench: Make) -> None:
-    """Scenario 92."""
     server = Server()
     bench = make_bench([server])
     client, taken = bench.pair(server)
@@ -170,7 +168,7 @@ def test_server_hears_the_client_after_its_half_close(make_bench: Make) -> None:
 
 
 def test_relay_passes_on_a_request_that_ended_early(make_bench: Make) -> None:
-    """Scenario 92: bytes and FIN lie in the queue before the relay accepts."""
+    """Bytes and FIN lie in the queue before the relay accepts."""
     server = Server()
     bench = make_bench([server])
     client = bench.client()
@@ -182,7 +180,7 @@ def test_relay_passes_on_a_request_that_ended_early(make_bench: Make) -> None:
 
 
 def test_relay_passes_on_a_request_that_ended_during_tries(make_bench: Make) -> None:
-    """Scenario 92: the FIN was reported before there was a backend, and the kernel does not repeat that event."""
+    """The FIN was reported before there was a backend, and the kernel does not repeat that event."""
     from .bench import SilentServer
 
     silent, server = SilentServer(), Server()
@@ -211,7 +209,6 @@ def test_server_gets_the_reset_of_the_client(make_bench: Make) -> None:
 
 
 def test_client_gets_data_and_then_the_reset_of_the_server(make_bench: Make) -> None:
-    """Scenario 85."""
     server = Server()
     bench = make_bench([server])
     client, taken = bench.pair(server)
@@ -222,7 +219,6 @@ def test_client_gets_data_and_then_the_reset_of_the_server(make_bench: Make) -> 
 
 
 def test_connections_stay_when_another_backend_dies(make_bench: Make) -> None:
-    """Scenario 85."""
     dying, healthy = Server(), Server()
     bench = make_bench([dying, healthy])
     first, at_dying = bench.pair(dying)
@@ -235,7 +231,7 @@ def test_connections_stay_when_another_backend_dies(make_bench: Make) -> None:
 
 @pytest.mark.parametrize("who_reads_slowly", ["server", "client"])
 def test_slow_reader_stops_its_sender_and_loses_nothing(make_bench: Make, who_reads_slowly: str) -> None:
-    """Scenario 93: the relay holds one buffer or one pipe, however much the sender has."""
+    """The relay holds one buffer or one pipe, however much the sender has."""
     server = Server()
     bench = make_bench([server])
     client, taken = bench.pair(server)
@@ -297,7 +293,7 @@ def test_relay_goes_on_after_urgent_bytes(make_bench: Make) -> None:
 
 
 def test_relay_resets_idle_connections_only(make_bench: Make) -> None:
-    """Scenario 94: a reset, because an end would look as if the data were complete."""
+    """A reset, because an end would look as if the data were complete."""
     server = Server()
     bench = make_bench([server], idleSeconds=60.0)
     idle, at_idle = bench.pair(server)
@@ -314,7 +310,6 @@ def test_relay_resets_idle_connections_only(make_bench: Make) -> None:
 
 @pytest.mark.process
 def test_relay_keeps_a_quiet_connection_until_its_timeout(make_bench: Make) -> None:
-    """Scenario 94."""
     server = Server()
     bench = make_bench([server])
     client, taken = bench.pair(server)
@@ -381,7 +376,7 @@ def test_loop_drops_events_of_a_closed_descriptor(make_bench: Make) -> None:
 
 @pytest.mark.parametrize("version", ["v1", "v2"])
 def test_backend_is_told_of_the_client(make_bench: Make, version: Literal["v1", "v2"]) -> None:
-    """Scenario 102: from one proxy to the next, and the relayed bytes stay as they are."""
+    """From one proxy to the next, and the relayed bytes stay as they are."""
     server = Server()
     bench = make_bench([server], proxyProtocol=version, proxyProtocolFrom=["127.0.0.0/8"])
     client = bench.client()

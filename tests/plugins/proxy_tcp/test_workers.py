@@ -226,7 +226,6 @@ async def _accepted(server: Server) -> bool:
 
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])  # only the worker has them
 async def test_listener_keeps_a_thousand_idle_connections(proxy: Proxy, server: Server) -> None:
-    """Scenario 95."""
     listener, reports = _listener(server), Reports()
     async with proxy.serve(listener, reports):
         pairs = [_pair(listener, server) for _ in range(1000)]
@@ -242,7 +241,7 @@ async def test_listener_keeps_a_thousand_idle_connections(proxy: Proxy, server: 
 
 
 async def test_clients_wait_while_there_are_no_descriptors(proxy: Proxy, server: Server) -> None:
-    """Scenario 95: no client is refused or reset, and nothing spins."""
+    """No client is refused or reset, and nothing spins."""
     listener, reports = _listener(server, drain_seconds=0.0), Reports()
     async with proxy.serve(listener, reports):
         _is_served(listener, server)
@@ -295,7 +294,6 @@ async def test_workers_share_a_port(server: Server) -> None:
 
 
 async def test_worker_gets_the_options_of_its_listener(proxy: Proxy, server: Server) -> None:
-    """Scenario 94."""
     options = TcpOptions(idle_timeout=Duration(0.2))
     listener = _listener(server, options=options)
     async with proxy.serve(listener, Reports()):

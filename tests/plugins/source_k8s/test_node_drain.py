@@ -54,7 +54,6 @@ async def drained(source):
     ],
 )
 async def test_node_is_drained_while_its_object_says_so(cluster, states, own, other, is_drained):
-    """Scenario 26."""
     cluster.put(NODES, node("n2", other))
     async with following(cluster, election="raft", drain_when=states) as source:
         assert await drained(source) == [False, False]

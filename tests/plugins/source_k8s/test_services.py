@@ -31,7 +31,7 @@ def test_service_never_asks_for_addresses_of_its_status() -> None:
 
 
 def test_service_gets_only_what_was_allocated_when_asked() -> None:
-    """Scenarios 151 and 152: an address that a user wrote into the Service and that was refused does not count."""
+    """An address that a user wrote into the Service and that was refused does not count."""
     value = service(ip="192.168.0.1", annotations={"loadbalancerIPs": "192.168.0.1"})
     assert request(value, only_allocated=True).addresses == ()
     condition = {"type": "kubevip.io/Allocated", "status": "False", "message": "192.168.0.1 is in use"}

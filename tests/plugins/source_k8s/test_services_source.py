@@ -245,7 +245,7 @@ async def test_source_keeps_everything_while_the_api_is_away(cluster: FakeCluste
 
 
 async def test_source_follows_a_cluster_restored_from_a_backup(cluster: FakeCluster) -> None:
-    """Scenario 132: the server's versions go back, and a watch from a later version gets no events."""
+    """The server's versions go back, and a watch from a later version gets no events."""
     cluster.put(SERVICES, service())
     async with following(cluster) as running:
         await running.until_addresses("192.168.0.80")

@@ -71,7 +71,6 @@ def test_without_a_token_names_of_others_are_refused(host: str, is_own: bool) ->
 
 
 def test_config_wants_a_token_where_others_reach_it() -> None:
-    """Scenario 157."""
     with pytest.raises(ValueError, match=r"0\.0\.0\.0:2113 can be reached from other machines; name a tokenFile"):
         WebConfig(listen="0.0.0.0:2113")
     assert WebConfig().address.is_loopback

@@ -96,7 +96,7 @@ async def test_page_of_a_node_needs_no_token_here(tmp_path: Path, monkeypatch: p
 
 
 async def test_people_sign_in_with_the_token(caplog: pytest.LogCaptureFixture) -> None:
-    """The log does not have it. Scenario 155."""
+    """The log does not have it."""
     caplog.set_level(logging.DEBUG)
     async with site(TOKEN) as port:
         answer, text = await ask(port)
@@ -120,7 +120,6 @@ async def test_people_sign_in_with_the_token(caplog: pytest.LogCaptureFixture) -
 
 
 async def test_strangers_get_nothing_but_the_form() -> None:
-    """Scenario 157."""
     async with site(TOKEN) as port:
         for path in ("/report", "/?all=1", "/nothing", "/sign-out"):
             assert (await ask(port, path))[0].status == 401
