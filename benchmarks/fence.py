@@ -34,10 +34,10 @@ import yaml
 from attrs import asdict, evolve
 from report import Row, argument_parser, enter_network_namespace, measure, publish, row
 
-from kubevip_announce_arp._fence.fence import Fence
-from kubevip_announce_arp._fence.tables import TICK_SECONDS, table_name
-from kubevip_announce_arp._upkeep.addresses import AddressSocket, Placement
-from kubevip_announce_arp._upkeep.kernel import Kernel, Work
+from kubevip_announce_arp._address.assigning.addresses import AddressSocket, Placement
+from kubevip_announce_arp._address.assigning.kernel import Kernel, Work
+from kubevip_announce_arp._address.fence.fence import Fence
+from kubevip_announce_arp._address.fence.tables import TICK_SECONDS, table_name
 from kubevip_k8s import ENDPOINT_SLICES, NODES, SERVICES, Resource
 from kubevip_k8s_testing.real import find_program
 from kubevip_lab._network import sandbox

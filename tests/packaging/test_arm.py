@@ -19,7 +19,7 @@ CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "kube
 #: Every native structure and wire format, as hexadecimal digits: they are the same bytes for every word size.
 STRUCTURES = """
 from ipaddress import ip_address, ip_network
-from kubevip_announce_arp._fence.tables import FenceTables
+from kubevip_announce_arp._address.fence.tables import FenceTables
 from kubevip_announce_arp._netlink import route
 from kubevip_netfilter import sock_diag
 from kubevip_election_raft._consensus.values.entries import Process

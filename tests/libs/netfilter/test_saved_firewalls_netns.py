@@ -25,8 +25,8 @@ from tests.waiting import until
 from kubevip import BackendCheck, Duration, Section, structure
 from kubevip._plugins.machine import read_machine
 from kubevip.testing import make_host
-from kubevip_announce_arp._fence.fence import GATE_NAMES, Fence
-from kubevip_announce_arp._fence.tables import key_of, table_name
+from kubevip_announce_arp._address.fence.fence import GATE_NAMES, Fence
+from kubevip_announce_arp._address.fence.tables import key_of, table_name
 from kubevip_firewall._config import EgressConfig, PortFilterConfig
 from kubevip_firewall.plugin import EGRESS, PORT_FILTER
 from kubevip_lab._network import sandbox

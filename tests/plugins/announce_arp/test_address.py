@@ -15,19 +15,19 @@ from kubevip import Health, Level, Tenure, VirtualIP
 from kubevip.errors import AnnounceError
 from kubevip.testing import make_host, make_tenure
 from kubevip_announce_arp._address.announcer import AddressAnnouncer
+from kubevip_announce_arp._address.assigning.kernel import FENCE_CLOSED, Failure, Outcome, Work
+from kubevip_announce_arp._address.assigning.owned import OwnedAddresses
+from kubevip_announce_arp._address.assigning.reconciler import AddressReconciler
 from kubevip_announce_arp._address.local_conflicts import OtherInstances
-from kubevip_announce_arp._upkeep.kernel import FENCE_CLOSED, Failure, Outcome, Work
-from kubevip_announce_arp._upkeep.owned import OwnedAddresses
-from kubevip_announce_arp._upkeep.reconciler import AddressReconciler
 from kubevip_netfilter.devices import Device
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
+    from kubevip_announce_arp._address.assigning.addresses import Placement
+    from kubevip_announce_arp._address.assigning.kernel import Kernel
     from kubevip_announce_arp._netlink.devices import Devices
-    from kubevip_announce_arp._upkeep.addresses import Placement
-    from kubevip_announce_arp._upkeep.kernel import Kernel
     from kubevip_netfilter.devices import AddressEvent
 
 pytestmark = pytest.mark.anyio

@@ -30,16 +30,16 @@ from kubevip import Health, Level, VirtualIP
 from kubevip.abc import SupportsTakeover
 from kubevip.errors import AnnounceError
 from kubevip.testing import make_tenure
+from kubevip_announce_arp._address.assigning import will
+from kubevip_announce_arp._address.assigning.records import Ownership
 from kubevip_announce_arp._config import AddressConfig, FencePolicy
-from kubevip_announce_arp._upkeep import will
-from kubevip_announce_arp._upkeep.records import Ownership
 from kubevip_announce_arp.plugin import ADDRESS
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-    from kubevip_announce_arp._upkeep.addresses import Placement
+    from kubevip_announce_arp._address.assigning.addresses import Placement
 
 pytestmark = [pytest.mark.netns, pytest.mark.anyio, on_asyncio]
 
@@ -71,8 +71,8 @@ async def test_fence_returns_after_a_flush_while_nothing_is_held(wire: Wire, she
 
 
 async def test_opening_removes_only_leftovers_of_this_instance(wire: Wire, shell: Shell, tmp_path: Path) -> None:
-    from kubevip_announce_arp._upkeep.addresses import AddressSocket, Placement
-    from kubevip_announce_arp._upkeep.records import write_owned
+    from kubevip_announce_arp._address.assigning.addresses import AddressSocket, Placement
+    from kubevip_announce_arp._address.assigning.records import write_owned
 
     sockets = AddressSocket()
     index = socket.if_nametoindex("e0")
@@ -184,8 +184,8 @@ async def test_will_leaves_the_same_address_with_a_subnet(wire: Wire, shell: She
 
 
 async def test_cleanup_removes_what_a_dead_instance_left(wire: Wire, shell: Shell, tmp_path: Path) -> None:
+    from kubevip_announce_arp._address.assigning.records import write_owned
     from kubevip_announce_arp._address.instance import cleanup, open_fence
-    from kubevip_announce_arp._upkeep.records import write_owned
 
     fence, _ = open_fence("dead-1", FencePolicy.REQUIRED)
     assert fence is not None
@@ -246,7 +246,7 @@ async def test_follower_that_is_a_client_learns_the_new_holder(wire: Wire, shell
 async def test_withdrawal_is_retried_after_a_pause_when_refused(
     wire: Wire, shell: Shell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from kubevip_announce_arp._upkeep.addresses import AddressSocket
+    from kubevip_announce_arp._address.assigning.addresses import AddressSocket
 
     delete, tries, left = AddressSocket.delete, list[float](), list[float]()
 
@@ -269,7 +269,7 @@ async def test_withdrawal_is_retried_after_a_pause_when_refused(
 async def test_refused_withdrawal_ends_soon_behind_a_fence(
     wire: Wire, shell: Shell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from kubevip_announce_arp._upkeep.addresses import AddressSocket
+    from kubevip_announce_arp._address.assigning.addresses import AddressSocket
 
     async with ADDRESS.open(QUIET, Recorded(tmp_path).host) as announcer:
         async with announcer.announce(VIP4, make_tenure(group="api"), lambda health: None):
@@ -285,7 +285,7 @@ async def test_refused_withdrawal_ends_soon_behind_a_fence(
 async def test_unfenced_withdrawal_waits_for_the_end_of_the_lifetime(
     wire: Wire, shell: Shell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, vip: VirtualIP
 ) -> None:
-    from kubevip_announce_arp._upkeep.addresses import AddressSocket
+    from kubevip_announce_arp._address.assigning.addresses import AddressSocket
 
     recorded = Recorded(tmp_path)
     async with ADDRESS.open(AddressConfig(probes=0, fence=FencePolicy.OFF), recorded.host) as announcer:

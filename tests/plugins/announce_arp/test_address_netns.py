@@ -30,8 +30,8 @@ from kubevip import Duration, Health, Level, Place, Places, VirtualIP
 from kubevip.abc import SupportsPreparation
 from kubevip.errors import AnnounceError
 from kubevip.testing import make_host, make_tenure
+from kubevip_announce_arp._address.assigning.records import Ownership, read_owned
 from kubevip_announce_arp._config import AddressConfig
-from kubevip_announce_arp._upkeep.records import Ownership, read_owned
 from kubevip_announce_arp.plugin import ADDRESS
 
 if TYPE_CHECKING:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from anyio import Event, create_task_group, wait_all_tasks_blocked
 
-from kubevip_announce_arp._upkeep.batches import Batches
+from kubevip_announce_arp._address.assigning.batches import Batches
 
 pytestmark = pytest.mark.anyio
 

@@ -19,11 +19,11 @@ from tests.waiting import until
 from kubevip import Handover, Health, Lease, Tenure, VirtualIP
 from kubevip.errors import AnnounceError
 from kubevip.testing import ManualTenure, make_host, make_tenure
+from kubevip_announce_arp._address.assigning import records
+from kubevip_announce_arp._address.assigning.kernel import Kernel
+from kubevip_announce_arp._address.fence.fence import Fence
 from kubevip_announce_arp._config import AddressConfig, ArpConfig
-from kubevip_announce_arp._fence.fence import Fence
 from kubevip_announce_arp._netlink import devices
-from kubevip_announce_arp._upkeep import records
-from kubevip_announce_arp._upkeep.kernel import Kernel
 from kubevip_announce_arp.plugin import ADDRESS, ARP
 from kubevip_netfilter.devices import AddressEvent, Device
 

@@ -20,8 +20,8 @@ from tests.waiting import until
 from kubevip import Duration, Health, Latest, VirtualIP
 from kubevip.errors import AnnounceError
 from kubevip.testing import make_host, make_tenure
+from kubevip_announce_arp._address.assigning.records import read_announced
 from kubevip_announce_arp._config import AddressConfig
-from kubevip_announce_arp._upkeep.records import read_announced
 from kubevip_announce_arp.plugin import ADDRESS
 from kubevip_netfilter.frames import announcement, mark_of
 

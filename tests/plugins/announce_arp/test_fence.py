@@ -14,12 +14,19 @@ from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 from tests.plugins.announce_arp.test_kernel import Slow
 
-from kubevip_announce_arp._fence import keys
-from kubevip_announce_arp._fence.fence import GATE_NAMES, Fence, FenceError
-from kubevip_announce_arp._fence.keys import MARGIN_SECONDS, Keys, Renewal
-from kubevip_announce_arp._fence.orders import Orders
-from kubevip_announce_arp._fence.tables import DELETE_KEY, FAMILIES, LIFETIMES_MS, TICK_SECONDS, key_in_set, order
-from kubevip_announce_arp._upkeep.kernel import Kernel, Work
+from kubevip_announce_arp._address.assigning.kernel import Kernel, Work
+from kubevip_announce_arp._address.fence import keys
+from kubevip_announce_arp._address.fence.fence import GATE_NAMES, Fence, FenceError
+from kubevip_announce_arp._address.fence.keys import MARGIN_SECONDS, Keys, Renewal
+from kubevip_announce_arp._address.fence.orders import Orders
+from kubevip_announce_arp._address.fence.tables import (
+    DELETE_KEY,
+    FAMILIES,
+    LIFETIMES_MS,
+    TICK_SECONDS,
+    key_in_set,
+    order,
+)
 from kubevip_netfilter import nftables as nft
 from kubevip_netfilter.netlink import attribute
 
@@ -358,7 +365,7 @@ def wait_for_no_order(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def keep_the_secret(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kubevip_announce_arp._fence.fence.new_secret", lambda: b"twelve bytes")
+    monkeypatch.setattr("kubevip_announce_arp._address.fence.fence.new_secret", lambda: b"twelve bytes")
 
 
 @pytest.mark.parametrize("fault", [write_both_keys_at_once, look_at_the_clock_once, wait_for_no_order, keep_the_secret])

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from kubevip_announce_arp._fence.fence import GATE_NAMES
-from kubevip_announce_arp._upkeep.fence_members import FenceState
-from kubevip_announce_arp._upkeep.kernel import Outcome
+from kubevip_announce_arp._address.assigning.fence_members import FenceState
+from kubevip_announce_arp._address.assigning.kernel import Outcome
+from kubevip_announce_arp._address.fence.fence import GATE_NAMES
 
 
 @pytest.mark.parametrize(("lapsed", "whose"), [("api", "group=api"), (GATE_NAMES[0], "each group of a shared lease")])

@@ -8,8 +8,8 @@ from random import Random
 
 import pytest
 
-from kubevip_announce_arp._fence.fence import GATE_NAMES, GROUPS_WITH_CHAINS, Fence
-from kubevip_announce_arp._fence.tables import table_name
+from kubevip_announce_arp._address.fence.fence import GATE_NAMES, GROUPS_WITH_CHAINS, Fence
+from kubevip_announce_arp._address.fence.tables import table_name
 from kubevip_netfilter.nftables_writer import WriterSocket
 
 pytestmark = [pytest.mark.netns, pytest.mark.quick]

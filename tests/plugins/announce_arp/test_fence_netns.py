@@ -14,10 +14,10 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from kubevip_announce_arp._fence.fence import GATE_NAMES, GROUPS_WITH_CHAINS, Fence
-from kubevip_announce_arp._fence.keys import Renewal
-from kubevip_announce_arp._fence.orders import Orders
-from kubevip_announce_arp._fence.tables import GATES, table_name
+from kubevip_announce_arp._address.fence.fence import GATE_NAMES, GROUPS_WITH_CHAINS, Fence
+from kubevip_announce_arp._address.fence.keys import Renewal
+from kubevip_announce_arp._address.fence.orders import Orders
+from kubevip_announce_arp._address.fence.tables import GATES, table_name
 from kubevip_netfilter.nftables_socket import NftablesSocket
 from kubevip_netfilter.nftables_writer import WriterSocket
 

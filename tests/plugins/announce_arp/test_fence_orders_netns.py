@@ -13,8 +13,8 @@ import pytest
 from tests.plugins.announce_arp.test_fence_netns import GATE, PACKED, make_fence
 from tests.users import needs_other_users
 
-from kubevip_announce_arp._fence.tables import LIFETIMES_MS, order
-from kubevip_announce_arp._upkeep import will
+from kubevip_announce_arp._address.assigning import will
+from kubevip_announce_arp._address.fence.tables import LIFETIMES_MS, order
 from kubevip_netfilter.nftables import ARP, INET
 from kubevip_netfilter.nftables_sender import OrderSocket
 from kubevip_netfilter.nftables_socket import NftablesSocket

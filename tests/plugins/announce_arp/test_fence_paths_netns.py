@@ -12,8 +12,8 @@ from typing import NamedTuple
 
 import pytest
 
-from kubevip_announce_arp._fence.fence import Fence
-from kubevip_announce_arp._fence.tables import FenceTables, table_name
+from kubevip_announce_arp._address.fence.fence import Fence
+from kubevip_announce_arp._address.fence.tables import FenceTables, table_name
 from kubevip_netfilter.nftables_writer import WriterSocket
 
 pytestmark = pytest.mark.netns

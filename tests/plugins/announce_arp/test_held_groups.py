@@ -9,12 +9,12 @@ from anyio import current_time, sleep
 
 from kubevip import Lease, Tenure
 from kubevip.testing import make_tenure
-from kubevip_announce_arp._upkeep.held_groups import HeldGroups
+from kubevip_announce_arp._address.assigning.held_groups import HeldGroups
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from kubevip_announce_arp._upkeep.kernel_thread import KernelThread
+    from kubevip_announce_arp._address.assigning.kernel_thread import KernelThread
 
 pytestmark = pytest.mark.anyio
 

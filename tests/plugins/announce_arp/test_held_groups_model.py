@@ -11,7 +11,7 @@ import pytest
 from anyio import current_time, sleep
 
 from kubevip import Lease, Tenure
-from kubevip_announce_arp._upkeep.held_groups import HeldGroups
+from kubevip_announce_arp._address.assigning.held_groups import HeldGroups
 
 pytestmark = pytest.mark.anyio
 

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any, cast
 
 import pytest
 
-from kubevip_announce_arp._upkeep import kernel
-from kubevip_announce_arp._upkeep.addresses import MESSAGES_AT_ONCE, Placement
-from kubevip_announce_arp._upkeep.kernel import Kernel, Work
+from kubevip_announce_arp._address.assigning import kernel
+from kubevip_announce_arp._address.assigning.addresses import MESSAGES_AT_ONCE, Placement
+from kubevip_announce_arp._address.assigning.kernel import Kernel, Work
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -10,13 +10,13 @@ import pytest
 from anyio import Event, create_task_group, fail_after
 from tests.waiting import until
 
-from kubevip_announce_arp._upkeep.kernel import Outcome, Work
-from kubevip_announce_arp._upkeep.kernel_thread import KernelThread
+from kubevip_announce_arp._address.assigning.kernel import Outcome, Work
+from kubevip_announce_arp._address.assigning.kernel_thread import KernelThread
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from kubevip_announce_arp._upkeep.kernel import Kernel
+    from kubevip_announce_arp._address.assigning.kernel import Kernel
 
 pytestmark = pytest.mark.anyio
 

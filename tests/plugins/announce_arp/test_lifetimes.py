@@ -7,8 +7,8 @@ import math
 import pytest
 from attrs import define
 
+from kubevip_announce_arp._address.assigning.held import Lifetimes
 from kubevip_announce_arp._sizes import RENEWED_AT_ONCE
-from kubevip_announce_arp._upkeep.held import Lifetimes
 
 
 @define(eq=False)

@@ -4,7 +4,7 @@ from itertools import pairwise
 
 import pytest
 
-from kubevip_announce_arp._fence.tables import LIFETIMES_MS, TICK_SECONDS, FenceTables, table_name
+from kubevip_announce_arp._address.fence.tables import LIFETIMES_MS, TICK_SECONDS, FenceTables, table_name
 
 
 @pytest.mark.parametrize(("instance", "name"), [("default", "kubevip_fence_default"), ("svc-2", "kubevip_fence_svc_2")])

@@ -14,10 +14,10 @@ from tests.waiting import until
 
 from kubevip.errors import AnnounceError
 from kubevip.testing import make_tenure
+from kubevip_announce_arp._address.assigning import will
 from kubevip_announce_arp._address.instance import open_fence
 from kubevip_announce_arp._config import FencePolicy
 from kubevip_announce_arp._examination import _fence
-from kubevip_announce_arp._upkeep import will
 from kubevip_announce_arp.plugin import ADDRESS
 from kubevip_netfilter import nftables as nft
 from kubevip_netfilter import sock_diag

@@ -9,11 +9,11 @@ import pytest
 from kubevip import Duration, Interface, Machine, Outlook, Severity, VirtualIP
 from kubevip.testing import check_plugin
 from kubevip_announce_arp import plugin
+from kubevip_announce_arp._address.assigning import records
+from kubevip_announce_arp._address.assigning.records import Ownership
 from kubevip_announce_arp._config import AddressConfig, ArpConfig, FencePolicy
 from kubevip_announce_arp._describe import describe_address, describe_arp
 from kubevip_announce_arp._netlink.devices import Devices
-from kubevip_announce_arp._upkeep import records
-from kubevip_announce_arp._upkeep.records import Ownership
 from kubevip_netfilter.devices import AddressEvent, Device
 
 if TYPE_CHECKING:

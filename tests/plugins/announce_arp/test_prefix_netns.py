@@ -16,8 +16,8 @@ from tests.waiting import until
 from kubevip import Duration, Level, VirtualIP
 from kubevip._plugins.machine import read_machine
 from kubevip.testing import make_tenure
+from kubevip_announce_arp._address.assigning import will
 from kubevip_announce_arp._netlink.route import set_address
-from kubevip_announce_arp._upkeep import will
 from kubevip_announce_arp.plugin import ADDRESS
 from kubevip_netfilter.devices import NETLINK_ROUTE
 from kubevip_netfilter.netlink_socket import NetlinkSocket

@@ -13,19 +13,19 @@ from anyio import Event, create_task_group, fail_after
 from kubevip import VirtualIP
 from kubevip.testing import make_host
 from kubevip_announce_arp._address.announcer import AddressAnnouncer
+from kubevip_announce_arp._address.assigning import owned
+from kubevip_announce_arp._address.assigning.owned import OwnedAddresses
+from kubevip_announce_arp._address.assigning.reconciler import AddressReconciler
+from kubevip_announce_arp._address.assigning.records import Ownership, read_owned, write_owned
 from kubevip_announce_arp._address.local_conflicts import OtherInstances
-from kubevip_announce_arp._upkeep import owned
-from kubevip_announce_arp._upkeep.owned import OwnedAddresses
-from kubevip_announce_arp._upkeep.reconciler import AddressReconciler
-from kubevip_announce_arp._upkeep.records import Ownership, read_owned, write_owned
 from kubevip_netfilter.devices import Device
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Iterable
     from pathlib import Path
 
+    from kubevip_announce_arp._address.assigning.kernel import Kernel
     from kubevip_announce_arp._netlink.devices import Devices
-    from kubevip_announce_arp._upkeep.kernel import Kernel
     from kubevip_netfilter.devices import AddressEvent
 
 pytestmark = pytest.mark.anyio

@@ -7,8 +7,8 @@ from collections import Counter
 import pytest
 from anyio import create_task_group, current_time, sleep
 
+from kubevip_announce_arp._address.assigning.reports import TRANSIENT_SECONDS, Reports
 from kubevip_announce_arp._sizes import CHUNK_SIZE
-from kubevip_announce_arp._upkeep.reports import TRANSIENT_SECONDS, Reports
 
 pytestmark = pytest.mark.anyio
 

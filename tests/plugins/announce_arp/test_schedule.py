@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kubevip_announce_arp._address.assigning.reports import CarrierFilter
 from kubevip_announce_arp._arp.schedule import AnnouncementSchedule, ConflictPolicy, TokenBucket
-from kubevip_announce_arp._upkeep.reports import CarrierFilter
 
 
 @pytest.mark.parametrize(

@@ -12,8 +12,8 @@ from attrs import evolve
 
 from kubevip import Health, Interface, Latest, Level, Machine, VirtualIP
 from kubevip.testing import make_host
-from kubevip_announce_arp._watch import network_watch
-from kubevip_announce_arp._watch.network_watch import NetworkWatch
+from kubevip_announce_arp._address.watch import network_watch
+from kubevip_announce_arp._address.watch.network_watch import NetworkWatch
 from kubevip_netfilter import frames
 from kubevip_netfilter.devices import Device
 from kubevip_netfilter.neighbours import NeighbourSockets

@@ -18,8 +18,8 @@ from kubevip import BackendCheck, Duration, Handover
 from kubevip._plugins.machine import read_machine
 from kubevip.errors import ProxyError
 from kubevip.testing import make_host, make_tenure
-from kubevip_announce_arp._fence.fence import Fence
-from kubevip_announce_arp._fence.tables import key_of, table_name
+from kubevip_announce_arp._address.fence.fence import Fence
+from kubevip_announce_arp._address.fence.tables import key_of, table_name
 from kubevip_lab._network import sandbox
 from kubevip_netfilter.nftables_socket import NftablesSocket
 from kubevip_netfilter.nftables_writer import WriterSocket

@@ -15,10 +15,10 @@ from anyio import move_on_after, to_thread, wait_readable
 
 from kubevip import Finding
 from kubevip.status import read_status
+from kubevip_announce_arp._address.fence.kernels import find_missing_option
 from kubevip_announce_arp._arp.packet_socket import ethertype_of, open_packet_socket
 from kubevip_announce_arp._capabilities import CAP_NET_ADMIN, CAP_NET_RAW, find_missing
 from kubevip_announce_arp._config import FencePolicy
-from kubevip_announce_arp._fence.kernels import find_missing_option
 from kubevip_netfilter.devices import read_devices
 from kubevip_netfilter.frames import probe, read_claim, show
 from kubevip_netfilter.nftables import INET

@@ -8,7 +8,7 @@ The core of kubevip calls the announcer in this order:
 4. `silence_all`, when tenures end: closes the fence for all their addresses at once.
 
 This module decides *whether* an address may be added: it must have no other owner, on this machine or on the network.
-The reconciler (`_upkeep/reconciler.py`) then adds, renews and removes the address.
+The reconciler (`assigning/reconciler.py`) then adds, renews and removes the address.
 """
 
 from __future__ import annotations
@@ -23,6 +23,9 @@ from attrs import define
 from kubevip import Backoff, Handover, Health, Level, Notes
 from kubevip.errors import AddressInUse, AnnounceError
 from kubevip.status import number, text
+from kubevip_announce_arp._address.assigning.addresses import Placement
+from kubevip_announce_arp._address.assigning.held import Held, State
+from kubevip_announce_arp._address.assigning.kernel import Cause
 from kubevip_announce_arp._address.clients import ClientList
 from kubevip_announce_arp._address.local_conflicts import LocalConflicts
 from kubevip_announce_arp._address.lost import LostAddresses
@@ -32,19 +35,16 @@ from kubevip_announce_arp._address.standby import StandbyWatch
 from kubevip_announce_arp._config import UNFENCED_FAILOVER_SECONDS
 from kubevip_announce_arp._netlink.devices import placed
 from kubevip_announce_arp._sizes import BATCH, FEW
-from kubevip_announce_arp._upkeep.addresses import Placement
-from kubevip_announce_arp._upkeep.held import Held, State
-from kubevip_announce_arp._upkeep.kernel import Cause
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Collection, Mapping, Sequence
 
     from kubevip import Host, IPAddress, Latest, Tenure, VirtualIP
+    from kubevip_announce_arp._address.assigning.reconciler import AddressReconciler
     from kubevip_announce_arp._address.conflict_probe import ConflictProbe
     from kubevip_announce_arp._address.local_conflicts import OtherInstances
+    from kubevip_announce_arp._address.watch.network_watch import NetworkWatch
     from kubevip_announce_arp._netlink.devices import Devices
-    from kubevip_announce_arp._upkeep.reconciler import AddressReconciler
-    from kubevip_announce_arp._watch.network_watch import NetworkWatch
     from kubevip_netfilter.devices import AddressEvent, Device
 
 

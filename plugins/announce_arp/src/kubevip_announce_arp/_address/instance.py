@@ -20,25 +20,25 @@ from anyio import CancelScope, create_task_group, to_thread, wait_readable
 
 from kubevip.errors import AnnounceError
 from kubevip_announce_arp._address.announcer import ADOPTION_SECONDS, AddressAnnouncer
+from kubevip_announce_arp._address.assigning import records, will
+from kubevip_announce_arp._address.assigning.addresses import AddressSocket, Placement
+from kubevip_announce_arp._address.assigning.kernel import UNLABELLED_KEY, Kernel
+from kubevip_announce_arp._address.assigning.owned import OwnedAddresses
+from kubevip_announce_arp._address.assigning.reconciler import AddressReconciler
 from kubevip_announce_arp._address.conflict_probe import ConflictProbe
+from kubevip_announce_arp._address.fence.fence import Fence, FenceError
+from kubevip_announce_arp._address.fence.kernels import ARP_OPTION, InetWriter, find_missing_option
+from kubevip_announce_arp._address.fence.layouts import PLACES_KEYS
+from kubevip_announce_arp._address.fence.orders import Orders
+from kubevip_announce_arp._address.fence.tables import FAMILIES, key_of, table_name
 from kubevip_announce_arp._address.leftovers import fenced_before, remove_leftovers
 from kubevip_announce_arp._address.local_conflicts import other_instances
 from kubevip_announce_arp._address.lost import LostAddresses
 from kubevip_announce_arp._address.parked import is_parked
+from kubevip_announce_arp._address.watch.network_watch import NetworkWatch
 from kubevip_announce_arp._capabilities import CAP_NET_RAW, find_missing
 from kubevip_announce_arp._config import UNFENCED_LIFETIME_SECONDS, UNFENCED_RENEW_SECONDS, FencePolicy
-from kubevip_announce_arp._fence.fence import Fence, FenceError
-from kubevip_announce_arp._fence.kernels import ARP_OPTION, InetWriter, find_missing_option
-from kubevip_announce_arp._fence.layouts import PLACES_KEYS
-from kubevip_announce_arp._fence.orders import Orders
-from kubevip_announce_arp._fence.tables import FAMILIES, key_of, table_name
 from kubevip_announce_arp._netlink.devices import Devices
-from kubevip_announce_arp._upkeep import records, will
-from kubevip_announce_arp._upkeep.addresses import AddressSocket, Placement
-from kubevip_announce_arp._upkeep.kernel import UNLABELLED_KEY, Kernel
-from kubevip_announce_arp._upkeep.owned import OwnedAddresses
-from kubevip_announce_arp._upkeep.reconciler import AddressReconciler
-from kubevip_announce_arp._watch.network_watch import NetworkWatch
 from kubevip_netfilter.lock import NameTaken, lock_name
 from kubevip_netfilter.nftables import INET
 from kubevip_netfilter.nftables_socket import NftablesSocket

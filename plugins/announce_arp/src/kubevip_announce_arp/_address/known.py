@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from anyio import CancelScope, CapacityLimiter, Event, sleep, to_thread
 
-from kubevip_announce_arp._upkeep import records
+from kubevip_announce_arp._address.assigning import records
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

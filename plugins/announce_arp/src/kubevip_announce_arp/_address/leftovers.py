@@ -13,10 +13,10 @@ from ipaddress import ip_address, ip_network
 from typing import TYPE_CHECKING
 
 from kubevip.errors import AnnounceError
-from kubevip_announce_arp._fence.fence import fenced_addresses
-from kubevip_announce_arp._fence.tables import table_name
-from kubevip_announce_arp._upkeep.addresses import Placement
-from kubevip_announce_arp._upkeep.records import Ownership, read_owned, write_owned
+from kubevip_announce_arp._address.assigning.addresses import Placement
+from kubevip_announce_arp._address.assigning.records import Ownership, read_owned, write_owned
+from kubevip_announce_arp._address.fence.fence import fenced_addresses
+from kubevip_announce_arp._address.fence.tables import table_name
 from kubevip_netfilter.devices import PROTOCOL, read_devices
 from kubevip_netfilter.nftables_socket import NftablesSocket
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from kubevip import IPAddress
-    from kubevip_announce_arp._upkeep.addresses import AddressSocket
+    from kubevip_announce_arp._address.assigning.addresses import AddressSocket
     from kubevip_netfilter.devices import AddressEvent
 
 _logger = logging.getLogger("kubevip.address")

@@ -18,9 +18,9 @@ from anyio import CancelScope, CapacityLimiter, to_thread
 from attrs import define
 
 from kubevip.errors import AddressInUse, AnnounceError
+from kubevip_announce_arp._address.assigning.batches import Batches
+from kubevip_announce_arp._address.fence.tables import instance_of, key_of, map_of
 from kubevip_announce_arp._address.parked import is_parked
-from kubevip_announce_arp._fence.tables import instance_of, key_of, map_of
-from kubevip_announce_arp._upkeep.batches import Batches
 from kubevip_netfilter.devices import AddressEvent
 from kubevip_netfilter.nftables import INET
 from kubevip_netfilter.nftables_socket import NftablesSocket
@@ -29,8 +29,8 @@ if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Collection, Mapping
 
     from kubevip import IPAddress, VirtualIP
+    from kubevip_announce_arp._address.assigning.owned import OwnedAddresses
     from kubevip_announce_arp._netlink.devices import Devices
-    from kubevip_announce_arp._upkeep.owned import OwnedAddresses
     from kubevip_netfilter.devices import Device
 
 _logger = logging.getLogger("kubevip.address")

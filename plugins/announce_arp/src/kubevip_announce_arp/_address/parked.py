@@ -14,15 +14,15 @@ from collections import Counter
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
-from kubevip_announce_arp._fence.tables import key_of
+from kubevip_announce_arp._address.fence.tables import key_of
 from kubevip_netfilter.devices import AddressEvent
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterable
 
     from kubevip import IPAddress
+    from kubevip_announce_arp._address.assigning.fence_members import FenceMembers
     from kubevip_announce_arp._netlink.devices import Devices
-    from kubevip_announce_arp._upkeep.fence_members import FenceMembers
     from kubevip_netfilter.devices import Device
 
 IPVS_DEVICE = "kube-ipvs0"

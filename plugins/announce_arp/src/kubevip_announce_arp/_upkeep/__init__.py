@@ -1,1 +1,1 @@
-"""Keeps addresses on their interfaces: their states, the kernel thread, the records, and the cleanup action."""
+"""Holds only the name under which keepers import the cleanup action of the announcer "address"."""

@@ -14,7 +14,7 @@ from __future__ import annotations
 import struct
 import time
 
-from kubevip_announce_arp._fence.tables import DONE, FAMILIES
+from kubevip_announce_arp._address.fence.tables import DONE, FAMILIES
 from kubevip_netfilter import uapi
 from kubevip_netfilter.netlink import attributes_of
 from kubevip_netfilter.nftables import expressions_of

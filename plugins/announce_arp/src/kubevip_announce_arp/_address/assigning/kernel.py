@@ -22,17 +22,17 @@ from typing import TYPE_CHECKING
 from attrs import evolve, field, frozen
 
 from kubevip import IPAddress
-from kubevip_announce_arp._fence.layouts import PLACES_KEYS
+from kubevip_announce_arp._address.assigning import records
+from kubevip_announce_arp._address.assigning.addresses import MESSAGES_AT_ONCE, encode
+from kubevip_announce_arp._address.assigning.subnets import Subnets
+from kubevip_announce_arp._address.fence.layouts import PLACES_KEYS
 from kubevip_announce_arp._sizes import RENEWED_AT_ONCE
-from kubevip_announce_arp._upkeep import records
-from kubevip_announce_arp._upkeep.addresses import MESSAGES_AT_ONCE, encode
-from kubevip_announce_arp._upkeep.subnets import Subnets
 
 if TYPE_CHECKING:
     from collections.abc import Container, Iterable, Iterator, Mapping
 
-    from kubevip_announce_arp._fence.fence import Fence
-    from kubevip_announce_arp._upkeep.addresses import AddressSocket, FenceMember, Placement
+    from kubevip_announce_arp._address.assigning.addresses import AddressSocket, FenceMember, Placement
+    from kubevip_announce_arp._address.fence.fence import Fence
 
 _logger = logging.getLogger("kubevip.address")
 

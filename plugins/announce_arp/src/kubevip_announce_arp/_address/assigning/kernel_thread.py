@@ -19,7 +19,7 @@ from anyio import CapacityLimiter, create_task_group, from_thread, sleep_forever
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from kubevip_announce_arp._upkeep.kernel import Kernel, Outcome, Work
+    from kubevip_announce_arp._address.assigning.kernel import Kernel, Outcome, Work
 
 
 class KernelThread:

@@ -54,24 +54,32 @@ from attrs import define, evolve
 
 from kubevip import Latest
 from kubevip.errors import AnnounceError
+from kubevip_announce_arp._address.assigning.fence_members import FenceMembers, FenceState
+from kubevip_announce_arp._address.assigning.held import Held, Lifetimes, State
+from kubevip_announce_arp._address.assigning.held_groups import FencePlan, HeldGroups
+from kubevip_announce_arp._address.assigning.jobs import JobScheduler, Plan
+from kubevip_announce_arp._address.assigning.kernel import (
+    CHECK_SECONDS,
+    TENURE_OVER,
+    Cause,
+    Failure,
+    Kernel,
+    Outcome,
+    Work,
+)
+from kubevip_announce_arp._address.assigning.kernel_thread import KernelThread
+from kubevip_announce_arp._address.assigning.reports import HealthReports
 from kubevip_announce_arp._sizes import BATCH, CHUNK_SIZE
-from kubevip_announce_arp._upkeep.fence_members import FenceMembers, FenceState
-from kubevip_announce_arp._upkeep.held import Held, Lifetimes, State
-from kubevip_announce_arp._upkeep.held_groups import FencePlan, HeldGroups
-from kubevip_announce_arp._upkeep.jobs import JobScheduler, Plan
-from kubevip_announce_arp._upkeep.kernel import CHECK_SECONDS, TENURE_OVER, Cause, Failure, Kernel, Outcome, Work
-from kubevip_announce_arp._upkeep.kernel_thread import KernelThread
-from kubevip_announce_arp._upkeep.reports import HealthReports
 from kubevip_netfilter.devices import AddressEvent, Device
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Collection, Container, Iterable, Sequence
 
     from kubevip import Health, IPAddress, Tenure, VirtualIP
+    from kubevip_announce_arp._address.assigning.addresses import Placement
+    from kubevip_announce_arp._address.assigning.owned import OwnedAddresses
+    from kubevip_announce_arp._address.assigning.reports import SharedProblems
     from kubevip_announce_arp._netlink.devices import Devices
-    from kubevip_announce_arp._upkeep.addresses import Placement
-    from kubevip_announce_arp._upkeep.owned import OwnedAddresses
-    from kubevip_announce_arp._upkeep.reports import SharedProblems
 
 _logger = logging.getLogger("kubevip.address")
 

@@ -35,7 +35,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from attrs import define, field
 
-from kubevip_announce_arp._fence.tables import CLOSED, DELETE_KEY, LIFETIMES_MS, TICK_SECONDS, order
+from kubevip_announce_arp._address.fence.tables import CLOSED, DELETE_KEY, LIFETIMES_MS, TICK_SECONDS, order
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -16,12 +16,12 @@ from anyio import current_time, sleep
 from attrs import define
 
 from kubevip import Health, Latest, Level, in_turns
+from kubevip_announce_arp._address.watch.holder_check import HolderCheck, Observed
+from kubevip_announce_arp._address.watch.link_check import LinkCheck
+from kubevip_announce_arp._address.watch.peer_record import PeerRecord
+from kubevip_announce_arp._address.watch.requests import Requests
 from kubevip_announce_arp._arp.packet_socket import attach, replies_filter
 from kubevip_announce_arp._sizes import CHUNK_SIZE
-from kubevip_announce_arp._watch.holder_check import HolderCheck, Observed
-from kubevip_announce_arp._watch.link_check import LinkCheck
-from kubevip_announce_arp._watch.peer_record import PeerRecord
-from kubevip_announce_arp._watch.requests import Requests
 from kubevip_netfilter.frames import show
 from kubevip_netfilter.neighbours import INTERVAL_SECONDS, REPLY_SECONDS, open_neighbour_sockets, read_default_gateways
 

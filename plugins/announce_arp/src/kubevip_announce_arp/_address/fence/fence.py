@@ -10,7 +10,7 @@ The guarantee: no group is open after the `valid_until` that it was renewed for,
 seventh if the lifetime exceeds a second). If another program removes the tables or loads a saved copy of them, nothing
 is fenced until `check` or the next renewal has restored them.
 
-All methods block, so `_upkeep/kernel.py` calls them in a thread of its own.
+All methods block, so `assigning/kernel.py` calls them in a thread of its own.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ import logging
 import time
 from typing import TYPE_CHECKING, Any
 
-from kubevip_announce_arp._fence import layouts
-from kubevip_announce_arp._fence.kernels import InetWriter
-from kubevip_announce_arp._fence.keys import LONGEST_SECONDS, MARGIN_SECONDS, FencedGroup, Keys, Renewal
-from kubevip_announce_arp._fence.orders import Orders
-from kubevip_announce_arp._fence.tables import (
+from kubevip_announce_arp._address.fence import layouts
+from kubevip_announce_arp._address.fence.kernels import InetWriter
+from kubevip_announce_arp._address.fence.keys import LONGEST_SECONDS, MARGIN_SECONDS, FencedGroup, Keys, Renewal
+from kubevip_announce_arp._address.fence.orders import Orders
+from kubevip_announce_arp._address.fence.tables import (
     CLOSED,
     DELETE_KEY,
     FAMILIES,

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from attrs import asdict, evolve, field, frozen
 
 from kubevip import IPAddress
-from kubevip_announce_arp._fence.tables import key_of
+from kubevip_announce_arp._address.fence.tables import key_of
 from kubevip_announce_arp._netlink.route import ABSENT, delete_address, set_address, set_local_route
 from kubevip_netfilter.devices import NETLINK_ROUTE
 from kubevip_netfilter.netlink_socket import NetlinkSocket

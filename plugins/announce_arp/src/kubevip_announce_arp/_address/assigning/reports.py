@@ -14,16 +14,16 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from anyio import Event, move_on_after, sleep
 
+from kubevip_announce_arp._address.assigning.fence_members import name_groups
 from kubevip_announce_arp._sizes import CHUNK_SIZE
-from kubevip_announce_arp._upkeep.fence_members import name_groups
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable
 
+    from kubevip_announce_arp._address.assigning.fence_members import FenceState
+    from kubevip_announce_arp._address.assigning.held import Held
+    from kubevip_announce_arp._address.assigning.held_groups import HeldGroups
     from kubevip_announce_arp._netlink.devices import Devices
-    from kubevip_announce_arp._upkeep.fence_members import FenceState
-    from kubevip_announce_arp._upkeep.held import Held
-    from kubevip_announce_arp._upkeep.held_groups import HeldGroups
 
 _logger = logging.getLogger("kubevip.address")
 

@@ -22,7 +22,7 @@ from kubevip_announce_arp._netlink.route import delete_route, set_route
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from kubevip_announce_arp._upkeep.addresses import Placement
+    from kubevip_announce_arp._address.assigning.addresses import Placement
     from kubevip_netfilter.netlink_socket import NetlinkSocket
 
 _logger = logging.getLogger("kubevip.address")

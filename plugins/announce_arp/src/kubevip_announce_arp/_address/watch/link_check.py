@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Container, Iterator, Mapping
 
     from kubevip import IPAddress
-    from kubevip_announce_arp._watch.requests import Requests
+    from kubevip_announce_arp._address.watch.requests import Requests
     from kubevip_netfilter.frames import Claim
     from kubevip_netfilter.neighbours import Received
 

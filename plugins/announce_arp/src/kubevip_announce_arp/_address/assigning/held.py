@@ -14,14 +14,14 @@ from anyio import Event
 from attrs import define, evolve
 
 from kubevip import Health, Level
+from kubevip_announce_arp._address.assigning.kernel import Failure
 from kubevip_announce_arp._sizes import RENEWED_AT_ONCE
-from kubevip_announce_arp._upkeep.kernel import Failure
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable
 
     from kubevip import Tenure, VirtualIP
-    from kubevip_announce_arp._upkeep.addresses import Placement
+    from kubevip_announce_arp._address.assigning.addresses import Placement
 
 _logger = logging.getLogger("kubevip.address")
 #: The pause between the batches of one round of renewals.

@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from anyio import Event, move_on_at
 
-from kubevip_announce_arp._upkeep.kernel import Outcome
+from kubevip_announce_arp._address.assigning.kernel import Outcome
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable
 
-    from kubevip_announce_arp._upkeep.kernel import Work
-    from kubevip_announce_arp._upkeep.kernel_thread import KernelThread
+    from kubevip_announce_arp._address.assigning.kernel import Work
+    from kubevip_announce_arp._address.assigning.kernel_thread import KernelThread
 
 
 class Plan(NamedTuple):

@@ -11,15 +11,15 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import asdict, fields_dict
 
-from kubevip_announce_arp._fence.keys import MARGIN_SECONDS, FencedGroup, ends_by
-from kubevip_announce_arp._fence.tables import FAMILIES, TICK_SECONDS, flag_device, key_in_set
+from kubevip_announce_arp._address.fence.keys import MARGIN_SECONDS, FencedGroup, ends_by
+from kubevip_announce_arp._address.fence.tables import FAMILIES, TICK_SECONDS, flag_device, key_in_set
 from kubevip_netfilter import nftables as nft
 from kubevip_netfilter import uapi
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
-    from kubevip_announce_arp._fence.tables import FenceTables
+    from kubevip_announce_arp._address.fence.tables import FenceTables
     from kubevip_netfilter.nftables_socket import NftablesSocket
 
 #: Layouts 1 and 2 are renewed by transactions, and layout 2 adds shared chains. Layout 3 is renewed by control packets

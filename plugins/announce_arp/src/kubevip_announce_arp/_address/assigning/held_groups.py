@@ -51,14 +51,14 @@ from typing import TYPE_CHECKING
 from anyio import current_time
 from attrs import define, frozen
 
-from kubevip_announce_arp._fence.fence import GATE_NAMES
-from kubevip_announce_arp._fence.keys import LONGEST_SECONDS
+from kubevip_announce_arp._address.fence.fence import GATE_NAMES
+from kubevip_announce_arp._address.fence.keys import LONGEST_SECONDS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping
 
     from kubevip import Lease, Tenure
-    from kubevip_announce_arp._upkeep.kernel_thread import KernelThread
+    from kubevip_announce_arp._address.assigning.kernel_thread import KernelThread
 
 
 @define(eq=False)

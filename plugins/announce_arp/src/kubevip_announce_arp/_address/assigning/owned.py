@@ -14,15 +14,15 @@ from typing import TYPE_CHECKING
 
 from anyio import CapacityLimiter, to_thread
 
-from kubevip_announce_arp._upkeep import will
-from kubevip_announce_arp._upkeep.batches import Batches
-from kubevip_announce_arp._upkeep.records import Ownership, write_owned
+from kubevip_announce_arp._address.assigning import will
+from kubevip_announce_arp._address.assigning.batches import Batches
+from kubevip_announce_arp._address.assigning.records import Ownership, write_owned
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping
 
     from kubevip import Host, IPAddress
-    from kubevip_announce_arp._upkeep.addresses import Placement
+    from kubevip_announce_arp._address.assigning.addresses import Placement
     from kubevip_netfilter.devices import AddressEvent
 
 

@@ -14,13 +14,13 @@ from typing import TYPE_CHECKING
 
 from anyio import Event
 
-from kubevip_announce_arp._fence.fence import GATE_NAMES
+from kubevip_announce_arp._address.fence.fence import GATE_NAMES
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Generator
 
-    from kubevip_announce_arp._upkeep.addresses import FenceMember
-    from kubevip_announce_arp._upkeep.kernel import Outcome
+    from kubevip_announce_arp._address.assigning.addresses import FenceMember
+    from kubevip_announce_arp._address.assigning.kernel import Outcome
 
 
 class FenceMembers:
