@@ -18,7 +18,7 @@ IN_ORDER := --no-print-directory --jobs=1 --keep-going
 STAGES := test-computing test-packaging test-realtime test-timed
 
 .DEFAULT_GOAL := help
-.PHONY: help apiserver armhf setup demo test test-ci test-long test-all $(STAGES) lint check-style check-imports cluster test-cluster test-machines wheels deb packages image release reference charts site simulate judge constraints clean
+.PHONY: help apiserver armhf setup demo test test-ci test-long test-all $(STAGES) transcripts lint check-style check-imports cluster test-cluster test-machines wheels deb packages image release reference charts site simulate judge constraints clean
 
 help:            ## Show what there is to make
 	@sed -n 's/^\([a-z%-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 20
@@ -47,6 +47,10 @@ test-all:        ## Run make test-ci, then test-long
 
 $(STAGES): test-%: setup
 	$(PYTEST) --stage=$* $(LONG) $(IN_PARALLEL) $(ARGS)
+
+transcripts: setup ## Write the files with which tests compare the output of commands, and the traces of raft
+	find tests -path '*/transcripts/*.txt' -delete
+	KUBEVIP_REWRITE=1 $(PYTEST) --quiet -m transcript
 
 apiserver:       ## Make the Kubernetes programs that tests use, outside this checkout; needs Go, minutes the first time
 	@tools/apiserver

@@ -38,7 +38,7 @@ from kubevip.testing import VirtualTimeLoop
 if TYPE_CHECKING:
     from collections.abc import Generator
 
-pytest_plugins = ["tests.stages"]
+pytest_plugins = ["tests.stages", "tests.transcripts"]
 
 # Hundreds of short processes would each compile all that they import.
 sys.dont_write_bytecode = False

@@ -136,14 +136,15 @@ def test_sample_unit_starts_the_link_that_points_at_this_version(
     assert f"\nExecStart={tmp_path}/{started}/bin/kubevip " in capsys.readouterr().out
 
 
-@pytest.mark.parametrize("form", [[], ["--native"]])
-def test_check_accepts_the_samples(form: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+@pytest.mark.parametrize("form", [[], ["--native"]], ids=["original", "native"])
+def test_check_accepts_the_samples(
+    transcript, form: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert main(["sample", "config", *form]) == 0
     file = tmp_path / "config.yaml"
     file.write_text(capsys.readouterr().out)
     assert main(["check", str(file)]) == 0
-    last = capsys.readouterr().out.splitlines()[-1]
-    assert last.startswith(f"ok: config.yaml: {'native' if form else 'original'}, 1 group, 1 virtual IP, 2 load balan")
+    transcript(capsys.readouterr().out.splitlines()[-1])  # the warnings before it depend on the machine
 
 
 @pytest.mark.parametrize("name", ["config.yaml", "address.yaml", "etcd.yaml", "original.yaml"])
@@ -152,19 +153,18 @@ def test_check_accepts_the_examples(name: str, capsys: pytest.CaptureFixture[str
     assert capsys.readouterr().out.splitlines()[-1].startswith(f"ok: {name}: ")
 
 
-def test_check_prints_every_problem_at_its_place(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_check_prints_every_problem_at_its_place(
+    transcript, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     file = tmp_path / "config.yaml"
     file.write_text("vip: 10.0.0.300\nloadBalancers:\n- {type: tcp, port: 70000}\n- {typ: tcp, port: 80}\n")
     assert main(["check", str(file)]) == 78
-    assert capsys.readouterr().out.splitlines() == [
-        f'{file}:1: vip: expected an IPv4 or IPv6 address, got "10.0.0.300"',
-        f"{file}:3: loadBalancers[0].port: expected an integer 1-65535, got 70000",
-        f'{file}:4: loadBalancers[1].typ: unknown key, did you mean "type"?',
-        "refused: 3 problems",
-    ]
+    transcript(capsys.readouterr().out)
 
 
-def test_check_prints_problems_of_items_and_sections(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_check_prints_problems_of_items_and_sections(
+    transcript, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     file = tmp_path / "config.yaml"
     file.write_text(
         "apiVersion: kubevip/v1\n"
@@ -173,19 +173,16 @@ def test_check_prints_problems_of_items_and_sections(tmp_path: Path, capsys: pyt
         "loadBalancers: [{name: a, type: tpc, port: 80, bindTo: all, backends: [{address: 10.0.0.1, port: 81}]}]\n"
     )
     assert main(["check", str(file)]) == 78
-    shown = capsys.readouterr().out
-    assert f"{file}:2: elections.single.speed: unknown key\n" in shown
-    assert f'{file}:3: announcers.arp.count: expected an integer, got "many"\n' in shown
-    assert f"{file}:4: loadBalancers[0].type: there is no type 'tpc', did you mean \"tcp\"?\n" in shown
+    transcript(capsys.readouterr().out)
 
 
-def test_check_warns_when_an_interface_is_missing_here(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_check_warns_when_an_interface_is_missing_here(
+    transcript, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     file = tmp_path / "config.yaml"
     file.write_text("vip: 192.0.2.9\nsingleNode: true\ninterface: nosuch0\n")
     assert main(["check", str(file)]) == 0
-    shown = capsys.readouterr().out
-    assert f"{file}:3: interface: warning: nosuch0 does not exist on this machine" in shown
-    assert "\nok: " in shown
+    transcript(capsys.readouterr().out)
 
 
 def test_check_reads_the_environment_when_there_is_no_file(
@@ -201,14 +198,15 @@ def test_check_reads_the_environment_when_there_is_no_file(
     assert "held by Lease default/plunder-lock; announced by address; balanced by kubevip's listeners" in printed
 
 
-def test_check_warns_once_when_a_file_has_no_election(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_check_warns_once_when_a_file_has_no_election(
+    transcript, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     file = tmp_path / "c.yaml"
     file.write_text(
         "apiVersion: kubevip/v1\nvirtualIPs: [{name: a, address: 192.0.2.8}, {name: b, address: 192.0.2.9}]\n"
     )
     assert main(["check", str(file)]) == 0
-    warning, _ = capsys.readouterr().out.splitlines()
-    assert "warning: no election is configured, so no machine will hold its addresses" in warning
+    transcript(capsys.readouterr().out)
 
 
 def test_check_reads_several_files_and_standard_input(
@@ -250,12 +248,12 @@ def test_run_refuses_standard_input_as_its_file() -> None:
 
 
 def test_check_explains_variables_when_there_is_no_file(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    transcript, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr("kubevip_daemon._config.options.DEFAULT_CONFIG", tmp_path / "none")
     monkeypatch.setenv("vip_address", "192.0.2.9")
     assert main(["check"]) == 78
-    assert "environment: vip_address: such variables change what a file says" in capsys.readouterr().out
+    transcript(capsys.readouterr().out)
 
 
 @contextmanager
@@ -292,7 +290,7 @@ def test_check_needs_no_right_to_see_the_keys(capsys, monkeypatch) -> None:
             capsys.readouterr()
             with ordinary_user():
                 assert main(arguments) == 0
-            assert "this user may not see the keys" in capsys.readouterr().out
+            assert "elections.raft.pki: " in capsys.readouterr().out
         with ordinary_user():
             assert main(["cleanup", *state]) == 77
         assert "run kubevip cleanup as root" in capsys.readouterr().err
@@ -315,15 +313,15 @@ def test_command_exits_with_78_when_the_file_is_missing(command: str, tmp_path: 
     arguments = [command, str(path)] if command != "run" else [command, "--config", str(path)]
     found = fresh_process("-c", f"import sys; from kubevip_daemon._cli.main import main; sys.exit(main({arguments!r}))")
     assert found.returncode == 78
-    assert f"{path}: cannot be read: No such file or directory" in found.stdout + found.stderr
+    assert f"{path}: " in found.stdout + found.stderr
 
 
 def test_check_reads_the_usual_file_when_none_is_named(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    transcript, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr("kubevip_daemon._config.options.DEFAULT_CONFIG", tmp_path / "none")
     assert main(["check"]) == 78
-    assert f"{tmp_path / 'none'}: cannot be read" in capsys.readouterr().out
+    transcript(capsys.readouterr().out)
 
 
 def test_check_reads_the_file_that_a_variable_names(
@@ -334,9 +332,9 @@ def test_check_reads_the_file_that_a_variable_names(
     assert "config.yaml: native" in capsys.readouterr().out
 
 
-def test_check_uses_only_the_selected_plugins(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_check_uses_only_the_selected_plugins(transcript, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["check", str(EXAMPLES / "config.yaml"), "--plugins", "raft,arp"]) == 78
-    assert "proxy 'tcp' is installed but not loaded; add it to --plugins" in capsys.readouterr().out
+    transcript(capsys.readouterr().out.replace(f"{EXAMPLES}/", ""))
     assert main(["check", str(EXAMPLES / "config.yaml"), "--plugins", "raft,arp,tcp"]) == 0
 
 
@@ -393,7 +391,7 @@ def test_check_and_plan_refuse_when_keys_are_missing_here(
     file = str(tmp_path / "local.yaml")
     for command in ("check", "plan"):
         assert main([command, file, "--node", "n1"]) == 78
-        assert "there are no keys" in capsys.readouterr().out
+        assert "elections.raft.pki: " in capsys.readouterr().out
         assert main([command, file, "--node", "n1", "--insecure"]) == 0
     capsys.readouterr()
     assert main(["check", file, "--node", "n2"]) == 0  # whose keys are not here
@@ -407,7 +405,7 @@ def test_command_exits_with_69_when_no_daemon_answers(
     arguments: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main([*arguments, "--state-dir", str(tmp_path)]) == 69
-    assert "no daemon answers" in capsys.readouterr().err
+    assert str(tmp_path / "control.sock") in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

@@ -22,21 +22,19 @@ def find_line(text, start):
     return next(line for line in text.splitlines() if line.startswith(start))
 
 
-def test_standby_shows_what_only_the_holder_knows():
+def test_standby_shows_what_only_the_holder_knows(transcript):
     text = render(STANDBY, others=answers(n1=HOLDER, n3=STANDBY._replace(node="n3", is_drained=True)))
-    assert "n3 is silent  190 ms" in find_line(text, "web")
-    assert "192.0.2.1:80 on n1" in find_line(text, "site")
-    assert "follower, drained" in find_line(text, "n3")
-    assert "degraded: on n1: listener site: b1:80 down: refused" in text
+    transcript(text)
 
 
 def test_problem_of_this_node_is_not_repeated():
     assert list_problems(HOLDER._replace(node="n2"), answers(n1=HOLDER)) == []
 
 
-def test_member_without_answer_is_a_problem_once():
+def test_member_without_answer_is_a_problem_once(transcript):
     others = answers(n3={"error": "timeout"})
-    assert list_problems(STANDBY, others) == ["n3 cannot be asked: timeout"]
+    (problem,) = list_problems(STANDBY, others)
+    transcript(problem)
     silent = ElectionRow(members=(MemberRow(name="n3", state="unreachable"),))
     assert list_problems(STANDBY._replace(elections=(silent,)), others) == []
 

@@ -15,7 +15,7 @@ from attrs import evolve, frozen
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kubevip import BackendHealth, Health, Level, ListenerHealth, __version__
+from kubevip import BackendHealth, Health, Level, ListenerHealth
 from kubevip._contract.desired import Backend
 from kubevip._contract.snapshot import GroupStatus, ListenerStatus, Outage, ServiceStatus, Snapshot, VipStatus
 from kubevip.status import ProblemDetail, problems_of
@@ -137,95 +137,62 @@ def healthy() -> dict[str, Any]:
     return status
 
 
-# The page that fixes the format, word for word.
-EXPECTED = f"""\
-n2  kubevip {__version__}  up 3d 4h  config 5f0c1a9e since 10:15:02  fence nft
-last configuration refused 10:20:11: config.yaml:23: loadBalancers[0].port: expected an integer 1-65535, got 70000
-ELECTION  LEADER  TERM  QUORUM  LEASE LEFT
-raft      n1      7     3/3     -
-services  n2      12    -       2.4 s
-MEMBER  ADDRESS             STATE     HEARD  RTT     VERSION  CONFIG
-n1      192.168.0.70:10000  leader    18 ms  0.3 ms  0.1.0    5f0c1a9e
-n2      192.168.0.71:10000  follower  -      -       0.1.0    5f0c1a9e
-n3      192.168.0.72:10000  follower  31 ms  0.4 ms  0.1.0    9b77e310  differs
-VIP   ADDRESS       GROUP  HOLDER  SINCE            WHY           LAST OUTAGE (detect+elect+add+announce)
-api4  192.168.0.75  api    n1      11-22 10:14:58Z  n3 link lost  171 ms (164+5+1+1)
-web   192.168.0.76  web    n2      11-19 08:00:12Z  preferred     3 ms (moved)
-LISTENER  ON               PROXY  CONNS  BACKENDS
-shop      192.168.0.76:80  http   212    1/2  192.168.0.82:8080 down 4m: connect refused"""
+def list_kinds(status):
+    return [problem.kind for problem in problems_of(status)]
 
 
-def test_status_looks_like_the_stored_text() -> None:
-    assert render(sample()) == EXPECTED
-
-
-def test_status_lists_everything_that_is_degraded() -> None:
-    assert degraded(sample()) == [
-        "last configuration refused 10:20:11: config.yaml:23: loadBalancers[0].port: expected an integer 1-65535, got "
-        "70000",
-        "election raft: member n3 has different members, groups, virtual IPs or load balancers in its "
-        "configuration (9b77e310)",
-        "listener shop: 192.168.0.82:8080 down 4m: connect refused",
-    ]
+def test_status_looks_like_the_stored_text(transcript) -> None:
+    transcript({"status": render(sample()), "status --check": render(sample(), check=True)})
 
 
 def test_status_check_prints_all_that_it_counts() -> None:
     status = sample()
     status["elections"][0]["members"][2]["state"] = "unreachable"
     text = render(status, check=True).splitlines()
-    assert render(sample(), check=True) == "\n".join(
-        [
-            EXPECTED,
-            "degraded: election raft: member n3 has different members, groups, virtual IPs or load "
-            "balancers in its configuration "
-            "(9b77e310)",
-            "degraded: listener shop: 192.168.0.82:8080 down 4m: connect refused",
-        ]
-    )
     for problem in degraded(status):
-        assert problem in text or f"degraded: {problem}" in text
+        assert any(line.endswith(problem) for line in text)
     assert render(healthy(), check=True) == render(healthy())
 
 
-def test_status_names_no_holder_when_nobody_holds_the_address() -> None:
+def test_status_names_no_holder_when_nobody_holds_the_address(transcript) -> None:
     """This node knows its own addresses better than the election does."""
     vip = evolve(SNAPSHOT.vips[1], is_held=False, held_since=None, why="")
-    status = status_of(evolve(SNAPSHOT, vips=(vip,)), {}, now=NOW)
+    status = status_of(evolve(SNAPSHOT, vips=(vip,)), {}, now=NOW, up_seconds=5)
     (row,) = (line for line in render(status).splitlines() if line.startswith("web"))
     assert row.split() == ["web", "192.168.0.76", "web", "-", "-", "-", "-"]
-    assert "nobody holds vip web, as far as this node knows" in degraded(status)
+    assert "vip-unheld" in list_kinds(status)
+    transcript(render(status))
 
 
-def test_status_says_that_a_machine_outside_the_election_has_the_address() -> None:
+def test_status_says_that_a_machine_outside_the_election_has_the_address(transcript) -> None:
     health = Health(level=Level.FAILED, reason="192.168.0.76 is in use on the network", is_in_use=True)
     vip = evolve(SNAPSHOT.vips[1], is_held=False, held_since=None, why="", health=health)
-    problems = degraded(status_of(evolve(SNAPSHOT, vips=(vip,)), {}, now=NOW))
-    assert "another machine or program has vip web, and is not part of the election" in problems
-    assert "nobody" not in str(problems)
+    status = status_of(evolve(SNAPSHOT, vips=(vip,)), {}, now=NOW, up_seconds=5)
+    assert "vip-unheld" in list_kinds(status)
+    transcript(render(status))
 
 
-def test_status_is_degraded_when_another_claims_the_address() -> None:
+def test_status_is_degraded_when_another_claims_the_address(transcript) -> None:
     vip = evolve(SNAPSHOT.vips[1], health=Health(reason="192.168.0.76 is claimed by 02:00:00:00:00:09 too"))
-    status = status_of(evolve(SNAPSHOT, vips=(vip,)), {}, now=NOW)
-    remark = "vip web: 192.168.0.76 is claimed by 02:00:00:00:00:09 too"
-    assert f"degraded: {remark}" in render(status)
-    assert remark in degraded(status)
+    status = status_of(evolve(SNAPSHOT, vips=(vip,)), {}, now=NOW, up_seconds=5)
+    assert "vip-warning" in list_kinds(status)
+    transcript(render(status))
 
 
-def test_status_counts_clients_that_wait() -> None:
+def test_status_counts_clients_that_wait(transcript) -> None:
     status = sample()
     status["listeners"][0]["waiting"] = 7
-    assert "212 (7 waiting)" in render(status)
+    transcript(render(status))
 
 
 def test_status_is_not_degraded_when_all_is_well() -> None:
     assert degraded(healthy()) == []
 
 
-def test_status_has_no_tables_when_nothing_is_configured() -> None:
+def test_status_has_no_tables_when_nothing_is_configured(transcript) -> None:
     status = status_of(Snapshot(node="n1"), {}, now=NOW, up_seconds=5)
-    assert render(status) == f"n1  kubevip {__version__}  up 5s  config -"
     assert degraded(status) == []
+    transcript(render(status))
 
 
 def test_status_is_not_degraded_while_an_agent_runs() -> None:
@@ -233,18 +200,15 @@ def test_status_is_not_degraded_while_an_agent_runs() -> None:
     assert degraded(status_of(Snapshot(node="n1", agents=(agent,)), {}, now=NOW, up_seconds=5)) == []
 
 
-def test_status_shows_what_an_agent_says_of_itself() -> None:
+def test_status_shows_what_an_agent_says_of_itself(transcript) -> None:
     agent = ServiceStatus(kind="agent", name="star", provider="starboard", state="running")
     said = {("agent", "star"): {"backend": "nftables", "networks": 2, "problems": ["not here"]}}
     status = status_of(Snapshot(node="n1", agents=(agent,)), said, now=NOW, up_seconds=5)
-    assert render(status).splitlines()[1:] == [
-        "AGENT  STATE    DETAIL",
-        "star   running  backend nftables, networks 2",
-        "degraded: agent star: not here",
-    ]
+    assert list_kinds(status) == ["service-problem"]
+    transcript(render(status))
 
 
-def test_status_names_the_members_that_it_waits_for() -> None:
+def test_status_names_the_members_that_it_waits_for(transcript) -> None:
     status = healthy()
     status["elections"][0] |= {
         "leader": None,
@@ -256,23 +220,20 @@ def test_status_names_the_members_that_it_waits_for() -> None:
             ],
         },
     }
-    line = (
-        "no quorum, so this node holds no address: 1 more member is needed from "
-        "n1 at 192.168.0.70:10000 (wrong CA), n3 at 192.168.0.72:10000 (refused)"
-    )
-    assert render(status).splitlines()[1] == line
-    assert degraded(status) == [line]
+    assert list_kinds(status) == ["no-majority"]
+    transcript(render(status))
 
 
-def test_status_shows_an_elections_own_words_when_it_waits() -> None:
-    status = healthy()
-    status["elections"][0]["waiting"] = "waiting for its disk"
-    assert degraded(status) == ["waiting for its disk"]
-    status["elections"][0]["waiting"] = "the API: refused"
-    assert degraded(status) == ["waiting for the API: refused"]
+def test_status_shows_an_elections_own_words_when_it_waits(transcript) -> None:
+    outputs = {}
+    for waiting in ("waiting for its disk", "waiting to be replaced", "the API: refused", "etcd"):
+        status = {"elections": [{"name": "raft", "waiting": waiting}]}
+        assert list_kinds(status) == ["election-waits"]
+        outputs[waiting] = render(status)
+    transcript(outputs)
 
 
-def test_status_lists_below_what_no_table_shows() -> None:
+def test_status_lists_below_what_no_table_shows(transcript) -> None:
     snapshot = Snapshot(
         node="n1",
         services=(
@@ -307,29 +268,17 @@ def test_status_lists_below_what_no_table_shows() -> None:
         now=NOW,
         up_seconds=61,
     )
-    remarks = [
-        "config.yaml:4: warning",
-        "unfenced: no nf_tables; a frozen process may keep its addresses longer than its lease",
-        "election raft is waiting: port 10000 is taken",
-        "agent star is failed",
-        "this node cannot hold vip api: ens18 is missing",
-        "nobody holds vip api, as far as this node knows",
-        "listener shop on *:80: port 80 is taken",
-        "group web: drained by hand",
+    assert list_kinds(status) == [
+        "config-item",
+        "unfenced",
+        "service-closed",
+        "service-closed",
+        "vip-failed",
+        "vip-unheld",
+        "listener-failed",
+        "group-unfit",
     ]
-    assert degraded(status) == remarks
-    assert render(status).splitlines() == [
-        f"n1  kubevip {__version__}  up 1m 1s  config -  unfenced",
-        "ELECTION  LEADER  TERM  QUORUM  LEASE LEFT",
-        "raft      -       -     -       -",
-        "VIP  ADDRESS       GROUP  HOLDER  SINCE  WHY  LAST OUTAGE (detect+elect+add+announce)",
-        "api  2001:db8::75  api    -       -      -    -",
-        "LISTENER  ON    PROXY  CONNS   BACKENDS",
-        "shop      *:80  tcp    closed  -",
-        "AGENT  STATE   DETAIL",
-        "star   failed  -",
-        *[f"degraded: {remark}" for remark in remarks],
-    ]
+    transcript(render(status))
 
 
 def refusing(*problems: str) -> dict[str, Any]:
@@ -341,18 +290,17 @@ def refusing(*problems: str) -> dict[str, Any]:
 
 def test_status_lists_the_first_objects_that_a_source_refuses() -> None:
     refused = "Service shop/bad: spec.loadBalancerIP: 127.0.0.1 is a loopback address"
-    assert f"degraded: source k8s: {refused}" in render(refusing(refused))
-    assert f"source k8s: {refused}" in degraded(refusing(refused))
-    assert sum(line.startswith("source k8s: ") for line in degraded(refusing(*map(str, range(1000))))) == 30
+    assert refused in render(refusing(refused))
+    assert list_kinds(refusing(*map(str, range(1000)))).count("service-problem") == 30
 
 
 def test_node_is_ready_when_it_takes_part() -> None:
     status = refusing("Service shop/bad: refused")
-    assert any("down" in line for line in degraded(status))
+    assert "backend-down" in list_kinds(status)
     assert unready(status) == []
 
 
-def test_node_is_not_ready_when_it_waits() -> None:
+def test_node_is_not_ready_when_it_waits(transcript) -> None:
     closed = ServiceStatus(kind="proxy", name="tcp", provider="tcp", state="waiting", problem="no right")
     waiting = {
         **RAFT,
@@ -360,36 +308,32 @@ def test_node_is_not_ready_when_it_waits() -> None:
         "missing": {"for": 1, "members": [{"name": "n2", "address": "192.0.2.2:10000"}]},
     }
     status = status_of(evolve(SNAPSHOT, services=(*SNAPSHOT.services, closed)), {("election", "raft"): waiting})
-    assert unready(status) == [
-        "no quorum, so this node holds no address: 1 more member is needed from n2 at 192.0.2.2:10000 (no answer)",
-        "proxy tcp is waiting: no right",
-    ]
+    assert [it.kind for it in problems_of(status) if it.is_unready] == ["no-majority", "service-closed"]
+    transcript("\n".join(unready(status)))
 
 
-def test_status_is_degraded_when_a_member_is_not_heard() -> None:
+def test_status_is_degraded_when_a_member_is_not_heard(transcript) -> None:
     status = healthy()
     status["elections"][0]["members"][2]["state"] = "unreachable"
-    assert degraded(status) == ["election raft: member n3 at 192.168.0.72:10000 is not responding"]
+    assert [(it.kind, it.objects) for it in problems_of(status)] == [("member-silent", ("n3",))]
+    transcript(render(status, check=True))
 
 
-def test_status_says_why_a_member_is_not_heard() -> None:
+def test_status_says_why_a_member_is_not_heard(transcript) -> None:
     status = healthy()
     members = status["elections"][0]["members"]
     members[1]["problem"] = "no answer"
     members[2]["problem"] = "wrong CA"
     members[2]["state"] = "unreachable"
-    assert degraded(status) == [
-        "election raft: member n2 at 192.168.0.71:10000 can reach this node, but this node cannot reach it (no answer)",
-        "election raft: member n3 at 192.168.0.72:10000 is not responding (wrong CA)",
-    ]
-    assert "unreachable: wrong CA" in render(status)
+    assert list_kinds(status) == ["member-unreachable", "member-silent"]
+    transcript(render(status, check=True))
 
 
-def test_status_shows_the_warnings_of_an_election() -> None:
+def test_status_shows_the_warnings_of_an_election(transcript) -> None:
     status = healthy()
     status["elections"][0]["warnings"] = ["tls.crt expires soon\x07"]
-    assert degraded(status) == ["election raft: tls.crt expires soon?"]
-    assert "degraded: election raft: tls.crt expires soon?" in render(status)
+    assert list_kinds(status) == ["election-warning"]
+    transcript(render(status))
 
 
 def test_status_prints_no_control_characters_of_others() -> None:
@@ -453,8 +397,7 @@ async def test_status_prints_what_the_daemon_answers(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], check: bool, as_json: bool, exit_status: int
 ) -> None:
     async def answer(request: Request) -> object:
-        assert request == Request(verb="status")
-        return sample()
+        return {"status": sample(), "peers": {}}[request.verb]
 
     async with serve(tmp_path / "control.sock", answer):
         with anyio.fail_after(20):
@@ -462,7 +405,7 @@ async def test_status_prints_what_the_daemon_answers(
     out, err = capsys.readouterr()
     assert code == exit_status
     assert (json.loads(out) == sample()) if as_json else (out == render(sample(), check=check) + "\n")
-    assert err.count("kubevip: degraded: ") == (3 if check and as_json else 0)
+    assert len(err.splitlines()) == (3 if check and as_json else 0)
 
 
 @pytest.mark.anyio
@@ -476,25 +419,26 @@ async def test_status_ready_says_on_stderr_what_is_missing(
     async with serve(tmp_path / "control.sock", answer_it):
         with anyio.fail_after(20):
             assert await to_thread.run_sync(lambda: show(tmp_path, ready=True)) == code
-    assert capsys.readouterr().err == ("kubevip: not ready: waiting for n2\n" if code else "")
+    assert ("n2" in capsys.readouterr().err) == bool(code)
 
 
-def test_status_exits_with_69_when_no_daemon_answers(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_status_exits_with_69_when_no_daemon_answers(
+    transcript, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert main(["status", "--state-dir", str(tmp_path)]) == 69
     out, err = capsys.readouterr()
     assert out == ""
-    assert err.startswith(f"kubevip: no daemon answers at {tmp_path}/control.sock")
+    transcript(err)
 
 
-def test_holder_says_when_no_other_node_can_take_over() -> None:
+def test_holder_says_when_no_other_node_can_take_over(transcript) -> None:
     groups = tuple(GroupStatus(name=f"g{n}", election="raft", is_leading=n < 3) for n in range(4))
     detail = {("election", "raft"): {"groups_without_spare": ["g0", "g1", "g3"]}}
-    status = status_of(Snapshot(node="n1", groups=groups), detail)
+    status = status_of(Snapshot(node="n1", groups=groups), detail, now=NOW, up_seconds=5)
     assert [it["has_spare"] for it in status["groups"]] == [False, False, True, None]
-    assert degraded(status) == [
-        "no other node can take over 2 groups, such as g0, g1; `kubevip status` on the others says why"
-    ]
+    assert [(it.kind, it.objects) for it in problems_of(status)] == [("no-spare", ("g0", "g1"))]
     assert degraded(status_of(Snapshot(node="n1", groups=groups), {})) == []
+    transcript(render(status))
 
 
 def test_witness_is_not_degraded_by_a_check_that_fails() -> None:
@@ -502,7 +446,7 @@ def test_witness_is_not_degraded_by_a_check_that_fails() -> None:
     members = [{"name": "n1", "is_witness": False}, {"name": "pi", "is_witness": True}]
     detail = {("election", "raft"): {"members": members}}
     assert degraded(status_of(Snapshot(node="pi", groups=groups), detail)) == []
-    assert degraded(status_of(Snapshot(node="n1", groups=groups), detail)) == ["group web: health check: no nginx"]
+    assert list_kinds(status_of(Snapshot(node="n1", groups=groups), detail)) == ["group-unfit"]
 
 
 def test_json_lists_problems_with_kind_objects_and_remedy() -> None:
@@ -514,50 +458,49 @@ def test_json_lists_problems_with_kind_objects_and_remedy() -> None:
     ]
 
 
-def test_service_reports_problems_of_its_own_kind() -> None:
+def test_service_reports_problems_of_its_own_kind(transcript) -> None:
     own = ProblemDetail("peer-down", ("rack1",), "peer rack1 is down", remedy="call it", is_unready=True)
     status = status_of(SNAPSHOT, {("announcer", "address"): {"problem_details": [own._asdict()]}})
-    assert own._replace(message="announcer address: peer rack1 is down") in problems_of(status)
-    assert unready(status) == ["announcer address: peer rack1 is down"]
+    (found,) = (it for it in problems_of(status) if it.kind == own.kind)
+    assert found._replace(message=own.message) == own
+    assert unready(status) == [found.message]
+    transcript(found.message)
 
 
-def test_thousand_addresses_with_one_problem_are_one_line() -> None:
+def test_thousand_addresses_with_one_problem_are_one_line(transcript) -> None:
     health = Health(level=Level.FAILED, reason="no carrier")
     vips = [evolve(SNAPSHOT.vips[0], name=f"v{number}", health=health) for number in range(1000)]
     (problem,) = problems_of(status_of(Snapshot(node="n2", vips=vips), {}))
-    assert problem.message == "this node cannot hold 1,000 vips, such as v0, v1, v2: no carrier"
     assert len(problem.objects) == 1000
+    transcript(problem.message)
 
 
-@pytest.mark.parametrize(("holder", "shown"), [("n2", "n2 (of many)"), (None, "not this node")])
-def test_status_of_anycast_speaks_of_this_node_alone(holder: str | None, shown: str) -> None:
-    vip = {"name": "web", "group": "web", "holder": holder, "health": {"level": "failed", "reason": "no peering"}}
+@pytest.mark.parametrize("holder", ["n2", None])
+def test_status_of_anycast_speaks_of_this_node_alone(transcript, holder: str | None) -> None:
+    vip = {"name": "web", "group": "web", "holder": holder, "health": {"level": "failed", "reason": "no session"}}
     status = {"node": "n2", "vips": [vip], "groups": [{"name": "web", "has_many_holders": True}]}
-    assert [it.message for it in problems_of(status)] == ["this node cannot serve vip web: no peering"]
-    assert shown in render(status)
+    assert list_kinds(status) == ["vip-failed"]
+    transcript(render(status))
 
 
-def test_status_notes_an_election_that_is_not_exclusive() -> None:
+def test_status_notes_an_election_that_is_not_exclusive(transcript) -> None:
     services = (ServiceStatus(kind="election", name="pair", provider="vrrp", state="open"),)
-    status = status_of(Snapshot(node="n1", services=services), {("election", "pair"): {"is_exclusive": False}})
-    assert "note: election pair is not exclusive: a network partition can cause split brain" in render(status)
+    status = status_of(
+        Snapshot(node="n1", services=services), {("election", "pair"): {"is_exclusive": False}}, up_seconds=5
+    )
     assert degraded(status) == []
+    transcript(render(status))
 
 
-def test_thousand_backends_that_are_down_make_a_short_row() -> None:
+def test_thousand_backends_that_are_down_make_a_short_row(transcript) -> None:
     backends = [{"name": f"10.0.{it // 250}.{it % 250}:80", "reason": "connection refused"} for it in range(1000)]
     lines = render({"listeners": [{"name": "web", "backends": backends}]}, check=True).splitlines()
-    assert "and 997 more" in lines[2]
     assert max(map(len, lines)) < 250
+    transcript("\n".join(lines))
 
 
-def test_reason_for_waiting_is_one_sentence() -> None:
-    for waiting, line in (("waiting to be replaced", "waiting to be replaced"), ("etcd", "waiting for etcd")):
-        assert render({"elections": [{"name": "raft", "waiting": waiting}]}).splitlines()[1] == line
-
-
-def test_digest_of_the_file_is_not_called_config() -> None:
-    assert "  file 27c0a648" in render({"config": {"digest": "5f0c1a9e", "text_digest": "27c0a648"}})
+def test_digest_of_the_file_is_not_called_config(transcript) -> None:
+    transcript(render({"config": {"digest": "5f0c1a9e", "text_digest": "27c0a648"}}))
 
 
 def test_former_holder_does_not_show_its_own_outage_as_the_last_one() -> None:

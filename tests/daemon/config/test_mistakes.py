@@ -58,115 +58,35 @@ loadBalancers:
   backends: [{members: raft, port: 6444}]
 """
 
-#: The replacements in the text, and the output of `check`: the line, and the rest of each problem.
-MISTAKES: dict[str, tuple[dict[str, str], list[str]]] = {
-    "type": (
-        {"type: tcp": "type: tpc"},
-        ["15: loadBalancers[0].type: there is no type 'tpc', did you mean \"tcp\"?"],
-    ),
-    "binding": (
-        {"bindTo: [api]": "bindTo: [ap]"},
-        ["17: loadBalancers[0].bindTo[0]: there is no virtual IP 'ap', did you mean \"api\"?"],
-    ),
-    "election": (
-        {"election: raft": "election: rafft"},
-        ["10: groups.api.election: there is no election 'rafft', did you mean \"raft\"?"],
-    ),
-    "announcer": (
-        {"group: api}": "group: api, announce: [address, apr]}"},
-        ["12: virtualIPs[0].announce[1]: there is no announcer 'apr', did you mean \"arp\"?"],
-    ),
-    "members": (
-        {"members: raft": "members: rat"},
-        ["18: loadBalancers[0].backends[0].members: no election 'rat' lists members (there is raft)"],
-    ),
-    "section": (
-        {"insecure: true": "insecure: yes"},
-        ['4: elections.raft.insecure: expected true or false, got "yes" (write true)'],
-    ),
-    "space behind a colon": (
-        {"{name: n1, address: 192.0.2.1}": "{name: n1, address:192.0.2.1}"},
-        ['6: elections.raft.members[0].address: a space is missing after "address:"'],
-    ),
-    "one member twice": (
-        {"name: n2": "name: n1"},
-        ["7: elections.raft.members[1].name: two members are called n1"],
-    ),
-    "one address twice": (
-        {"192.0.2.2": "192.0.2.1"},
-        ["7: elections.raft.members[1].address: n1 has the address 192.0.2.1 already"],
-    ),
-    "name of a section": (
-        {"virtualIPs": "virtual_ips", "address: 192.0.2.9": "adress: 192.0.2.9"},
-        [
-            '11: virtual_ips: unknown key, did you mean "virtualIPs"?',
-            '12: virtual_ips[0].adress: unknown key, did you mean "address"?',
-        ],
-    ),
-    "case of apiVersion": (
-        {"apiVersion": "apiversion"},
-        ['1: apiversion: unknown key, did you mean "apiVersion"?'],
-    ),
-    "address for a name": (
-        {"bindTo: [api]": "bindTo: 192.0.2.9"},
-        [
-            "17: loadBalancers[0].bindTo[0]: there is no virtual IP '192.0.2.9': that is the address of 'api', write "
-            "its name"
-        ],
-    ),
-    "commas in an address": (
-        {"192.0.2.9": "192,0,2,9"},
-        ["12: a number stands where a key is expected: is the comma before it one too many? A key is text: quote it"],
-    ),
+#: The replacements in the text, and the line of each error.
+MISTAKES: dict[str, tuple[dict[str, str], list[int]]] = {
+    "type": ({"type: tcp": "type: tpc"}, [15]),
+    "binding": ({"bindTo: [api]": "bindTo: [ap]"}, [17]),
+    "election": ({"election: raft": "election: rafft"}, [10]),
+    "announcer": ({"group: api}": "group: api, announce: [address, apr]}"}, [12]),
+    "members": ({"members: raft": "members: rat"}, [18]),
+    "section": ({"insecure: true": "insecure: yes"}, [4]),
+    "space behind a colon": ({"{name: n1, address: 192.0.2.1}": "{name: n1, address:192.0.2.1}"}, [6]),
+    "one member twice": ({"name: n2": "name: n1"}, [7]),
+    "one address twice": ({"192.0.2.2": "192.0.2.1"}, [7]),
+    "name of a section": ({"virtualIPs": "virtual_ips", "address: 192.0.2.9": "adress: 192.0.2.9"}, [11, 12]),
+    "case of apiVersion": ({"apiVersion": "apiversion"}, [1]),
+    "address for a name": ({"bindTo: [api]": "bindTo: 192.0.2.9"}, [17]),
+    "commas in an address": ({"192.0.2.9": "192,0,2,9"}, [12]),
     "one name twice": (
         {"port: 6444}]\n": "port: 6444}]\n- {name: kube-apiserver, type: tcp, port: 81, bindTo: all, backends: []}\n"},
-        [
-            "19: loadBalancers[1].name: loadBalancers[0] is called 'kube-apiserver' already",
-            "19: loadBalancers[1].backends: backends is empty: add at least one backend",
-        ],
+        [19, 19],
     ),
-    "two of a kind": (
-        {"group: api}": "group: api}\n- {name: b, address: 192.0.2.9, group: api}"},
-        ["13: virtualIPs[1].address: 192.0.2.9: virtual IP 'api' has it"],
-    ),
-    "format": (
-        {"apiVersion: kubevip/v1": "# rack 7"},
-        ['1: add "apiVersion: kubevip/v1": "elections" is a key of that format'],
-    ),
-    "fence": (
-        {"apiVersion": "```yaml\napiVersion", "port: 6444}]\n": "port: 6444}]\n```\n"},
-        ["1: the line begins with ```, which marks code in Markdown: remove lines 1 and 20"],
-    ),
-    "tab": ({"  raft:": "\traft:"}, ["3: the line begins with a tab: indent it with spaces"]),
-    "space": (
-        {"  raft:": "\u00a0 raft:"},
-        [
-            "3: \u00a0 raft: there is a no-break space (U+00A0) in it, which looks like a space: type it again",
-        ],
-    ),
-    "space after a key": (
-        {"port: 6443": "port:\u00a06443"},
-        ["16: there is a no-break space (U+00A0) in it, which looks like a space: type it again"],
-    ),
-    "Helm": (
-        {"192.0.2.9": "{{ .Values.vip }}", "192.0.2.1}": "{{ .Values.n1 }}}"},
-        [
-            '6: "{{...}}" is a placeholder that nobody has filled in',
-            '12: "{{...}}" is a placeholder that nobody has filled in',
-        ],
-    ),
-    "shell": ({"192.0.2.9": "${VIP}"}, ['12: "${...}" is a placeholder that nobody has filled in']),
-    "quoted placeholder": (
-        {"192.0.2.9": '"${VIP}"', "election: raft": 'election: "{{ election }}"'},
-        [
-            '10: groups.api.election: "{{...}}" is a placeholder that nobody has filled in',
-            '12: virtualIPs[0].address: "${...}" is a placeholder that nobody has filled in',
-        ],
-    ),
-    "typographic quotes": (
-        {"192.0.2.9": "\u201c192.0.2.9\u201d"},
-        ['12: virtualIPs[0].address: there is a typographic quote (\u201c) in it: type " instead'],
-    ),
+    "two of a kind": ({"group: api}": "group: api}\n- {name: b, address: 192.0.2.9, group: api}"}, [13]),
+    "format": ({"apiVersion: kubevip/v1": "# rack 7"}, [1]),
+    "fence": ({"apiVersion": "```yaml\napiVersion", "port: 6444}]\n": "port: 6444}]\n```\n"}, [1]),
+    "tab": ({"  raft:": "\traft:"}, [3]),
+    "space": ({"  raft:": "\u00a0 raft:"}, [3]),
+    "space after a key": ({"port: 6443": "port:\u00a06443"}, [16]),
+    "Helm": ({"192.0.2.9": "{{ .Values.vip }}", "192.0.2.1}": "{{ .Values.n1 }}}"}, [6, 12]),
+    "shell": ({"192.0.2.9": "${VIP}"}, [12]),
+    "quoted placeholder": ({"192.0.2.9": '"${VIP}"', "election: raft": 'election: "{{ election }}"'}, [10, 12]),
+    "typographic quotes": ({"192.0.2.9": "\u201c192.0.2.9\u201d"}, [12]),
     "eight at once": (
         {
             "insecure: true": "insecure: yes",
@@ -178,34 +98,20 @@ MISTAKES: dict[str, tuple[dict[str, str], list[str]]] = {
             "bindTo: [api]": "bindTo: [ap]",
             "port: 6444": "port: 70000",
         },
-        [
-            '4: elections.raft.insecure: expected true or false, got "yes" (write true)',
-            '6: elections.raft.members[0].adress: unknown key, did you mean "address"?',
-            "10: groups.api.election: there is no election 'rafft', did you mean \"raft\"?",
-            '12: virtualIPs[0].address: expected an IPv4 or IPv6 address, got "192.0.2.956"',
-            "15: loadBalancers[0].type: there is no type 'tpc', did you mean \"tcp\"?",
-            '16: loadBalancers[0].port: expected an integer 1-65535, got "64x3"',
-            "17: loadBalancers[0].bindTo[0]: there is no virtual IP 'ap', did you mean \"api\"?",
-            "18: loadBalancers[0].backends[0].port: expected an integer 1-65535, got 70000",
-        ],
+        [4, 6, 10, 12, 15, 16, 17, 18],
     ),
 }
 
-#: The replacements in the text, and the warning that `check` gives, if any.
-ACCEPTED: dict[str, tuple[dict[str, str], str]] = {
-    "type in capitals": ({"type: tcp": "type: TCP"}, ""),
-    "trailing document": ({"port: 6444}]\n": "port: 6444}]\n---\n"}, ""),
-    "UTF-16": ({}, ""),
-    "merge key": (
-        {"- name: kube": "- &one\n  name: kube", "port: 6444}]\n": "port: 6444}]\n- <<: *one\n  name: b\n  port: 81\n"},
-        "",
-    ),
-    "one digit too many": (
-        {"port: 6444": "port: 64440"},
-        "18: loadBalancers[0].backends: warning: servers seldom listen on port 64440: from 49152 "
-        "upwards, ports are for "
-        "clients; check for an extra digit",
-    ),
+#: The replacements that leave the text valid.
+ACCEPTED = {
+    "type in capitals": {"type: tcp": "type: TCP"},
+    "trailing document": {"port: 6444}]\n": "port: 6444}]\n---\n"},
+    "UTF-16": {},
+    "merge key": {
+        "- name: kube": "- &one\n  name: kube",
+        "port: 6444}]\n": "port: 6444}]\n- <<: *one\n  name: b\n  port: 81\n",
+    },
+    "one digit too many": {"port: 6444": "port: 64440"},
 }
 
 MACHINE = Machine(host_name="x", interfaces=(Interface(name="e0", addresses=(IPv4Interface("192.0.2.200/24"),)),))
@@ -224,32 +130,43 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kubevip_daemon._config.survey.read_machine", lambda: MACHINE)
 
 
+def check(changes, directory, capsys, *options, encoding="utf-8"):
+    """Return the exit status and the output of `kubevip check` for the changed text."""
+    file = directory / "config.yaml"
+    file.write_text(with_changes(changes), encoding=encoding)
+    status = main(["check", str(file), *options])
+    return status, capsys.readouterr().out
+
+
+def list_errors(output):
+    return [line for line in output.splitlines()[:-1] if ": warning: " not in line]
+
+
 @pytest.mark.parametrize("name", MISTAKES)
-def test_check_tells_each_mistake_once(name: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    changes, problems = MISTAKES[name]
-    file = tmp_path / "config.yaml"
-    file.write_text(with_changes(changes))
-    assert main(["check", str(file)]) == 78
-    shown = capsys.readouterr().out.replace(f"{file}:", "").splitlines()
-    number = f"{len(problems)} problem{'s' if len(problems) > 1 else ''}"
-    assert [line for line in shown if ": warning: " not in line] == [*problems, f"refused: {number}"]
+def test_check_tells_each_mistake_once(name, tmp_path, capsys):
+    changes, lines = MISTAKES[name]
+    status, output = check(changes, tmp_path, capsys)
+    assert status == 78
+    assert [int(error.split(":")[1]) for error in list_errors(output)] == lines
 
 
-@pytest.mark.parametrize("name", ACCEPTED)
-def test_check_accepts_what_can_be_meant(name: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    changes, warning = ACCEPTED[name]
-    file = tmp_path / "config.yaml"
-    file.write_text(with_changes(changes), encoding="utf-16" if name == "UTF-16" else "utf-8")
-    assert main(["check", str(file), "--node", "n2"]) == 0
-    shown = capsys.readouterr().out.replace(f"{file}:", "").splitlines()
-    assert [line for line in shown[:-1] if "is not an address of this machine" not in line] == [warning] * bool(warning)
-    assert shown[-1].startswith("ok: config.yaml: native, 1 group, 1 virtual IP, ")
+def test_check_explains_each_mistake(transcript, tmp_path, capsys):
+    transcript({name: check(changes, tmp_path, capsys)[1] for name, (changes, _) in MISTAKES.items()})
+
+
+def test_check_accepts_what_can_be_meant(transcript, tmp_path, capsys):
+    outputs = {}
+    for name, changes in ACCEPTED.items():
+        encoding = "utf-16" if name == "UTF-16" else "utf-8"
+        status, outputs[name] = check(changes, tmp_path, capsys, "--node", "n2", encoding=encoding)
+        assert status == 0, outputs[name]
+    transcript(outputs)
 
 
 @pytest.mark.process
 @pytest.mark.anyio
 async def test_daemon_keeps_what_runs_when_a_live_file_is_wrong(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture, anyio_backend: object
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, capsys, anyio_backend: object
 ) -> None:
     file = tmp_path / "config.yaml"
     file.write_text(GOOD)
@@ -272,13 +189,12 @@ async def test_daemon_keeps_what_runs_when_a_live_file_is_wrong(
     async with create_task_group() as tg:
         tg.start_soon(sources.run)
         tg.start_soon(sources.follow, "file", FileSource(file, {}))
-        for changes, problems in MISTAKES.values():
+        for changes, _ in MISTAKES.values():
             caplog.clear()
-            file.write_text(with_changes(changes))
+            _, output = check(changes, tmp_path, capsys)
             await _read_again(sources, is_refused=True)
             errors = list(dict.fromkeys(it.getMessage() for it in caplog.records if it.levelno == logging.ERROR))
-            assert errors[:-1] == [f"{file}:{problem}" for problem in problems]
-            assert errors[-1].endswith("the previous configuration stays in effect")
+            assert errors[:-1] == list_errors(output)
             assert sources.wanted.value == running
             file.write_text(GOOD)
             await _read_again(sources, is_refused=False)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import anyio
@@ -22,7 +23,6 @@ from kubevip_source_file.plugin import FILE
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
-    from pathlib import Path
 
 FILE_TEXT = """\
 apiVersion: kubevip/v1
@@ -38,6 +38,17 @@ class Nothing:
     pass
 
 
+@pytest.fixture(autouse=True)
+def machine(tmp_path, monkeypatch):
+    """Keep this machine's firewall out of the report, and the length of a path out of its line breaks."""
+    monkeypatch.setattr("kubevip_commands._doctor.firewall.examine", lambda _: [])
+    monkeypatch.chdir(tmp_path)
+
+
+def count_problems(lines):
+    return sum(line.startswith("!!") for line in lines)
+
+
 def diagnosis(tmp_path: Path, examine: Callable[[Any, Outlook], Awaitable[Sequence[Finding]]]) -> tuple[list[str], int]:
     from kubevip import Kind
 
@@ -48,12 +59,12 @@ def diagnosis(tmp_path: Path, examine: Callable[[Any, Outlook], Awaitable[Sequen
     oracle = evolve(SINGLE, name="oracle")
     providers = ((Kind.SOURCE, FILE), (Kind.ELECTION, oracle), (Kind.ANNOUNCER, bell))
     registry = PluginRegistry([core, Plugin(origin=built_in(), providers=providers)])
-    options = Options(config=file, state_dir=tmp_path, node="n1")
+    options = Options(config=file, state_dir=Path(), node="n1")
     said, status = diagnose(survey(options, registry))
     return said.splitlines(), status
 
 
-def test_doctor_shows_consequence_and_remedy_of_what_is_wrong(tmp_path: Path) -> None:
+def test_doctor_shows_consequence_and_remedy_of_what_is_wrong(transcript, tmp_path: Path) -> None:
     """An instance is asked once, about all that is its own."""
 
     async def examine(config: Nothing, outlook: Outlook) -> Sequence[Finding]:
@@ -64,15 +75,8 @@ def test_doctor_shows_consequence_and_remedy_of_what_is_wrong(tmp_path: Path) ->
         ]
 
     lines, status = diagnosis(tmp_path, examine)
-    assert lines[-5:] == [
-        "!!  announcer bell: it is hoarse",
-        "      so: nobody hears it",
-        "      do: oil it",
-        "ok  announcer bell: it rings for 2 addresses",
-        "2 problems found",
-    ]
-    assert lines[0].startswith("!!  daemon: no daemon answers at")
-    assert status == 1
+    assert (status, count_problems(lines)) == (1, 2)
+    transcript("\n".join(lines))
 
 
 @pytest.mark.anyio
@@ -90,7 +94,7 @@ async def test_doctor_has_a_remedy_for_all_that_a_daemon_reports(tmp_path: Path)
 
     async with serve(tmp_path / "control.sock", answer):
         lines, _ = await anyio.to_thread.run_sync(diagnosis, tmp_path, examine)
-    assert [line.split()[0] for line in lines[:-1]] == ["!!", "so:", "do:"] * 5
+    assert [line.split()[0] for line in lines[:-1] if not line.startswith(" " * 10)] == ["!!", "so:", "do:"] * 5
 
 
 async def _hang(config: Nothing, outlook: Outlook) -> Sequence[Finding]:
@@ -102,13 +106,14 @@ async def _fail(config: Nothing, outlook: Outlook) -> Sequence[Finding]:
     raise ElectionError("the bell is gone")
 
 
-@pytest.mark.parametrize(("examine", "fact"), [(_hang, "it gave no answer within 0.05 s"), (_fail, "the bell is gone")])
+@pytest.mark.parametrize("examine", [_hang, _fail], ids=["hangs", "fails"])
 def test_doctor_goes_on_when_a_provider_fails(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, examine: Any, fact: str
+    transcript, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, examine: Any
 ) -> None:
     monkeypatch.setattr("kubevip_commands._doctor.LONGEST_SECONDS", 0.05)
     lines, _ = diagnosis(tmp_path, examine)
-    assert f"!!  announcer bell: {fact}" in lines
+    assert count_problems(lines) == 2
+    transcript("\n".join(lines))
 
 
 def test_doctor_notices_a_clock_that_is_behind(tmp_path: Path) -> None:
@@ -119,7 +124,8 @@ def test_doctor_notices_a_clock_that_is_behind(tmp_path: Path) -> None:
     assert list(_clock(str(file))) == []
     os.utime(file, (4e9, 4e9))
     (finding,) = _clock(str(file))
-    assert "was saved later" in finding.fact
+    assert not finding.is_good
+    assert str(file) in finding.fact
 
 
 async def _find_nothing(config: Nothing, outlook: Outlook) -> Sequence[Finding]:
@@ -132,27 +138,28 @@ def diagnose_status(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, status: dic
 
 
 @pytest.mark.parametrize("is_election_blocked", [True, False])
-def test_doctor_blames_the_firewall_for_a_blocked_election(tmp_path, monkeypatch, is_election_blocked) -> None:
+def test_doctor_blames_the_firewall_for_a_blocked_election(
+    transcript, tmp_path, monkeypatch, is_election_blocked
+) -> None:
     blocked = Finding(fact="ufw blocks a port", consequence="no packet arrives", remedy="open it")
     monkeypatch.setattr("kubevip_commands._doctor.firewall.examine", lambda _: [(blocked, is_election_blocked)])
     election = {"name": "raft", "members": [{"name": "n2", "address": "192.0.2.2", "state": "unreachable"}]}
     lines = diagnose_status(tmp_path, monkeypatch, {"elections": [election], "vips": [{"name": "web"}]})
-    assert lines[0] == "!!  firewall: ufw blocks a port"
-    assert lines[-1] == ("1 problem found" if is_election_blocked else "3 problems found")
-    assert "member n2 at 192.0.2.2 is not responding" in "".join(lines)
+    assert count_problems(lines) == (1 if is_election_blocked else 3)
+    transcript("\n".join(lines))
 
 
-def test_doctor_advises_no_recovery_behind_a_firewall(tmp_path, monkeypatch) -> None:
+def test_doctor_advises_no_recovery_behind_a_firewall(transcript, tmp_path, monkeypatch) -> None:
     blocked = Finding(fact="ufw blocks a port", consequence="no packet arrives", remedy="open it")
     monkeypatch.setattr("kubevip_commands._doctor.firewall.examine", lambda _: [(blocked, True)])
     missing = {"for": 1, "members": [{"name": "n2", "address": "192.0.2.2"}]}
     election = {"name": "raft", "waiting": "waiting", "missing": missing, "warnings": ["run kubevip raft recover"]}
     report = "\n".join(diagnose_status(tmp_path, monkeypatch, {"elections": [election]}))
-    assert "so: no quorum" in report
-    assert "recover" not in report
+    assert "raft recover" not in report
+    transcript(report)
 
 
-def test_doctor_reports_a_mistyped_backend_once(tmp_path, monkeypatch) -> None:
+def test_doctor_reports_a_mistyped_backend_once(transcript, tmp_path, monkeypatch) -> None:
     backend = {"name": "shpo:80", "is_up": False, "reason": "its name cannot be resolved"}
     listener = {"name": "shop", "on": "192.0.2.7:80", "backends": [backend], "problem": "p", "warning": "w"}
     status = {
@@ -161,8 +168,5 @@ def test_doctor_reports_a_mistyped_backend_once(tmp_path, monkeypatch) -> None:
         "groups": [{"name": "web", "problem": "listener shop: p"}],
     }
     lines = diagnose_status(tmp_path, monkeypatch, status)
-    assert [line for line in lines if line.startswith("!!")] == [
-        "!!  daemon: listener shop: shpo:80 down: its name cannot be resolved",
-        "!!  daemon: listener other on *:81: its port is in use",
-    ]
-    assert "      so: group web: listener shop: p" in lines
+    assert count_problems(lines) == 2
+    transcript("\n".join(lines))

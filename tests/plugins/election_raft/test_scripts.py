@@ -1,6 +1,6 @@
 """Interaction scripts: each file of `testdata` is replayed, and every word of the transcript is compared.
 
-KUBEVIP_REWRITE=1 writes what happens into the files. Commit the change only if you understand what caused it.
+`make transcripts` writes what happens into the files. Commit the change only if you understand what caused it.
 
 A script is a list of blocks: a command, `----`, what happened. Commands: `group N [first=nX] [fitness=N] [groups=a,b]`,
 `run T`, `quiet T` (runs, and says nothing), `wait T` (time passes, messages stay in flight), `deliver [FROM->TO]`,
@@ -14,11 +14,11 @@ A member is replaced by removing it and adding it again.
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from tests.transcripts import compare_with_file
 
 from kubevip_election_raft._consensus.values.entries import MemberRecord, NoOp
 from kubevip_election_raft._consensus.values.messages import Goodbye
@@ -184,14 +184,10 @@ def replay(text: str) -> str:
     return "\n\n".join(blocks) + "\n"
 
 
+@pytest.mark.transcript
 @pytest.mark.parametrize("script", SCRIPTS, ids=[script.stem for script in SCRIPTS])
 def test_group_does_what_the_script_says(script: Path) -> None:
-    text = script.read_text()
-    happened = replay(text)
-    if os.environ.get("KUBEVIP_REWRITE"):
-        script.write_text(happened)
-    else:
-        assert happened == text
+    compare_with_file(replay(script.read_text()), script)
 
 
 def test_there_are_scripts() -> None:

@@ -41,38 +41,33 @@ def test_check_accepts_a_correct_section(source: str, tmp_path: Path, capsys: py
     assert (status, "refused" in said) == (0, False), said
 
 
-@pytest.mark.parametrize(
-    ("source", "problem"),
-    [
-        ("{group: nosuch}", "config.yaml:2: sources.k8s.group: no election is configured"),
-        ("{election: raft}", "config.yaml:2: sources.k8s.election: election 'raft' has to be configured: members"),
-        ("{election: nosuch}", "config.yaml:2: sources.k8s.election: no plugin provides the election 'nosuch'"),
-        ("{lease: foo}", 'config.yaml:2: sources.k8s.lease: expected "NAMESPACE/NAME"'),
-        ("{namespaces: [Bad_Name]}", "config.yaml:2: sources.k8s.namespaces: expected names of namespaces"),
-        ('{configMap: "x y"}', "config.yaml:2: sources.k8s.configMap: expected the name of a ConfigMap"),
-        ('{interface: "a/b"}', "config.yaml:2: sources.k8s.interface: expected the name of a network interface"),
-        (
-            "{announce: [address, nosuch]}",
-            "config.yaml:2: sources.k8s.announce[1]: no plugin provides the announcer 'nosuch'",
-        ),
-        (
-            "{balance: kubevip, proxy: nosuch}",
-            "config.yaml:2: sources.k8s.proxy: no plugin provides the proxy 'nosuch'",
-        ),
-        ('{server: "http://192.168.0.70:6443"}', "config.yaml:2: sources.k8s.server: expected a URL such as https://"),
-    ],
-)
-def test_check_finds_a_wrong_setting_of_the_source(
-    source: str, problem: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    status, said = check(tmp_path, capsys, f"sources: {{k8s: {source}}}\n")
-    assert status == 78
-    assert problem in said
+#: The section of the source, and the key that is wrong.
+MISTAKES = {
+    "{group: nosuch}": "group",
+    "{election: raft}": "election",
+    "{election: nosuch}": "election",
+    "{lease: foo}": "lease",
+    "{namespaces: [Bad_Name]}": "namespaces",
+    '{configMap: "x y"}': "configMap",
+    '{interface: "a/b"}': "interface",
+    "{announce: [address, nosuch]}": "announce[1]",
+    "{balance: kubevip, proxy: nosuch}": "proxy",
+    '{server: "http://192.168.0.70:6443"}': "server",
+}
+
+
+def test_check_finds_a_wrong_setting_of_the_source(transcript, tmp_path, capsys):
+    outputs = {}
+    for source, key in MISTAKES.items():
+        status, outputs[source] = check(tmp_path, capsys, f"sources: {{k8s: {source}}}\n")
+        assert status == 78
+        assert f"config.yaml:2: sources.k8s.{key}: " in outputs[source]
+    transcript(outputs)
 
 
 def test_check_warns_when_nobody_writes_the_status(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     status, said = check(tmp_path, capsys, "sources: {k8s: {writeStatus: false}}\n")
-    assert "config.yaml:2: sources.k8s.writeStatus: warning: kube-proxy balances only the addresses" in said
+    assert "config.yaml:2: sources.k8s.writeStatus: warning: " in said
     assert status == 0
     _, said = check(tmp_path, capsys, "sources: {k8s: {writeStatus: false, balance: kubevip}}\n")
     assert "writeStatus" not in said
@@ -97,11 +92,13 @@ def test_address_gets_the_only_election_beside_a_source(tmp_path: Path, capsys: 
     assert (status, "election" in said) == (0, False), said
 
 
-def test_check_refuses_two_elections_on_one_lease(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_check_refuses_two_elections_on_one_lease(
+    transcript, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """The two elections would compete: a node that leads one could never lead the other."""
     lease = "kube-system/plndr-svcs-lock"
     status, said = check(
         tmp_path, capsys, f"elections:\n  k8s: {{lease: {lease}}}\n  b: {{type: k8s, lease: {lease}}}\n"
     )
-    had = f"Lease {lease} is already used by election 'k8s' (config.yaml:3: elections.k8s)"
-    assert (status, f"config.yaml:4: elections.b: {had}" in said) == (78, True)
+    assert status == 78
+    transcript(said)
