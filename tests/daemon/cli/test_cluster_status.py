@@ -44,3 +44,12 @@ def test_pair_gets_members_and_the_name_of_its_holder():
     text = render(backup, others=answers(n1=HOLDER._replace(elections=backup.elections)))
     assert "running" in find_line(text, "n1")
     assert find_line(text, "web").split()[3] == "n1"
+
+
+def test_pair_shows_its_leader_by_name_and_no_blind_spot():
+    vrrp = ElectionRow(name="vrrp", is_exclusive=False)
+    holder = Status(node="n1", elections=(vrrp._replace(leader="n1", notes=("UNSEEN",)),))
+    backup = Status(node="n2", elections=(vrrp._replace(leader="192.0.2.70"),))
+    assert find_line(render(backup, others=answers(n1=holder)), "vrrp").split()[1] == "n1"
+    assert "UNSEEN" not in render(holder, others=answers(n2=backup))
+    assert "UNSEEN" in render(holder)

@@ -117,7 +117,8 @@ class ServiceTask:
         """Open the service, publish it in the slot, and close it when `scope` is cancelled."""
         key = self._instance.kind.value, self._instance.name
         with scope:
-            self._update_status("opening")
+            if not self.failure:  # during a retry, the status keeps the problem and its remedy
+                self._update_status("opening")
             # After an upgrade the announcers must open first. Otherwise an election could give away an address that no
             # announcer can silence yet.
             while self._instance.kind is Kind.ELECTION and self._has_unopened_announcers():

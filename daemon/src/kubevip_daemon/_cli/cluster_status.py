@@ -56,7 +56,7 @@ def merge(own: Status, others: Others) -> Status:
     ]
     shared = {group.name for group in own.groups if group.has_many_holders}
     return own._replace(
-        elections=tuple(_mark_drained(own, others)),
+        elections=tuple(_complete(election, others) for election in _mark_drained(own, others)),
         vips=tuple(
             vip
             if vip.is_held or vip.group in shared
@@ -65,6 +65,19 @@ def merge(own: Status, others: Others) -> Status:
         ),
         listeners=tuple(listeners) if statuses else own.listeners,
     )
+
+
+def _complete(election: ElectionRow, others: Others) -> ElectionRow:
+    """Complete an election without a quorum, such as VRRP, in which a node knows its peers by address at best.
+
+    The leader gets its name. The notes, which say what a single node cannot see, are left out.
+    """
+    if election.is_exclusive or not others.statuses:
+        return election
+    rows = ((name, row) for name, status in others.statuses.items() for row in status.elections)
+    leaders = [name for name, row in rows if (row.name, row.leader) == (election.name, name)]
+    is_named = election.leader in (None, *(member.name for member in election.members))
+    return election._replace(leader=election.leader if is_named or not leaders else leaders[0], notes=())
 
 
 def _mark_drained(own: Status, others: Others) -> Iterator[ElectionRow]:

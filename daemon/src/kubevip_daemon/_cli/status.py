@@ -104,7 +104,7 @@ def render(status: _StatusOrJson, *, check: bool = False, others: Others = _NO_O
             lines += aligned(table)
     not_exclusive = [it.name for it in status.elections if not it.is_exclusive]
     lines += [f"note: election {name} is {NOT_EXCLUSIVE}" for name in not_exclusive]
-    lines += [f"note: election {it.name}: {note}" for it in status.elections for note in it.notes]
+    lines += [f"note: election {it.name}: {note}" for it in merged.elections for note in it.notes]
     shown = (*_ABOVE, ProblemKind.SOURCE_UNREAD, *(() if check else _IN_TABLES))
     lines += [f"degraded: {it.message}" for it in problems if it.kind not in shown]
     lines += [f"degraded: {line}" for line in list_problems(status, others)]
