@@ -213,7 +213,9 @@ async def test_only_the_first_machine_founds_a_group(tmp_path: Path, port: int) 
     times = count(step=2.0)
 
     async def search(*, is_first: bool) -> FoundCluster:
-        return await search_cluster([at], two.identity, keyring, own, is_first=is_first, clock=lambda: next(times))
+        return await search_cluster(
+            lambda: [at], two.identity, keyring, own, is_first=is_first, clock=lambda: next(times)
+        )
 
     with pytest.raises(NoClusterError, match=r"no member of the cluster answers at 127\.0\.0\.1:\d+ \(refused\)"):
         await search(is_first=False)
@@ -231,7 +233,7 @@ async def test_founder_waits_a_while_for_a_node_with_another_key(tmp_path: Path,
     old, new = (peer(name, port, tmp_path, shared(tmp_path)) for name in ("n1", "n2"))
     own = MemberRecord(name="n2")
     times = count(step=5.0)
-    asks = ([new.endpoints["n1"], new.endpoints["n3"]], new.identity, new.transport._keyring, own)
+    asks = (lambda: [new.endpoints["n1"], new.endpoints["n3"]], new.identity, new.transport._keyring, own)
     how = {"is_first": True, "clock": lambda: next(times), "group_file": GroupFile(address="", ca_key="")}
     async with old.running():
         began = next(times)

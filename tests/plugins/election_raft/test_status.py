@@ -48,7 +48,7 @@ def described(monkeypatch: pytest.MonkeyPatch) -> Any:
             overload=SimpleNamespace(is_active=is_slow, longest_seconds=0.1),
             outbox=SimpleNamespace(is_hung=lambda now: is_slow, is_on_probation=is_slow or has_hung),
         )
-        link = SimpleNamespace(round_trip_seconds=lambda: None, software="", config="", problem="")
+        link = SimpleNamespace(connection=None, round_trip_seconds=lambda: None, software="", config="", problem="")
         transport = SimpleNamespace(
             links=dict.fromkeys(heard, link),
             heard_at=lambda name: heard.get(name, -math.inf),
@@ -59,7 +59,7 @@ def described(monkeypatch: pytest.MonkeyPatch) -> Any:
         return {
             **status.describe_members(node, transport, endpoints, 100.0),
             **status.describe_waiting(node, transport, endpoints, 100.0),
-            "warnings": status.list_warnings(node, transport, endpoints["n1"], 100.0, finds_itself=False),
+            "warnings": status.list_warnings(node, transport, 100.0, finds_itself=False),
             "lost": status.describe_lost_voters(node, transport, 100.0),
             "unreachable": status.list_unreachable(node, transport, 100.0),
         }

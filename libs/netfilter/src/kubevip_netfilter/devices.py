@@ -51,6 +51,8 @@ _IFA_LOCAL = 2
 _IFA_FLAGS = 8
 _IFA_RT_PRIORITY = 9
 _IFA_PROTO = 11
+_IFA_F_TEMPORARY = 0x01  # in IPv4, this bit marks a secondary address
+_IFA_F_DADFAILED = 0x08
 _IFA_F_PERMANENT = 0x80
 _IFLA_ADDRESS = 1
 _IFLA_IFNAME = 3
@@ -93,6 +95,7 @@ class AddressEvent(NamedTuple):
     is_permanent: bool
     protocol: int
     metric: int = 0
+    is_transient: bool = False  #: an IPv6 privacy address (RFC 8981), or one that has turned out to be a duplicate
 
     @property
     def is_host_address(self) -> bool:
@@ -346,7 +349,9 @@ def _address_event(body: bytes, *, is_gone: bool) -> AddressEvent | None:
     flags = flags if (wide := _number(found.get(_IFA_FLAGS))) is None else wide
     protocol = found.get(_IFA_PROTO) or b"\0"
     metric = _number(found.get(_IFA_RT_PRIORITY)) or 0
-    return AddressEvent(index, address, prefix_length, is_gone, bool(flags & _IFA_F_PERMANENT), protocol[0], metric)
+    is_permanent = bool(flags & _IFA_F_PERMANENT)
+    is_transient = family == socket.AF_INET6 and bool(flags & (_IFA_F_TEMPORARY | _IFA_F_DADFAILED))
+    return AddressEvent(index, address, prefix_length, is_gone, is_permanent, protocol[0], metric, is_transient)
 
 
 def _link_event(body: bytes, *, is_gone: bool) -> Device | None:

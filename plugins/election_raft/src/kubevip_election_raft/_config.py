@@ -266,6 +266,11 @@ class RaftConfig:
         ]
 
     @property
+    def is_from_init(self) -> bool:
+        """Whether `kubevip init` has written this section, so that remedies name the commands of such a cluster."""
+        return self.role_file is not None and self.pki is not None
+
+    @property
     def pki_directory(self) -> Path:
         """The directory with the keys of this machine."""
         return self.pki or DEFAULT_PKI

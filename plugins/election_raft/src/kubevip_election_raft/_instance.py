@@ -36,8 +36,10 @@ from kubevip_election_raft._machine.calibration import Calibration, calibrate
 from kubevip_election_raft._machine.driver import Driver
 from kubevip_election_raft._machine.goodbye_action import GoodbyeAction
 from kubevip_election_raft._machine.peer_tracker import PeerTracker, endpoints_of
+from kubevip_election_raft._membership.address_watch import watch_address
 from kubevip_election_raft._membership.discovery import Discovery, await_discovery, discovery_in
 from kubevip_election_raft._membership.gossip import Gossip
+from kubevip_election_raft._membership.hints import Hints
 from kubevip_election_raft._membership.key_rotation import KeyRotation, find_rotation
 from kubevip_election_raft._membership.locator import Locator
 from kubevip_election_raft._membership.own_keys import OwnKeys, find_keys
@@ -185,9 +187,11 @@ class _Member:
         tg.start_soon(self._notices.run, node, identity.own, self._clock.now)
         if start.discovery is not None:
             tg.start_soon(remove_lost, node, self.election, self._clock.now)
-            endpoints = start.discovery.endpoints(start.config.port)
-            tg.start_soon(watch_for_others, endpoints, identity, start.keys.keyring, node, self.rejoin)
-            tg.start_soon(self._locator.run, endpoints)
+            hints = Hints(start.config, start.host, start.discovery)
+            tg.start_soon(watch_for_others, hints.list_endpoints, identity, start.keys.keyring, node, self.rejoin)
+            tg.start_soon(self._locator.run, hints.list_endpoints)
+        if start.config.join is not None and start.config.address is None:
+            tg.start_soon(watch_address, start.host.machine, start.config.join, identity.own.address)
 
         name = node.process.name
         logger.info("member=%s of=%s term=%d", name, ",".join(it.name for it in start.state.listed), node.raft.term)
@@ -315,11 +319,12 @@ class _Member:
         """Pass an introduction to the node, after checking whether it shows that either side's state is obsolete."""
         if not source:
             self.rejoin.consider(Evidence(sender=sender, introduction=introduction))
-        if self._start.finds_itself and not source and introduction.has_state:
+        is_self_reported = self._start.finds_itself and not source
+        # The sender of an obsolete introduction will learn about the current cluster.
+        if not (is_self_reported and is_obsolete(self._identity.process, introduction)):
+            self.election.met(sender, introduction, source)
+        if is_self_reported and not self.check_process(sender):  # a refused copy must not divert the original's link
             self._locator.note_records(it for it in introduction.records if it.name == sender.name)
-            if is_obsolete(self._identity.process, introduction):
-                return  # the sender will learn about the current cluster
-        self.election.met(sender, introduction, source)
 
     # The port and the configuration
 

@@ -90,7 +90,10 @@ class PeerTracker:
         if node.records is not self._voters:
             logger.info("members=%s", ",".join(node.members))
         for name in sorted(node.non_voters.keys() ^ self._non_voters.keys()):
-            logger.info("non-voting member %s %s", name, "joined" if name in node.non_voters else "left")
+            if name in node.members:
+                logger.info("member %s has a vote now", name)
+            else:
+                logger.info("non-voting member %s %s", name, "joined" if name in node.non_voters else "left")
 
     def _update_endpoints(self) -> None:
         self.endpoints.update(endpoints_of((*self._node.records, *self._node.non_voters.values())))

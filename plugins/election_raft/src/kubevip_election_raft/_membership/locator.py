@@ -6,7 +6,7 @@ the address that a peer has reported itself, and the addresses that other member
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from anyio import sleep
 
@@ -57,12 +57,12 @@ class Locator:
             raise ElectionError(f"no other member answers at {address} ({found.why}): name another member's address")
         return found
 
-    async def run(self, endpoints: Sequence[Endpoint]) -> None:
-        """Ask at `endpoints` whenever this member knows no leader, until cancelled."""
+    async def run(self, list_endpoints: Callable[[], Sequence[Endpoint]]) -> None:
+        """Ask at these endpoints whenever this member knows no leader, until cancelled."""
         while True:
             await sleep(SEARCH_SECONDS)
             if self._node.state.leader is None:
-                await self._ask([endpoint for endpoint in endpoints if endpoint != self._identity.own])
+                await self._ask([endpoint for endpoint in list_endpoints() if endpoint != self._identity.own])
 
     async def _ask(self, endpoints: Sequence[Endpoint]) -> str | NoCluster:
         """Ask at `endpoints` for a member, and record the addresses in its answer. Return the member's name."""

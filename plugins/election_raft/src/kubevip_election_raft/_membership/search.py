@@ -1,6 +1,6 @@
 """Searches for the cluster of a machine that has no state, and whose configuration lists no members.
 
-If a member answers at the virtual IP, the machine connects to that cluster, and the leader admits it. If no member
+If a member answers at a known address, the machine connects to that cluster, and the leader admits it. If no member
 answers, the machine that is configured as `first` bootstraps the cluster, and all other machines wait.
 
 In Kubernetes, the *group file* has the API server's data about the cluster.
@@ -49,7 +49,7 @@ class NoClusterError(Awaited, ElectionError):
 
 
 async def search_cluster(
-    at: Sequence[Endpoint],
+    list_endpoints: Callable[[], Sequence[Endpoint]],
     identity: Identity,
     keyring: Keyring,
     own: MemberRecord,
@@ -57,18 +57,19 @@ async def search_cluster(
     is_first: bool,
     clock: Callable[[], float],
     group_file: GroupFile | None = None,
+    remedy: str = "",
 ) -> FoundCluster:
     """Return the cluster to join. Its `members` include this machine only if it bootstraps the cluster.
 
-    :param at: where to ask: the virtual IP, or the addresses of machines that may be members.
+    :param list_endpoints: says where to ask: the virtual IP, and the addresses of machines that may be members.
     :param own: this machine.
     :param group_file: given in Kubernetes. There the first machine may be starting at the same time, so the other
         machines wait for it. It bootstraps when the promises of the last epoch have ended. It also waits a while for
         machines with another key, which may still hold an address. After that, only probes protect against them.
+    :param remedy: ends the message of the error.
     :raises NoClusterError: when no member answers, and this machine may not bootstrap the cluster.
     """
     began = clock()
-    where = _show(at)
     wait_seconds = 0.0
     bootstrap_seconds = BOOTSTRAP_SECONDS
     min_epoch = 0
@@ -77,6 +78,8 @@ async def search_cluster(
         bootstrap_seconds = max(BOOTSTRAP_SECONDS, group_file.promise_seconds)
         min_epoch = identity.epoch
     while True:
+        at = list_endpoints()
+        where = _show(at)
         found = await look_up_all(at, identity, keyring, min_epoch=min_epoch)
         if isinstance(found, NoCluster):
             why = found.why
@@ -90,7 +93,7 @@ async def search_cluster(
         if not is_first and waited_seconds >= wait_seconds:
             raise NoClusterError(
                 f"no member of the cluster answers at {where} ({why}): waiting for one, "
-                "because only the first node bootstraps a cluster"
+                f"because only the first node bootstraps a cluster{remedy}"
             )
         if is_first and waited_seconds >= max(bootstrap_seconds, wait_seconds if has_other_keys else 0.0):
             logger.info("no member answers at %s (%s): this machine bootstraps the cluster", where, why)
@@ -99,14 +102,14 @@ async def search_cluster(
 
 
 async def watch_for_others(
-    at: Sequence[Endpoint], identity: Identity, keyring: Keyring, node: Node, rejoin: Rejoin
+    list_endpoints: Callable[[], Sequence[Endpoint]], identity: Identity, keyring: Keyring, node: Node, rejoin: Rejoin
 ) -> None:
     """Search for another cluster for as long as this member is alone in its cluster, until cancelled."""
     while True:
         await sleep(WATCH_SECONDS)
         if len(node.members) > 1 or node.non_voters:
             continue
-        found = await look_up_all(at, identity, keyring)
+        found = await look_up_all(list_endpoints(), identity, keyring)
         if isinstance(found, FoundCluster):
             rejoin.consider(Evidence(peer=found.answered_by, found_voters=found.members, found_epoch=found.epoch))
 

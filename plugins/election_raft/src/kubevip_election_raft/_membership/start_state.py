@@ -32,7 +32,8 @@ from kubevip_election_raft._disk.reset import reset_state
 from kubevip_election_raft._disk.storage import Storage
 from kubevip_election_raft._machine.peer_tracker import endpoint_of
 from kubevip_election_raft._membership.discovery import Discovery
-from kubevip_election_raft._membership.own_address import own_address
+from kubevip_election_raft._membership.hints import Hints
+from kubevip_election_raft._membership.own_address import read_own_address
 from kubevip_election_raft._membership.own_keys import OwnKeys, RefusedError
 from kubevip_election_raft._membership.search import search_cluster
 from kubevip_election_raft._wire.identity import Identity
@@ -40,6 +41,10 @@ from kubevip_election_raft._wire.tcp.sockets import NoAddressError
 
 #: The size of the number that a member draws when its state file is made; large enough that no two are alike.
 DISK_ID_BITS = 48
+
+_RESTORE = (
+    ". If all machines were restored from backups, run `kubevip init --restore` on one of them that is not a witness"
+)
 
 #: By state directory, the number of the next opening (start) of a member in this process. Each opening gets its own
 #: incarnation, because peers would otherwise compare its sequence numbers with those of the previous opening.
@@ -114,19 +119,21 @@ async def begin(
     )
     if discovery is None:
         return StartState(identity=identity, own=own, saved=saved, listed=config.records)
+    hints = Hints(config, host, discovery)
+    is_first = hints.take_restore_order() or discovery.is_first
     known = members_of(saved)
     if known:
         others = tuple(record for record in known if record.name != own.name)
         return StartState(identity=identity, own=own, saved=saved, listed=(*others, own))
-    at = discovery.endpoints(config.port)
     found = await search_cluster(
-        at,
+        hints.list_endpoints,
         identity,
         keys.keyring,
         own,
-        is_first=discovery.is_first and (group_file is None or group_file.epoch == identity.epoch),
+        is_first=is_first and (group_file is None or group_file.epoch == identity.epoch),
         clock=clock,
         group_file=group_file,
+        remedy=_RESTORE if config.is_from_init else "",
     )
     if found.epoch != identity.epoch:
         saved = await _save(storage, saved, evolve(saved.hard_state, epoch=found.epoch))
@@ -138,8 +145,9 @@ def _find_own_record(config: RaftConfig, host: Host, discovery: Discovery, saved
 
     :raises NoAddressError: when the machine has no address on the network of the virtual IP yet.
     """
-    before = next((record.address for record in members_of(saved) if record.name == host.node_name), "")
-    address = discovery.address or own_address(host.machine(), discovery.at[0], before)
+    state = saved.snapshot.state.after(saved.entries)
+    before = next((it.address for it in (*state.members, *state.guests) if it.name == host.node_name), "")
+    address = discovery.address or read_own_address(host.machine(), discovery.at[0], before)
     if address is None:
         raise NoAddressError(
             f"this machine has no address on the network of {discovery.at[0]} yet; set `address` where it never has one"

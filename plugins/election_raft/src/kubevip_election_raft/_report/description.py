@@ -13,7 +13,7 @@ from kubevip import Description, IPAddress, Opening, Outlook, Place, Problem, Se
 from kubevip.errors import ElectionError
 from kubevip_election_raft._config import MemberConfig, RaftConfig
 from kubevip_election_raft._membership.discovery import read_role
-from kubevip_election_raft._membership.own_address import own_address
+from kubevip_election_raft._membership.own_address import read_own_address
 from kubevip_election_raft._membership.own_keys import explain_missing_certificates
 from kubevip_election_raft._tls.keys import HiddenKeysError, KeysError, load_keys
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
@@ -74,7 +74,7 @@ def describe(config: RaftConfig, outlook: Outlook) -> Description:
 def _describe_search(config: RaftConfig, join: IPAddress, outlook: Outlook) -> Description:
     """Describe a member whose cluster finds its members itself."""
     problems: list[Problem] = []
-    address = config.address or own_address(outlook.machine, join)
+    address = config.address or read_own_address(outlook.machine, join)
     if address is None:
         message = f"this machine has no address on the network of {join}: set address"
         problems.append(_warning(message, "join"))

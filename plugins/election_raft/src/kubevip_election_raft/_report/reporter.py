@@ -45,6 +45,7 @@ class ClusterReporter:
         self._clock = clock
         self._is_in_kubernetes = config.group_file is not None
         self._finds_itself = self._is_in_kubernetes or config.join is not None
+        self._is_from_init = config.is_from_init
         self.calibration = calibration
 
     def describe(self, find_unfenced_seconds: Callable[[], float]) -> Mapping[str, object]:
@@ -110,8 +111,11 @@ class ClusterReporter:
         warnings = [*self.calibration.warnings]
         if self._rotation is not None:
             warnings += self._rotation.warnings
-        warnings += filter(None, (self.advise(), describe_disputes(self._node)))
+        node = self._node
+        if self._finds_itself:  # before the advice to recover, which is the last resort
+            warnings.append(status.describe_move(node, self._endpoints[node.process.name]))
+        warnings += [self.advise(), describe_disputes(node)]
         if self._finds_itself and not self._is_in_kubernetes:
-            warnings += filter(None, [status.describe_lost_voters(self._node, self._transport, now)])
-        own = self._endpoints[self._node.process.name]
-        return warnings + status.list_warnings(self._node, self._transport, own, now, finds_itself=self._finds_itself)
+            warnings.append(status.describe_lost_voters(node, self._transport, now, is_from_init=self._is_from_init))
+        warnings += status.list_warnings(node, self._transport, now, finds_itself=self._finds_itself)
+        return [warning for warning in warnings if warning]

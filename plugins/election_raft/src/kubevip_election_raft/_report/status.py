@@ -94,8 +94,8 @@ def describe_waiting(
     return {"waiting": f"waiting for {missing} of {peers}", "missing": {"for": missing, "members": lacking}}
 
 
-def list_warnings(node: Node, transport: Transport, own: Endpoint, now: float, *, finds_itself: bool) -> list[str]:
-    """Return the warnings about this member, which listens at `own`, about its connections, and about other members.
+def list_warnings(node: Node, transport: Transport, now: float, *, finds_itself: bool) -> list[str]:
+    """Return the warnings about this member, about its connections, and about other members.
 
     :param finds_itself: the cluster is self-organizing, so no configuration lists its members.
     """
@@ -103,15 +103,13 @@ def list_warnings(node: Node, transport: Transport, own: Endpoint, now: float, *
     warnings += describe_lease_failures(node)
     if not finds_itself:
         warnings.append(describe_configuration(node))
-    elif node.state.leader is None:
-        warnings.append(_describe_move(node, own, is_any_alive=bool(list_answering(transport))))
     warnings += transport.warnings
     if not finds_itself:
         warnings += describe_others(node, now)
     return [warning for warning in warnings if warning]
 
 
-def describe_lost_voters(node: Node, transport: Transport, now: float) -> str:
+def describe_lost_voters(node: Node, transport: Transport, now: float, *, is_from_init: bool = False) -> str:
     """Name the command that frees the votes of members that have been silent for long; "" if there is none.
 
     Outside Kubernetes, nothing else tells a self-organizing cluster that a machine will not come back.
@@ -120,9 +118,8 @@ def describe_lost_voters(node: Node, transport: Transport, now: float) -> str:
     lost = [name for name in silent if now - transport.heard_at(name) > DELAYS.lost_seconds]
     if not lost or node.state.leader is None:
         return ""
-    return (
-        f"{lost[0]} does not answer, but keeps its vote. If it will not come back, run: kubevip raft remove {lost[0]}"
-    )
+    command = "kubevip leave --lost" if is_from_init else "kubevip raft remove"
+    return f"{lost[0]} does not answer, but keeps its vote. If it will not come back, run: {command} {lost[0]}"
 
 
 def list_unreachable(node: Node, transport: Transport, now: float) -> list[str]:
@@ -137,15 +134,15 @@ def list_answering(transport: Transport) -> list[str]:
     return [name for name, link in transport.links.items() if link.has_answered]
 
 
-def _describe_move(node: Node, own: Endpoint, *, is_any_alive: bool) -> str:
-    """Report that this member listens elsewhere than its cluster knows, with the remedy; "" if it does not."""
+def describe_move(node: Node, own: Endpoint) -> str:
+    """Report that a member without a leader listens elsewhere than its cluster knows, with the remedy; else ""."""
     known = next((it.address for it in (*node.records, *node.non_voters.values()) if it.name == node.process.name), "")
-    if known in ("", str(own.address)):
+    if node.state.leader is not None or known in ("", str(own.address)):
         return ""
     return (
         f"{node.process.name} has moved from {known} to {own.address}. If all members have moved, run here: kubevip "
         "raft locate ADDRESS, with the new address of any other one"
-    ) + ("" if is_any_alive else ". If the others are lost: kubevip raft recover")
+    )
 
 
 def _describe_non_voter(
@@ -165,7 +162,9 @@ def _describe_link(transport: Transport, name: str, now: float) -> dict[str, obj
     link = transport.links[name]
     heard = now - transport.heard_at(name)
     rtt = link.round_trip_seconds()
-    return {
+    # The log gets a member's new address only while there is a quorum.
+    found_at: dict[str, object] = {"address": str(link.tried)} if link.connection is not None else {}
+    return found_at | {
         "heard_ms": None if math.isinf(heard) else round(heard * 1000),
         "rtt_ms": None if rtt is None else round(rtt * 1000, 2),
         "version": link.software,
