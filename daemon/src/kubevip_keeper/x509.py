@@ -31,7 +31,8 @@ _USES = {bytes.fromhex("2b06010505070301"): "server", bytes.fromhex("2b060105050
 class Certificate(NamedTuple):
     """One certificate. Times are seconds since 1970. `uses` is None if the certificate does not limit them.
 
-    `key_type` is the encoded identifier of the public key's algorithm.
+    `key_type` is the encoded identifier of the public key's algorithm. `names` are the DNS names in lower case, and
+    `exact_names` are the same as written.
     """
 
     not_before: float
@@ -41,6 +42,7 @@ class Certificate(NamedTuple):
     is_ca: bool = False
     is_self_issued: bool = False
     key_type: bytes = b""
+    exact_names: tuple[str, ...] = ()
 
 
 def read_certificates(pem: str) -> list[Certificate]:
@@ -64,12 +66,14 @@ def _parse(der: bytes) -> Certificate:
             identifier, *_, value = _contents(extension)
             if identifier in (_ALTERNATIVE_NAMES, _BASIC_CONSTRAINTS, _EXTENDED_KEY_USAGE):
                 extensions[identifier] = _contents(value)[0]
-    names = _elements(extensions.get(_ALTERNATIVE_NAMES, b""))
+    alternatives = _elements(extensions.get(_ALTERNATIVE_NAMES, b""))
+    names = tuple(name.decode(errors="replace") for tag, name in alternatives if tag == _DNS_NAME)
     uses = extensions.get(_EXTENDED_KEY_USAGE)
     return Certificate(
         not_before=not_before,
         not_after=not_after,
-        names=tuple(name.decode(errors="replace").lower() for tag, name in names if tag == _DNS_NAME),
+        names=tuple(name.lower() for name in names),
+        exact_names=names,
         uses=None if uses is None else frozenset(_USES[it] for it in _contents(uses) if it in _USES),
         is_ca=any(tag == _BOOLEAN and any(it) for tag, it in _elements(extensions.get(_BASIC_CONSTRAINTS, b""))),
         is_self_issued=issuer == subject,

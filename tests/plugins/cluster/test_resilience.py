@@ -27,7 +27,10 @@ def raft(count, voters, witnesses=(), silent=()):
         (raft(4, 3), "any one."),
         (raft(5, 5), "any two."),
         (raft(5, 5, witnesses=[3, 4, 5]), "any one."),
-        (Cluster(Status(node="n2", elections=(ElectionRow(provider="vrrp"),)), ["n1"]), "split brain"),
+        (
+            Cluster(Status(node="n2", elections=(ElectionRow(provider="vrrp"),), vips=(VipRow(holder="n1"),)), ["n1"]),
+            "split brain",
+        ),
     ],
 )
 def test_description_claims_only_what_is_true(cluster, words):
@@ -36,3 +39,9 @@ def test_description_claims_only_what_is_true(cluster, words):
 
 def test_third_member_waits_for_its_vote():
     assert [raft(*counts).is_settled() for counts in ((2, 1), (3, 1), (3, 2), (3, 3))] == [True, False, False, True]
+
+
+def test_users_own_election_is_not_the_clusters():
+    status = raft(3, 3).status
+    elections = (ElectionRow(provider="single"), ElectionRow(provider="vrrp"), *status.elections)
+    assert Cluster(status._replace(elections=elections)).names == ["n1", "n2", "n3"]

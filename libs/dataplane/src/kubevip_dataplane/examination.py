@@ -12,7 +12,7 @@ from anyio import to_thread
 
 from kubevip import Finding
 from kubevip.status import list_some
-from kubevip_dataplane._control.port_owner import find_holder
+from kubevip_dataplane._control.port_owner import find_holder as find_holder
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

@@ -10,6 +10,8 @@ from kubevip import IPAddress, Port
 
 PROVIDER = "cluster"
 DEFAULT_PORT = Port(10010)
+#: The default of the election `raft`, which is in another plugin.
+DEFAULT_RAFT_PORT = Port(10000)
 #: The kind of the problem that a node lacks the newest version of the configuration.
 
 
@@ -32,7 +34,9 @@ class ClusterConfig:
     """
 
     port: Port = DEFAULT_PORT
-    """The TCP port on which every member listens, on all of its addresses."""
+    """The TCP port on which every member listens, on all of its addresses. Only `127.0.0.1:10010` stays free,
+    because the containerd of k3s listens there.
+    """
     pki: Path = Path("/etc/kubevip/pki")
     """The directory with this machine's `ca.crt`, `tls.crt` and `tls.key`, as for the election `raft`."""
     members: tuple[MemberConfig, ...] = ()

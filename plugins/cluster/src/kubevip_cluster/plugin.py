@@ -9,14 +9,14 @@ import argparse
 from contextlib import asynccontextmanager
 from functools import partial
 from importlib import import_module
-from ipaddress import ip_address
+from ipaddress import ip_interface
 from typing import TYPE_CHECKING
 
 from attrs import frozen
 
 from kubevip import Command, Description, Duration, Opening, Provider, Section, Socket, hookimpl, structure
 from kubevip.errors import ConfigError, KubevipError, NotPermittedError
-from kubevip_cluster._config import DEFAULT_PORT, PROVIDER, ClusterConfig
+from kubevip_cluster._config import DEFAULT_PORT, DEFAULT_RAFT_PORT, PROVIDER, ClusterConfig
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Iterable
@@ -94,7 +94,7 @@ def _parse_ttl(text: str) -> float:
 
 def _parse_address(text: str) -> object:
     try:
-        return ip_address(text)
+        return ip_interface(text).ip  # people copy the address with its prefix length
     except ValueError:
         raise argparse.ArgumentTypeError(f"expected an IP address like 192.168.0.75, got {text[:60]!r}") from None
 
@@ -119,17 +119,27 @@ def _add_setup_options(parser: argparse.ArgumentParser) -> None:
 
 
 def _configure_init(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("address", type=_parse_address, metavar="ADDRESS", help="the virtual IP: an unused address")
+    cluster = parser.add_mutually_exclusive_group(required=True)
+    cluster.add_argument(
+        "address", nargs="?", type=_parse_address, metavar="ADDRESS", help="the virtual IP: an unused address"
+    )
+    cluster.add_argument(
+        "--restore", action="store_true", help="start a cluster again whose machines were all restored from backups"
+    )
     election = parser.add_mutually_exclusive_group()
     election.add_argument("--pair", action="store_true", help="use VRRP, which needs only two machines")
     election.add_argument(
         "--timing", choices=("default", "relaxed"), default="default", help="relaxed suits Wi-Fi and SD cards"
     )
+    parser.add_argument("--port", type=_parse_port, help=f"the port of the observer `cluster`; default: {DEFAULT_PORT}")
+    parser.add_argument(
+        "--raft-port", type=_parse_port, metavar="PORT", help=f"the port of the election; default: {DEFAULT_RAFT_PORT}"
+    )
     _add_setup_options(parser)
 
 
 def _configure_join(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("address", type=_parse_address, metavar="ADDRESS", help="the cluster's virtual IP")
+    parser.add_argument("address", type=_parse_address, metavar="ADDRESS", help="a virtual IP, or any member's address")
     token = parser.add_mutually_exclusive_group(required=True)
     token.add_argument("--token", metavar="TOKEN", help="from `kubevip init` or `kubevip token`; - for standard input")
     token.add_argument("--token-file", metavar="FILE", help="read the token from a file; - for standard input")
@@ -140,6 +150,9 @@ def _configure_join(parser: argparse.ArgumentParser) -> None:
         type=_parse_port,
         default=DEFAULT_PORT,
         help=f"the port of the observer `cluster`; default: {DEFAULT_PORT}",
+    )
+    parser.add_argument(
+        "--raft-port", type=_parse_port, metavar="PORT", help="refuse a cluster whose election has another port"
     )
     _add_setup_options(parser)
 

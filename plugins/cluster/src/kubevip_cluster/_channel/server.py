@@ -7,25 +7,25 @@ connections, their time, and the size of a request.
 from __future__ import annotations
 
 import logging
-import socket
 from contextlib import ExitStack, closing, suppress
-from ipaddress import IPv6Address
 from typing import TYPE_CHECKING
 
-from anyio import CancelScope, CapacityLimiter, create_task_group, current_time, sleep, to_thread, wait_readable
+from anyio import CancelScope, CapacityLimiter, create_task_group, current_time, sleep, to_thread
 from attrs import field, frozen
 
 from kubevip.errors import KubevipError
 from kubevip.status import part, text
-from kubevip_cluster._channel.connection import ChannelError, Connection, explain
+from kubevip_cluster._channel.connection import ChannelError, Connection
 from kubevip_cluster._channel.tls import load_member_context
 
 if TYPE_CHECKING:
+    import socket
     import ssl
     from collections.abc import Awaitable, Callable, Sequence
     from pathlib import Path
 
     from kubevip_cluster._channel.connection import Message
+    from kubevip_cluster._channel.listeners import Listeners
 
 logger = logging.getLogger("kubevip.cluster")
 
@@ -50,23 +50,8 @@ class Caller:
     on_close: ExitStack = field(factory=ExitStack)
 
 
-def listen(port: int) -> socket.socket:
-    """Return a socket that listens on all addresses, because a machine that joins connects to a virtual IP.
-
-    :raises ChannelError: when the port is taken.
-    """
-    has_ipv6 = socket.has_dualstack_ipv6()
-    family = socket.AF_INET6 if has_ipv6 else socket.AF_INET
-    try:
-        listener = socket.create_server(("", port), family=family, dualstack_ipv6=has_ipv6)
-    except OSError as error:
-        raise ChannelError(f"cannot listen on port {port}: {explain(error)}; free it, or change `port`") from None
-    listener.setblocking(False)
-    return listener
-
-
 class Server:
-    """Serves the connections of one listening socket.
+    """Serves the connections of one port.
 
     :param context: the TLS context that was loaded from `pki`.
     :param identify: gets the names of a verified certificate and the caller's address. It returns the member's name,
@@ -89,16 +74,17 @@ class Server:
         self._strangers: dict[CancelScope, None] = {}  # oldest first
         self._thread = CapacityLimiter(1)
 
-    async def run(self, listener: socket.socket) -> None:
+    async def run(self, listeners: Listeners) -> None:
         """Serve until cancelled."""
         async with create_task_group() as tasks:
+            tasks.start_soon(listeners.follow_addresses)
             while True:
-                await wait_readable(listener)
-                await self._reload_certificates()
-                with suppress(OSError):  # the client has left, or the descriptors have run out
-                    accepted, source = listener.accept()
-                    tasks.start_soon(self._serve, accepted, _plain_address(source[0]))
-                await sleep(ACCEPT_SECONDS)
+                for listener in await listeners.wait():
+                    await self._reload_certificates()
+                    with suppress(OSError):  # the client or the address has left, or the descriptors have run out
+                        accepted, source = listener.accept()
+                        tasks.start_soon(self._serve, accepted, source[0])
+                    await sleep(ACCEPT_SECONDS)
 
     async def _reload_certificates(self) -> None:
         if current_time() >= self._loaded_at + RELOAD_SECONDS:
@@ -143,8 +129,3 @@ class Server:
         except Exception:  # one request must not end the others
             logger.exception("a request failed from=%s", caller.address)
             return {"error": "internal error; the daemon's log has it"}
-
-
-def _plain_address(address: str) -> str:
-    """Return an IPv4 address in its own form. A dual-stack socket reports it as ::ffff:192.0.2.1."""
-    return str(IPv6Address(address).ipv4_mapped or address) if ":" in address else address

@@ -1,14 +1,14 @@
-"""`kubevip init` makes this machine the first member of a new cluster."""
+"""`kubevip init` makes this machine the first member of a new cluster, or of one that was restored from backups."""
 
 from __future__ import annotations
 
 import time
 from typing import TYPE_CHECKING
 
-from kubevip import Kind
-from kubevip.cli import survey
+from kubevip.cli import read_machine, survey
 from kubevip_cluster._commands.members import list_members
-from kubevip_cluster._commands.token import DEFAULT_HOURS, make_token, write_join
+from kubevip_cluster._commands.token import DEFAULT_HOURS, find_observer, find_raft_port, make_token, write_join
+from kubevip_cluster._config import DEFAULT_PORT, DEFAULT_RAFT_PORT, PROVIDER
 from kubevip_cluster._setup import checks, service
 from kubevip_cluster._setup.installation import Installation, SetupError
 from kubevip_cluster._setup.resilience import SPLIT_BRAIN, Cluster
@@ -19,12 +19,21 @@ if TYPE_CHECKING:
     import argparse
 
     from kubevip.control import Client
+    from kubevip.status import Status
 
 
 def run(parsed: argparse.Namespace, client: Client) -> None:
     """Set up the machine unless an earlier run has, start the daemon, and print the command for the other machines."""
     installation = Installation.of(parsed)
+    if parsed.restore:
+        _restore(installation, parsed, client)
+        return
+    if parsed.pair and parsed.raft_port:
+        raise SetupError("a pair does not use raft: leave out --pair or --raft-port")
+    if not parsed.pair and (parsed.port or DEFAULT_PORT) == (parsed.raft_port or DEFAULT_RAFT_PORT):
+        raise SetupError("kubevip needs two ports: choose different ones for --port and --raft-port")
     if installation.is_member():
+        installation = installation.with_certified_name()
         _check_same_cluster(installation, parsed)
         print(f"{installation.node} is set up for {parsed.address} already.")
     else:
@@ -34,8 +43,7 @@ def run(parsed: argparse.Namespace, client: Client) -> None:
         return
 
     if service.start(installation, client, is_wanted=not parsed.no_start):
-        status = service.wait_for_status(client, lambda status: Cluster(status).is_settled())
-        cluster = Cluster(status, list_members(client).peers)
+        cluster = _wait_for_cluster(client)
         print(cluster.describe(str(parsed.address)))
         is_alone = len(cluster.names) == 1
     else:
@@ -59,10 +67,12 @@ def _set_up(installation: Installation, parsed: argparse.Namespace, client: Clie
         number=1,
         time=time.time(),  # noqa: TID251 -- other machines compare it
         author=f"`kubevip init` on {installation.node}",
-        text=write_configuration(parsed.address, is_pair=parsed.pair, timing=parsed.timing),
+        text=write_configuration(
+            parsed.address, is_pair=parsed.pair, timing=parsed.timing, port=parsed.port, raft_port=parsed.raft_port
+        ),
     )
     with installation.stage(version, "first", None) as staged:
-        checks.check_configuration(staged, installation)
+        checks.check_configuration(staged, installation, "choose other ports with --port and --raft-port")
         print(f"{parsed.address} is free on {interface}.")
         if parsed.dry_run:
             print(f"{installation.config_file} would be:\n\n{version.write_text(installation.directory).decode()}")
@@ -71,11 +81,59 @@ def _set_up(installation: Installation, parsed: argparse.Namespace, client: Clie
             print(f"Wrote {installation.config_file} and the cluster's keys.")
 
 
+def _wait_for_cluster(client: Client) -> Cluster:
+    service.wait_for_status(client, lambda status: Cluster(status).is_served)
+    return Cluster(service.wait_until_settled(client), list_members(client).peers)
+
+
 def _check_same_cluster(installation: Installation, parsed: argparse.Namespace) -> None:
-    resolved = survey(installation.options).resolved
-    is_pair = any(election.provider.name == "vrrp" for election in resolved.of_kind(Kind.ELECTION))
-    if is_pair != parsed.pair or all(vip.address != parsed.address for vip in resolved.vips):
+    found = survey(installation.options)
+    observer = find_observer(found)
+    raft_port = find_raft_port(found)
+    has_address = any(vip.address == parsed.address for vip in found.resolved.vips)
+    has_ports = parsed.port in (None, observer and observer.port) and parsed.raft_port in (None, raft_port)
+    if not has_address or not has_ports or parsed.pair != (raft_port is None):
         raise SetupError(
-            f"{installation.node} is a member of a cluster with another address or election: change that cluster with "
-            "`kubevip apply`, or run `kubevip leave` first"
+            f"{installation.node} is a member of a cluster with another address, port or election: change that "
+            "cluster with `kubevip apply`, or run `kubevip leave` first"
         )
+
+
+def _restore(installation: Installation, parsed: argparse.Namespace, client: Client) -> None:
+    """Let the daemon bootstrap the cluster once. The role stays, so silence never makes it do that again."""
+    if parsed.pair or parsed.port or parsed.raft_port or parsed.timing != "default":
+        raise SetupError("--restore keeps the restored configuration: change that later, with `kubevip apply`")
+    if not installation.is_member():
+        raise SetupError(f"{installation.directory} has no member's files: restore it from this machine's backup first")
+    if installation.read_role() == "witness":
+        raise SetupError("a witness holds no address at which the others could find it: run this on another member")
+    installation = installation.with_certified_name()
+    if parsed.dry_run:
+        print(f"{installation.node} would start the cluster again, unless a member answers. Nothing was changed.")
+        return
+    if not service.start(installation, client, is_wanted=not parsed.no_start):
+        raise SetupError("kubevip does not run yet: start it, and run this command again")
+
+    status = service.wait_for_status(client, lambda status: bool(_find_open_observer(status) and status.elections))
+    if Cluster(status).election.state != "open":
+        _check_unserved(installation)
+        client.request("restore", {}, ("observer", _find_open_observer(status)))
+    cluster = _wait_for_cluster(client)
+    print(f"The cluster runs, with {', '.join(cluster.names)}. Other restored machines join by themselves.")
+
+
+def _find_open_observer(status: Status) -> str:
+    rows = (it for it in status.services if (it.kind, it.provider, it.state) == ("observer", PROVIDER, "open"))
+    return next((row.name for row in rows), "")
+
+
+def _check_unserved(installation: Installation) -> None:
+    """Check that no cluster runs behind a firewall, by asking the network for the first virtual IP."""
+    machine = read_machine()
+    for vip in survey(installation.options).resolved.vips[:1]:
+        interface = machine.device_for(vip.address)
+        if machine.has_subnet_for(vip.address, interface) and (owner := checks.find_owner(vip.address, interface)):
+            raise SetupError(
+                f"{owner} holds {vip.address}, so the cluster seems to run. This machine joins it by itself; if it "
+                "does not, run `kubevip doctor`"
+            )

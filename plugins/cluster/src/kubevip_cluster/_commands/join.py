@@ -1,4 +1,4 @@
-"""`kubevip join` makes this machine a member of the cluster that holds a virtual IP."""
+"""`kubevip join` makes this machine a member of a cluster, through any of its members."""
 
 from __future__ import annotations
 
@@ -7,13 +7,14 @@ from typing import TYPE_CHECKING
 
 import anyio
 
-from kubevip import Kind, __version__
+from kubevip import __version__
 from kubevip.errors import KubevipError
 from kubevip.status import part, text
 from kubevip_cluster._channel.client import Endpoint, RefusedError, ask
 from kubevip_cluster._channel.connection import ChannelError
 from kubevip_cluster._channel.tls import make_joining_context
 from kubevip_cluster._commands.members import list_members
+from kubevip_cluster._commands.token import find_raft_port
 from kubevip_cluster._member.peers import save_peers
 from kubevip_cluster._setup import checks, service
 from kubevip_cluster._setup.installation import Authority, Installation, SetupError
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
     from kubevip_cluster._channel.connection import Message
 
 _MAX_TOKEN_BYTES = 4096
+RETRY_SECONDS = 8.0
 
 
 def run(parsed: argparse.Namespace, client: Client) -> None:
@@ -35,6 +37,7 @@ def run(parsed: argparse.Namespace, client: Client) -> None:
     installation = Installation.of(parsed)
     token = Token.parse(_read_token(parsed))
     if installation.is_member():
+        installation = installation.with_certified_name()
         _check_same_cluster(installation, token, is_witness=parsed.witness)
         print(f"{installation.node} is set up for this cluster already.")
     else:
@@ -42,11 +45,10 @@ def run(parsed: argparse.Namespace, client: Client) -> None:
     if parsed.dry_run:
         print("This was a dry run: nothing was changed.")
     elif service.start(installation, client, is_wanted=not parsed.no_start):
-        status = service.wait_for_status(client, lambda status: Cluster(status).is_settled())
+        status = service.wait_until_settled(client)
         cluster = Cluster(status, list_members(client).peers)
-        print(
-            f"Joined as {status.node}{', a witness' if parsed.witness else ''}. {cluster.describe(str(parsed.address))}"
-        )
+        resilience = cluster.describe(cluster.choose_address(str(parsed.address)))
+        print(f"Joined as {status.node}{', a witness' if parsed.witness else ''}. {resilience}")
 
 
 def _read_token(parsed: argparse.Namespace) -> str:
@@ -70,15 +72,19 @@ def _set_up(installation: Installation, token: Token, parsed: argparse.Namespace
     version = Version.from_json(part(answer, "version"))
     authority = Authority(certificate=certificate, key=text(answer, "ca_key"))
     with installation.stage(version, "witness" if parsed.witness else "member", authority) as staged:
-        elections = checks.check_configuration(staged, installation).resolved.of_kind(Kind.ELECTION)
-        if parsed.witness and all(election.provider.name != "raft" for election in elections):
+        found = checks.check_configuration(staged, installation, "change the cluster's port with `kubevip apply`")
+        raft_port = find_raft_port(found)
+        if parsed.raft_port not in (None, raft_port):
+            raise SetupError(f"the cluster's election does not use port {parsed.raft_port}: join without --raft-port")
+        if parsed.witness and raft_port is None:
             raise SetupError("a pair has no votes, so it has no use for a witness: join without --witness")
         if parsed.dry_run:
             print(f"{member} accepts the token.")
             print(f"{installation.config_file} would be version {version.number} of the cluster's configuration.")
             return
+        peers = {name: str(address) for name, address in part(answer, "peers").items()}
+        save_peers(staged.options.state_dir, {**peers, member: text(answer, "address")})
         installation.install(staged, version)
-    save_peers(installation.options.state_dir, {member: text(answer, "address")})
     print(f"Wrote {installation.config_file} and the cluster's keys, which came from {member}.")
     if answer.get("has_local_edits"):
         print(f"{member} also has a local edit. To pass it on, run `kubevip apply` there.")
@@ -87,17 +93,29 @@ def _set_up(installation: Installation, token: Token, parsed: argparse.Namespace
 async def ask_to_join(endpoint: Endpoint, token: Token, request: Message) -> tuple[str, Message]:
     """Verify the cluster, and only then send it the token. Return the CA's certificate and the member's answer."""
     try:
-        certificate = text(await ask(endpoint, make_joining_context(None), "ca"), "certificate")
+        certificate = await _fetch_ca(endpoint)
         if not token.is_for(certificate):
             raise SetupError(f"the token is not for the cluster at {endpoint.address}: check the address and the token")
         return certificate, await ask(endpoint, make_joining_context(certificate), "join", request)
     except ChannelError as error:
         raise KubevipError(
-            f"{error}: check that `kubevip status` on a member shows a holder of {endpoint.address}, and that no "
-            f"firewall blocks port {endpoint.port}/tcp"
+            f"{error}: check that no firewall blocks port {endpoint.port}/tcp. If the virtual IP is down or has "
+            "changed, give the address of any running member instead"
         ) from None
     except RefusedError as error:
         raise SetupError(f"the cluster refuses this machine: {error}") from None
+
+
+async def _fetch_ca(endpoint: Endpoint) -> str:
+    """Return the certificate of the CA at `endpoint`. Retry for a while, because the address may be failing over."""
+    end = anyio.current_time() + RETRY_SECONDS
+    while True:
+        try:
+            return text(await ask(endpoint, make_joining_context(None), "ca"), "certificate")
+        except ChannelError:
+            if anyio.current_time() >= end:
+                raise
+        await anyio.sleep(service.POLL_SECONDS)
 
 
 def _check_same_cluster(installation: Installation, token: Token, *, is_witness: bool) -> None:

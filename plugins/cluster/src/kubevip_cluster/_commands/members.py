@@ -10,6 +10,7 @@ from attrs import frozen
 from kubevip.errors import ControlError
 from kubevip.status import number, part, read_status, text
 from kubevip_cluster._channel.client import Endpoint
+from kubevip_cluster._channel.listeners import LOCAL_ADDRESS
 from kubevip_cluster._config import PROVIDER
 
 if TYPE_CHECKING:
@@ -48,6 +49,6 @@ def list_members(client: Client) -> Members:
         status=status,
         config_file=Path(text(process, "config")),
         pki=Path(text(answer, "pki")),
-        own=Endpoint(name=status.node, address="127.0.0.1", port=port),
+        own=Endpoint(name=status.node, address=str(LOCAL_ADDRESS), port=port),
         peers={name: Endpoint(name=name, address=str(it), port=port) for name, it in part(answer, "peers").items()},
     )

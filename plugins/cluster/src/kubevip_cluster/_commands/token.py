@@ -10,7 +10,7 @@ from kubevip import Kind
 from kubevip.cli import survey
 from kubevip.status import date
 from kubevip_cluster._channel.tls import CA_FILE
-from kubevip_cluster._config import DEFAULT_PORT, ClusterConfig
+from kubevip_cluster._config import DEFAULT_PORT, DEFAULT_RAFT_PORT, ClusterConfig
 from kubevip_cluster._setup.installation import Installation, SetupError
 from kubevip_cluster._token import Token
 
@@ -45,11 +45,20 @@ def make_token(found: Survey, seconds: float = DEFAULT_HOURS * 3600) -> Token:
     return Token.issue(config.ca_key.read_bytes(), (config.pki / CA_FILE).read_text(errors="replace"), expires_at)
 
 
+def find_raft_port(found: Survey) -> int | None:
+    """Return the port of the election `raft`; None in a pair, which has no such election."""
+    elections = found.resolved.of_kind(Kind.ELECTION)
+    return next((getattr(it.config, "port", None) for it in elections if it.provider.name == "raft"), None)
+
+
 def write_join(found: Survey, token: Token) -> str:
     """Return the command by which another machine joins."""
     config = find_observer(found)
     address = next((str(vip.address) for vip in found.resolved.vips), "ADDRESS")
     port = "" if config is None or config.port == DEFAULT_PORT else f" --port {config.port}"
+    raft_port = find_raft_port(found)
+    if raft_port not in (None, DEFAULT_RAFT_PORT):
+        port += f" --raft-port {raft_port}"
     return f"kubevip join {address}{port} --token {token.write()}"
 
 

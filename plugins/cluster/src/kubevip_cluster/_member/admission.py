@@ -98,6 +98,7 @@ class Admission:
         return {
             "node": self._host.node_name,
             "address": _find_own_address(address),
+            "peers": {other: it.address for other, it in self._peers.endpoints.items() if other != name},
             "ca_key": ca_key.decode(errors="replace"),
             "version": await self._updates.fetch(),
             "has_local_edits": await self._updates.has_local_edits(),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -11,11 +11,13 @@ from anyio import create_task_group, to_thread
 from kubevip.errors import ControlError, KubevipError
 from kubevip.status import row_to_json, text
 from kubevip_cluster._channel.connection import ChannelError, explain
-from kubevip_cluster._channel.server import Server, listen
+from kubevip_cluster._channel.listeners import Listeners
+from kubevip_cluster._channel.server import Server
 from kubevip_cluster._channel.tls import load_member_context
 from kubevip_cluster._member.admission import Admission
 from kubevip_cluster._member.daemon import Daemon
 from kubevip_cluster._member.peers import Peers, load_peers
+from kubevip_cluster._member.search import Search
 from kubevip_cluster._member.updates import Updates
 
 if TYPE_CHECKING:
@@ -44,9 +46,12 @@ async def open_member(config: ClusterConfig, host: Host) -> AsyncGenerator[Membe
     daemon = Daemon(host.state_dir)
     updates = Updates(host, daemon, peers)
     member = Member(config, host, daemon, peers, updates)
-    with listen(config.port) as listener:
+    with closing(Listeners(config.port)) as listeners:
+        await listeners.update()
         async with create_task_group() as tasks:
-            tasks.start_soon(Server(config.pki, context, peers.identify, member.answer).run, listener)
+            tasks.start_soon(Server(config.pki, context, peers.identify, member.answer).run, listeners)
+            if config.ca_key is not None:
+                tasks.start_soon(member.search.run)
             if config.accept_apply:
                 tasks.start_soon(updates.follow_peers)
             yield member
@@ -61,6 +66,7 @@ class Member:
         self._host = host
         self._daemon = daemon
         self._peers = peers
+        self.search = Search(config, host, peers)
         self._updates = updates
         self._admission = Admission(config, host, peers, updates)
 
@@ -74,7 +80,10 @@ class Member:
         return {"version": rank and rank.number, "problem_details": [problem._asdict() for problem in problems]}
 
     async def request(self, verb: str, args: Message) -> object:
-        """Answer `list`, by which this plugin's commands learn how to reach the members."""
+        """Answer `list`, by which this plugin's commands learn how to reach the members, and `restore`."""
+        if verb == "restore":
+            await self.search.order_restore()
+            return {}
         if verb != "list":
             raise ControlError(f"unknown request {verb!r}")
         await self._peers.refresh()
@@ -111,6 +120,9 @@ class Member:
         match verb:
             case "status":
                 return {"answer": await self._host.status()}
+            case "members":
+                await self._peers.refresh()
+                return self._peers.addresses
             case "history":
                 records = tuple(self._host.history())
                 return {"answer": await to_thread.run_sync(lambda: list(map(row_to_json, records)))}

@@ -11,13 +11,14 @@ import logging
 from contextlib import suppress
 from functools import partial
 from ipaddress import ip_address
+from itertools import islice
 from typing import TYPE_CHECKING
 
 from anyio import CapacityLimiter, Lock, create_task_group, current_time, to_thread
 
 from kubevip import save_file
 from kubevip.errors import KubevipError
-from kubevip.status import ElectionRow, read_row, rows
+from kubevip.status import ElectionRow, read_row, rows, text
 from kubevip_cluster._channel.client import ANSWER_SECONDS, Endpoint, ask
 from kubevip_cluster._channel.connection import ChannelError, decode, encode, explain
 from kubevip_cluster._channel.tls import load_member_context
@@ -36,6 +37,8 @@ logger = logging.getLogger("kubevip.cluster")
 #: The members come from the status, which is expensive with thousands of addresses. The list is therefore kept for
 #: this many times as long as it took to get.
 CACHE_FACTOR = 20
+#: A search for the members asks at this many virtual IPs.
+MAX_VIRTUAL_IPS = 4
 
 
 class Peers:
@@ -50,6 +53,7 @@ class Peers:
         self._recorded = recorded
         self._listed = {member.name: str(member.address) for member in config.members}
         self._elections: Sequence[ElectionRow] = ()
+        self.virtual_ips: Sequence[str] = ()  # some that another member may hold, as of the last `refresh`
         self._fresh_until = 0.0
         self._refreshing = Lock()
         self._thread = CapacityLimiter(1)
@@ -60,9 +64,14 @@ class Peers:
         return [election for election in self._elections if any(_list_addresses([election]))]
 
     @property
+    def addresses(self) -> Mapping[str, str]:
+        """The IP addresses of the members by name, as of the last `refresh`. This node may be among them."""
+        return {**dict(_list_addresses(self._elections)), **self._listed} or self._recorded
+
+    @property
     def endpoints(self) -> Mapping[str, Endpoint]:
         """The other members by name, as of the last `refresh`."""
-        addresses = {**dict(_list_addresses(self._elections)), **self._listed} or self._recorded
+        addresses = self.addresses
         others = sorted(addresses.keys() - {self._host.node_name})
         return {name: Endpoint(name=name, address=addresses[name], port=self._config.port) for name in others}
 
@@ -78,6 +87,7 @@ class Peers:
             if began >= self._fresh_until:
                 status = await self._host.status()
                 self._elections = [read_row(ElectionRow, row) for row in rows(status, "elections")]
+                self.virtual_ips = list(_list_virtual_ips(status))
                 self._fresh_until = began + min((current_time() - began) * CACHE_FACTOR, ANSWER_SECONDS)
                 await self._record(dict(_list_addresses(self._elections)) or self._recorded)
 
@@ -157,3 +167,11 @@ def _list_addresses(elections: Iterable[ElectionRow]) -> Iterator[tuple[str, str
         for member in election.members:
             with suppress(ValueError):
                 yield member.name, str(ip_address(member.address.rpartition(":")[0].strip("[]")))
+
+
+def _list_virtual_ips(status: Message) -> Iterator[str]:
+    """Yield the first virtual IPs, except those that this node holds, and those that still wait for DHCP."""
+    for vip in islice(rows(status, "vips"), MAX_VIRTUAL_IPS):
+        with suppress(ValueError):
+            if not vip.get("is_held"):
+                yield str(ip_address(text(vip, "address")))

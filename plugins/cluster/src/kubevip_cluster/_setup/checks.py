@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import errno
 import re
-import socket
 from typing import TYPE_CHECKING
 
 import anyio
@@ -12,11 +10,15 @@ import anyio
 from kubevip.cli import read_machine, survey
 from kubevip.errors import NoDaemonError, NotPermittedError
 from kubevip.status import read_status
+from kubevip_cluster._channel.listeners import list_addresses
 from kubevip_cluster._setup.installation import SetupError
+from kubevip_dataplane.examination import find_holder
 from kubevip_netfilter import frames
 from kubevip_netfilter.neighbours import open_neighbour_sockets
 
 if TYPE_CHECKING:
+    import socket
+
     from kubevip import IPAddress
     from kubevip.cli import Survey
     from kubevip.control import Client
@@ -58,10 +60,7 @@ def check_free(address: IPAddress, interface: str) -> None:
     own = read_machine().device_of(address)
     if own:
         raise SetupError(f"{address} is an address of this machine, on {own}: choose one that no machine has")
-    try:
-        owner = anyio.run(_find_owner, address, interface)
-    except PermissionError:
-        raise NotPermittedError(f"cannot ask the network for {address}: run `kubevip init` as root") from None
+    owner = find_owner(address, interface)
     if owner:
         raise SetupError(
             f"{address} is in use by {owner} on {interface}: choose another address, or run `kubevip join` if that "
@@ -69,8 +68,15 @@ def check_free(address: IPAddress, interface: str) -> None:
         )
 
 
-async def _find_owner(address: IPAddress, interface: str) -> str:
-    """Return the MAC address of a machine that answers for `address`; "" if none does."""
+def find_owner(address: IPAddress, interface: str) -> str:
+    """Return the MAC address of another machine that answers for `address`; "" if none does."""
+    try:
+        return anyio.run(_probe, address, interface)
+    except PermissionError:
+        raise NotPermittedError(f"cannot ask the network for {address}: run `kubevip init` as root") from None
+
+
+async def _probe(address: IPAddress, interface: str) -> str:
     filter_ipv6 = _accept_all if address.version == 6 else None
     async with open_neighbour_sockets(interface, lambda descriptor: lambda: None, filter_ipv6) as sockets:
         for _ in range(PROBES):
@@ -85,16 +91,22 @@ def _accept_all(opened: socket.socket) -> None:
     """Attach no filter to a socket, which is open for only a second."""
 
 
-def check_configuration(staged: Installation, real: Installation) -> Survey:
-    """Check a staged configuration as `kubevip check` does, and that its ports are free and open."""
+def check_configuration(staged: Installation, real: Installation, port_remedy: str) -> Survey:
+    """Check a staged configuration as `kubevip check` does, and that its ports are free and open.
+
+    :param port_remedy: says how to choose other ports.
+    """
     found = survey(staged.options)
     if found.errors:
         errors = "\n".join(map(str, found.errors)).replace(str(staged.directory), str(real.directory))
         raise SetupError(f"the configuration does not work on this machine:\n{errors}")
     for answer in found.answers:
         for opening in answer.description.openings:
-            if opening.protocol == "tcp" and not opening.destinations and _is_taken(opening.port):
-                raise SetupError(f"another program listens on port {opening.port}, which is for {opening.purpose}")
+            if opening.protocol == "tcp" and not opening.destinations and (owner := _find_port_owner(opening.port)):
+                raise SetupError(
+                    f"kubevip needs port {opening.port} for {opening.purpose}, but {owner}: stop that program, or "
+                    f"{port_remedy}"
+                )
     commands = staged.run_command("plan", "--firewall", "--node", staged.node, str(staged.config_file))
     if commands:
         lines = "".join(f"\n    {line}" for line in commands.splitlines())
@@ -102,9 +114,6 @@ def check_configuration(staged: Installation, real: Installation) -> Survey:
     return found
 
 
-def _is_taken(port: int) -> bool:
-    try:
-        socket.create_server(("", port)).close()
-    except OSError as error:
-        return error.errno == errno.EADDRINUSE
-    return False
+def _find_port_owner(port: int) -> str:
+    """Describe the program that has `port` on an address that kubevip needs; "" if there is none."""
+    return next(filter(None, (find_holder(address, port) for address in list_addresses(port))), "")

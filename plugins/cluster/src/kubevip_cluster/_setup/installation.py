@@ -16,9 +16,10 @@ from attrs import frozen
 from kubevip import save_file
 from kubevip.cli import Options, options_from, read_machine
 from kubevip.errors import KubevipError
-from kubevip_cluster._channel.tls import CA_FILE
+from kubevip_cluster._channel.tls import CA_FILE, CERTIFICATE_FILE
 from kubevip_cluster._versions.store import STATE_NAME, Store
 from kubevip_cluster._versions.version import COPIES
+from kubevip_keeper.x509 import read_certificates
 
 if TYPE_CHECKING:
     import argparse
@@ -84,6 +85,19 @@ class Installation:
         """Return the certificate of the cluster's CA."""
         return (self.directory / PKI_NAME / CA_FILE).read_text(errors="replace")
 
+    def with_certified_name(self) -> Installation:
+        """Return a member's installation with the node name in its certificate. The host name may have changed.
+
+        :raises SetupError: when the command line has another name.
+        """
+        pem = (self.directory / PKI_NAME / CERTIFICATE_FILE).read_text(errors="replace")
+        names = [name for certificate in read_certificates(pem) for name in certificate.exact_names]
+        if not names or self.node in names:
+            return self
+        if self.options.node:
+            raise SetupError(f"this machine is the member {names[0]}: to rename it, run `kubevip leave` first")
+        return Installation(self.options._replace(node=names[0]))
+
     def check_unused(self) -> None:
         """Check that `install` would overwrite nothing, except what an interrupted run has left.
 
@@ -109,12 +123,17 @@ class Installation:
             config = root / "config" / self.config_file.name
             staged = Installation(self.options._replace(config=config, node=self.node, state_dir=root / "state"))
             Store(config, staged.options.state_dir).install(version)
+            for record in (staged.options.state_dir / STATE_NAME).iterdir():  # `install` writes its own
+                _remove(record)
             staged._make_keys(root / "keys", authority)
             save_file(staged.directory / ROLE_NAME, f"{role}\n".encode())
             yield staged
 
     def install(self, staged: Installation, version: Version) -> None:
-        """Take the certificates and the role from `staged`, and install the version."""
+        """Take the certificates, the role and the state from `staged`, and install the version.
+
+        The configuration file comes last, so a machine that counts as a member has everything, also after a crash.
+        """
         self.options.state_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
         self.directory.mkdir(mode=0o755, parents=True, exist_ok=True)
         save_file(self._marker, b"")
@@ -122,7 +141,11 @@ class Installation:
         for path in (*(staged.directory / PKI_NAME).iterdir(), *staged._list_identity()):
             if path.is_file():
                 save_file(self.directory / path.relative_to(staged.directory), path.read_bytes())
-        _remove(self.options.state_dir / STATE_NAME)
+        state = self.options.state_dir / STATE_NAME
+        _remove(state)
+        state.mkdir(mode=0o700)
+        for path in (staged.options.state_dir / STATE_NAME).iterdir():
+            save_file(state / path.name, path.read_bytes())
         Store(self.config_file, self.options.state_dir).install(version)
         self._marker.unlink()
 

@@ -15,7 +15,9 @@ if TYPE_CHECKING:
 
 #: With fewer members, raft has a single voter.
 FEWEST_VOTERS = 3
+DEFAULT_MAX_VOTERS = 5
 SPLIT_BRAIN = "If the machines run but cannot reach each other, both hold it (split brain). VRRP has no authentication."
+_GROWING = 'The election raft would prevent that: see "Grow a pair" in the manual.'
 _NUMBERS = {1: "one", 2: "two", 3: "three", 4: "four"}
 
 
@@ -28,8 +30,9 @@ class Cluster:
 
     @property
     def election(self) -> ElectionRow:
-        """The election that `kubevip init` has configured."""
-        return next(iter(self.status.elections), ElectionRow())
+        """The election that `kubevip init` has configured. The user may have added others."""
+        elections = self.status.elections
+        return next((it for name in ("raft", "vrrp") for it in elections if it.provider == name), ElectionRow())
 
     @property
     def is_pair(self) -> bool:
@@ -52,29 +55,49 @@ class Cluster:
         witnesses = {member.name for member in self.election.members if member.is_witness}
         return [name for name in self.names if name not in witnesses]
 
-    def is_settled(self) -> bool:
-        """Return whether the node takes part, and all members that are going to get a vote have one."""
+    @property
+    def is_served(self) -> bool:
+        """Whether any virtual IP has a holder."""
+        return any(vip.holder for vip in self.status.vips)
+
+    def takes_part(self) -> bool:
+        """Return whether the node is a member, and the members that it hears have got their first votes."""
         election = self.election
-        if election.state != "open" or election.waiting or not any(vip.holder for vip in self.status.vips):
+        if not election.provider or election.state != "open" or election.waiting:
             return False
         if self.is_pair:
             return True
         needs_voters = len(self.names) - len(self.silent) >= FEWEST_VOTERS
         has_voters = (election.voters_heard or 0) >= FEWEST_VOTERS
-        return self.status.node in self.names and (has_voters or not needs_voters)
+        return bool(election.leader) and self.status.node in self.names and (has_voters or not needs_voters)
+
+    def is_settled(self) -> bool:
+        """Return whether nothing is left to wait for: an address is up, all members answer, and all votes are given."""
+        if not self.takes_part() or not self.is_served or self.silent:
+            return False
+        count = min(len(self.names), DEFAULT_MAX_VOTERS)
+        return self.is_pair or (self.election.voters or 0) >= (count if count % 2 else count - 1)
+
+    def choose_address(self, given: str) -> str:
+        """Return the virtual IP to speak of. The address that the user has `given` may be a member's own."""
+        addresses = [vip.address for vip in self.status.vips]
+        return given if given in addresses or not addresses else addresses[0]
 
     def describe(self, address: str) -> str:
         """Return one or two sentences on the failures that `address` survives."""
         count = len(self.names)
         start = f"With {count} machines, {address}"
+        if not self.is_served:
+            return f"The cluster has {count} machines, but none holds {address}: see `kubevip status`."
         if count == 1:
             return f"{self.status.node} holds {address}. It cannot fail over yet."
+        if self.is_pair and count == 2:
+            return f"{start} survives the loss of either. {SPLIT_BRAIN}"
         if self.is_pair:
-            return f"{start} survives the loss of {'either' if count == 2 else 'any one'}. {SPLIT_BRAIN}"
+            return f"{start} survives the loss of any one. {SPLIT_BRAIN} {_GROWING}"
         if self.silent:
-            return (
-                f"The cluster has {count} machines, but {list_some(self.silent)} does not answer: see `kubevip status`."
-            )
+            silent = f"{list_some(self.silent)} {'does' if len(self.silent) == 1 else 'do'} not answer"
+            return f"The cluster has {count} machines, but {silent}: see `kubevip status`."
         if len(self.holders) == 1:
             return f"{start} does not survive the loss of {self.holders[0]}, the only one that is not a witness."
         voters = self.election.voters or 1

@@ -14,6 +14,7 @@ from kubevip.cli import options_from
 from kubevip.errors import KubevipError, NoDaemonError
 from kubevip.status import problems_of, read_status
 from kubevip_cluster._setup.installation import SetupError
+from kubevip_cluster._setup.resilience import Cluster
 from kubevip_netfilter.unit import DIRECTORIES, find_unit
 
 if TYPE_CHECKING:
@@ -30,6 +31,8 @@ _DEFAULTS = options_from({}, {})
 
 WAIT_SECONDS = 60.0
 POLL_SECONDS = 0.2
+#: A member that a new node has not heard yet may be starting, or getting its vote. After this time it counts as down.
+SETTLE_SECONDS = 20.0
 
 _DROP_IN_TEXT = """\
 # Written by `kubevip init` or `kubevip join`, and removed by `kubevip leave`.
@@ -106,6 +109,21 @@ def wait_for_status(client: Client, is_done: Callable[[Status], bool]) -> Status
             "`kubevip doctor` and the log say more. Then run this command again, or undo it: `kubevip leave --force`"
         )
     return status
+
+
+def wait_until_settled(client: Client) -> Status:
+    """Wait until the node takes part, and then for a while until its cluster has settled. Return the last status.
+
+    :raises SetupError: as `wait_for_status`.
+    """
+    wait_for_status(client, lambda status: Cluster(status).takes_part())
+    end = time.monotonic() + SETTLE_SECONDS
+
+    def is_done(status: Status) -> bool:
+        cluster = Cluster(status)
+        return cluster.is_settled() if time.monotonic() < end else cluster.takes_part()
+
+    return wait_for_status(client, is_done)
 
 
 def _poll(is_done: Callable[[], bool]) -> bool:

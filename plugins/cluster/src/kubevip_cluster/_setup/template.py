@@ -22,7 +22,7 @@ elections:
 observers:
   # Lets the machines ask each other, over mutual TLS.
   cluster:
-    pki: {home}/{pki}
+    pki: {home}/{pki}{port}
     caKey: {home}/{ca_key} # admits machines that have a token; keep it secret
     acceptApply: true # root on any machine can change this file on all of them
 
@@ -46,7 +46,7 @@ _RAFT = """\
   # A majority of the machines chooses the holder of each address, so no two machines hold the same one.
   raft:
     join: {address} # new machines find the cluster at this virtual IP
-    pki: {home}/{pki}
+    pki: {home}/{pki}{raft_port}
     roleFile: {home}/{role} # says whether this machine is the first, a member or a witness
     timing: {timing} # default fails over in about 200 ms; relaxed suits Wi-Fi and SD cards"""
 
@@ -57,8 +57,10 @@ _VRRP = """\
     id: {id} # no other VRRP router on this network may have this ID"""
 
 
-def write_configuration(address: IPAddress, *, is_pair: bool, timing: str) -> str:
-    """Return the text of a new cluster's first version."""
+def write_configuration(
+    address: IPAddress, *, is_pair: bool, timing: str, port: int | None = None, raft_port: int | None = None
+) -> str:
+    """Return the text of a new cluster's first version. A port that is None keeps its default."""
     fields = {
         "address": address if address.version == 4 else f'"{address}"',
         "home": HOME,
@@ -66,6 +68,12 @@ def write_configuration(address: IPAddress, *, is_pair: bool, timing: str) -> st
         "ca_key": CA_KEY_NAME,
         "role": ROLE_NAME,
         "timing": timing,
+        "port": _write_port(port),
+        "raft_port": _write_port(raft_port),
         "id": address.packed[-1] or _MAX_ROUTER_ID,  # pairs in one subnet get different IDs
     }
     return _FILE.format(election=(_VRRP if is_pair else _RAFT).format_map(fields), **fields)
+
+
+def _write_port(port: int | None) -> str:
+    return "" if port is None else f"\n    port: {port}"

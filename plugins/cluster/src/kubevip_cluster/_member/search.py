@@ -1,0 +1,82 @@
+"""Searches for the other members of a cluster from `kubevip init`, when the election cannot name them.
+
+That is the case in a pair, on a machine that has just joined or was restored from a backup, and after addresses have
+changed. This node then asks for the members at the addresses that it knows, and at the current virtual IPs.
+
+The answers are only hints, and make nobody a member. The election `raft` gets them through `Host.shared`, and asks
+there for its cluster. In a pair the call itself is enough, because a member records its callers, and calls them back.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from ipaddress import ip_address
+from typing import TYPE_CHECKING
+
+from anyio import create_task_group, current_time, sleep, to_thread
+
+from kubevip.errors import KubevipError
+from kubevip_cluster._channel.client import CONNECT_SECONDS, Endpoint, ask
+from kubevip_cluster._channel.tls import load_member_context
+
+if TYPE_CHECKING:
+    import ssl
+
+    from kubevip import Host
+    from kubevip_cluster._config import ClusterConfig
+    from kubevip_cluster._member.peers import Peers
+
+#: The pause between two searches doubles from the first to the longest. It is longer if reading the status would take
+#: more than 1 / PAUSE_FACTOR of the time.
+FIRST_PAUSE_SECONDS = 0.25
+MAX_PAUSE_SECONDS = 8.0
+PAUSE_FACTOR = 100
+
+
+class Search:
+    """Collects the addresses of the other members."""
+
+    def __init__(self, config: ClusterConfig, host: Host, peers: Peers) -> None:
+        self._config = config
+        self._node = host.node_name
+        self._peers = peers
+        self._found = host.shared(f"members of {config.pki}")
+        self._restore = host.shared(f"restore of {config.pki}")
+
+    async def run(self) -> None:
+        """Search whenever the election has no leader or no other member, until cancelled."""
+        pause = FIRST_PAUSE_SECONDS
+        while True:
+            began = current_time()
+            await self._peers.refresh()
+            cost = current_time() - began
+            if not (self._peers.endpoints and any(election.leader for election in self._peers.elections)):
+                await self.ask_all()
+            await sleep(pause if pause < MAX_PAUSE_SECONDS else max(pause, cost * PAUSE_FACTOR))
+            pause = min(2 * pause, MAX_PAUSE_SECONDS)
+
+    async def ask_all(self) -> None:
+        """Ask at the members, at the addresses in the previous answers, and at some virtual IPs."""
+        known = {name: endpoint.address for name, endpoint in self._peers.endpoints.items()}
+        addresses = {*known.values(), *map(str, self._found.value.values()), *self._peers.virtual_ips}
+        self._found.set(known)
+        try:
+            context = await to_thread.run_sync(load_member_context, self._config.pki)
+        except OSError:  # the files are being replaced
+            return
+        async with create_task_group() as tasks:
+            for address in addresses:
+                tasks.start_soon(self._ask, Endpoint(address=address, port=self._config.port), context)
+
+    async def order_restore(self) -> None:
+        """Let the election bootstrap the cluster if it has no state, and no member answers it."""
+        await self._peers.refresh()
+        await self.ask_all()
+        if not self._peers.elections:  # an election that runs would keep the order for some later start
+            self._restore.set({"is_ordered": True})
+
+    async def _ask(self, endpoint: Endpoint, context: ssl.SSLContext) -> None:
+        with suppress(KubevipError, ValueError):  # nobody is there, or a release that does not know the request
+            answer = await ask(endpoint, context, "members", seconds=CONNECT_SECONDS)
+            others = {name: str(ip_address(str(address))) for name, address in answer.items() if name != self._node}
+            self._found.set({**self._found.value, **others})

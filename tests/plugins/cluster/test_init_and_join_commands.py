@@ -1,0 +1,341 @@
+"""The commands `init` and `join`, with real files and certificates, and a real member's observer on loopback.
+
+The machine's interfaces, its firewall, and the status of its daemon come from the test.
+"""
+
+import socket
+from contextlib import ExitStack
+from ipaddress import ip_interface
+from types import SimpleNamespace
+
+import pytest
+from anyio.from_thread import start_blocking_portal
+from attrs import evolve
+
+from kubevip import Interface, Machine
+from kubevip._plugins import machine as machine_reader
+from kubevip.control import Client
+from kubevip.errors import NoDaemonError
+from kubevip.testing import free_port, make_host
+from kubevip_cluster._channel.connection import ChannelError
+from kubevip_cluster._commands import join
+from kubevip_cluster._config import ClusterConfig
+from kubevip_cluster._member.daemon import Daemon
+from kubevip_cluster._member.observer import open_member
+from kubevip_cluster._member.peers import load_peers, save_peers
+from kubevip_cluster._setup import checks, installation, service
+from kubevip_cluster._versions import store
+from kubevip_daemon._cli.main import main
+
+VIP = "192.0.2.75"
+MEMBER = "127.0.0.2"
+
+
+def make_status(node="n1", count=1, *, voters=None, silent=(), holder="n1", **election):
+    names = [f"n{it + 1}" for it in range(count)]
+    members = [{"name": name, "state": "unreachable" if name in silent else "follower"} for name in names]
+    voters = voters or count
+    raft = {"name": "raft", "provider": "raft", "leader": "n1", "voters": voters, "voters_heard": voters - len(silent)}
+    return {
+        "node": node,
+        "elections": [raft | {"members": members} | election],
+        "vips": [{"name": "web", "address": VIP, "holder": holder}],
+        "services": [{"kind": "observer", "name": "cluster", "provider": "cluster"}],
+    }
+
+
+class Site:
+    """Machines that are directories. `status(seconds)` is the daemon's status at a virtual time; None without one."""
+
+    def __init__(self, directory, capsys):
+        self.directory = directory
+        self.capsys = capsys
+        self.port = free_port()
+        self.raft_port = free_port()
+        self.host_names = {}
+        self.subnets = {"lo": "127.0.0.1/8", "eth0": "192.0.2.70/24"}
+        self.owner = ""  # the MAC address that answers for the virtual IP
+        self.firewall = ""
+        self.status = None
+        self.seconds = 0.0
+        self.requests = []
+        self.stack = ExitStack()
+
+    def run(self, node, *words):
+        self.host_name = self.host_names.get(node, node)
+        paths = ("--config", self.directory / node / "etc/config.yaml", "--state-dir", self.directory / node / "state")
+        code = main([*map(str, (*words, *paths))])
+        self.output = "".join(self.capsys.readouterr())
+        return code
+
+    def init(self, *words, node="n1", address=VIP):
+        election = () if "--pair" in words else ("--raft-port", self.raft_port)
+        return self.run(node, "init", address, "--port", self.port, *election, *words)
+
+    def start_n1(self, *words):
+        """Run `init`, and n1's observer. That gets a port of its own, because all machines share the network."""
+        assert self.init(*words) == 0, self.output
+        self.token = self.output.split()[-1]
+        etc = self.directory / "n1/etc"
+        self.member = ClusterConfig(port=free_port(), pki=etc / "pki", ca_key=etc / "cluster.key")
+        save_peers(self.directory / "n1/state", {"n7": "127.0.0.7"})
+        host = evolve(make_host(self.directory / "n1/state"), node_name="n1")
+        portal = self.stack.enter_context(start_blocking_portal())
+        self.stack.enter_context(portal.wrap_async_context_manager(open_member(self.member, host)))
+
+    def join(self, *words, node="n2"):
+        return self.run(node, "join", MEMBER, "--port", self.member.port, "--token", self.token, *words)
+
+    def read(self, node):
+        top = self.directory / node
+        return {str(path.relative_to(top)): path.read_bytes() for path in top.rglob("*") if path.is_file()}
+
+    def write(self, path, text):
+        (self.directory / path).parent.mkdir(parents=True, exist_ok=True)
+        (self.directory / path).write_text(text)
+
+    def kubevip_machine(self):
+        interfaces = (Interface(name=name, addresses=(ip_interface(it),)) for name, it in self.subnets.items())
+        return Machine(host_name=self.host_name, interfaces=tuple(interfaces), default_device4="eth0")
+
+    def request(self, verb, *_, **__):
+        if self.status is None:
+            raise NoDaemonError("no daemon")
+        self.requests.append(verb)
+        return self.status(self.seconds) if verb == "status" else {}
+
+    def run_command(self, *words):
+        if words[0] == "plan":
+            return self.firewall
+        assert main(words) == 0
+        return self.capsys.readouterr().out
+
+    def monotonic(self):
+        return self.seconds
+
+    def sleep(self, seconds):
+        self.seconds += seconds
+
+
+@pytest.fixture
+def site(tmp_path, capsys, monkeypatch):
+    site = Site(tmp_path, capsys)
+
+    async def find_file(*_):
+        return {"answer": {"config": str(tmp_path / "n1/etc/config.yaml")}}
+
+    monkeypatch.setattr(machine_reader, "_manager", lambda: SimpleNamespace(hook=site))
+    monkeypatch.setattr(checks, "find_owner", lambda *_: site.owner)
+    monkeypatch.setattr(installation.Installation, "run_command", site.run_command)
+    monkeypatch.setattr(service, "time", site)
+    monkeypatch.setattr(Client, "request", site.request)
+    monkeypatch.setattr(Daemon, "request", find_file)
+    with site.stack:
+        yield site
+
+
+OBSTACLES = {
+    "configuration": lambda site: site.write("n2/etc/config.yaml", "mine"),
+    "keys": lambda site: site.write("n2/etc/pki/tls.key", "mine"),
+    "raft state": lambda site: site.write("n2/state/raft/state", "mine"),
+    "host name": lambda site: site.host_names.update(n2="localhost"),
+    "daemon": lambda site: setattr(site, "status", lambda _: make_status()),
+    "firewall": lambda site: setattr(site, "firewall", "ufw allow 10000/tcp"),
+    "subnet": lambda site: setattr(site, "subnets", {"eth0": "198.51.100.1/24"}),
+    "port": lambda site: site.stack.enter_context(socket.create_server((MEMBER, site.port))),
+}
+
+
+@pytest.mark.parametrize("obstacle", OBSTACLES)
+def test_commands_write_nothing_on_an_unfit_machine(site, obstacle):
+    site.start_n1()
+    OBSTACLES[obstacle](site)
+    before = site.read("n2")
+    assert (site.init(node="n2"), site.join()) == (1, 1)
+    assert site.read("n2") == before
+
+
+def test_dry_runs_write_nothing_and_start_nothing(site, monkeypatch):
+    site.start_n1()
+    monkeypatch.delattr(service, "start")
+    assert (site.init("--dry-run", node="n2"), site.join("--dry-run")) == (0, 0)
+    assert site.run("n1", "init", "--restore", "--dry-run") == 0
+    assert site.read("n2") == {}
+
+
+# init
+
+
+def test_init_prints_a_join_command_with_its_ports(site):
+    assert site.init(address=f"{VIP}/24") == 0
+    assert f"kubevip join {VIP} --port {site.port} --raft-port {site.raft_port} --token kv1." in site.output
+    assert site.read("n1")["etc/role"] == b"first\n"
+
+
+def test_init_refuses_an_address_that_a_machine_has(site):
+    site.subnets["eth1"] = "192.0.2.71/32"
+    assert site.init(address="192.0.2.71") == 1
+    site.owner = "02:00:00:00:00:01"
+    assert site.init() == 1
+    assert site.read("n1") == {}
+
+
+def test_init_refuses_ports_that_cannot_work(site):
+    assert site.init("--raft-port", site.port) == 1
+    assert site.init("--pair", "--raft-port", site.raft_port) == 1
+    assert site.read("n1") == {}
+
+
+def test_repeated_init_accepts_only_the_same_cluster(site):
+    assert site.init() == 0
+    before = site.read("n1")
+    assert site.init() == 0
+    assert site.init(address="192.0.2.76") == 1
+    assert [site.init(*it) for it in (["--pair"], ["--port", 1], ["--raft-port", 1], ["--node", "n9"])] == [1] * 4
+    assert site.read("n1") == before
+
+
+def test_init_fails_if_its_address_stays_down(site):
+    assert site.init() == 0
+    site.status = lambda _: make_status(holder=None)
+    assert site.init() == 1
+
+
+def test_repeated_commands_use_the_certificates_name(site):
+    site.start_n1()
+    assert site.join("--node", "Web-2") == 0
+    site.host_names = {"n1": "renamed", "n2": "web-2"}
+    assert (site.init(), "--node n1\n" in site.output) == (0, True)
+    assert (site.join(), "--node Web-2\n" in site.output) == (0, True)
+    site.run("n2", "init", "--restore")
+    assert "--node Web-2\n" in site.output
+
+
+# join
+
+
+@pytest.mark.parametrize(("options", "role"), [((), b"member\n"), (("--witness",), b"witness\n")])
+def test_join_takes_the_key_and_all_members_addresses(site, options, role):
+    site.start_n1()
+    assert site.join("--raft-port", site.raft_port, *options) == 0
+    assert (site.read("n2")["etc/role"], site.read("n2")["etc/cluster.key"]) == (role, site.member.ca_key.read_bytes())
+    assert load_peers(site.directory / "n2/state").keys() == {"n1", "n7"}
+
+
+def test_join_refuses_options_that_do_not_fit_the_cluster(site):
+    site.start_n1("--pair")
+    assert [site.join(*it) for it in (["--witness"], ["--raft-port", 1], ["--node", "n1"])] == [1] * 3
+    assert site.read("n2") == {}
+
+
+def test_join_refuses_another_release_unless_told(site, monkeypatch):
+    site.start_n1()
+    monkeypatch.setattr(join, "__version__", "99.0.0")
+    assert (site.join(), site.join("--ignore-version")) == (1, 0)
+
+
+def test_repeated_join_accepts_only_the_same_cluster(site):
+    site.start_n1()
+    assert site.join() == 0
+    before = site.read("n2")
+    assert (site.join(), site.join("--witness")) == (0, 1)
+    assert site.init(node="n9") == 0
+    assert site.join("--token", site.output.split()[-1]) == 1
+    assert site.read("n2") == before
+
+
+def test_join_retries_while_the_address_fails_over(site, monkeypatch):
+    site.start_n1()
+    ask = join.ask
+
+    async def fail_once(*_):
+        monkeypatch.setattr(join, "ask", ask)
+        raise ChannelError("no answer")
+
+    monkeypatch.setattr(join, "ask", fail_once)
+    assert site.join() == 0
+
+
+@pytest.mark.parametrize("killed_at", ["cluster.key", "role", "peers.json", "config.yaml", "current.json"])
+def test_killed_join_is_completed_by_the_next(site, monkeypatch, killed_at):
+    site.start_n1()
+    save_file = store.save_file
+
+    def save_or_die(path, *args, **options):
+        if path.name == killed_at and path.is_relative_to(site.directory / "n2"):
+            raise SystemExit
+        save_file(path, *args, **options)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(store, "save_file", save_or_die)
+        patch.setattr(installation, "save_file", save_or_die)
+        with pytest.raises(SystemExit):
+            site.join()
+    assert site.join() == 0
+    assert site.read("n2").keys() >= {"etc/config.yaml", "etc/cluster.key", "etc/role", "state/cluster/peers.json"}
+
+
+@pytest.mark.parametrize(
+    ("count", "unsettled", "code"),
+    [
+        (3, {"voters": 2, "silent": ["n3"]}, 0),
+        (3, {"silent": ["n3"]}, 0),
+        (3, {"holder": None}, 0),
+        (5, {"voters": 3}, 0),
+        (3, {"voters": 1}, 1),
+        (3, {"leader": None}, 1),
+        (3, {"waiting": "to be replaced"}, 1),
+        (3, {"state": "waiting"}, 1),
+        (3, {"members": [{"name": "n1", "state": "leader"}]}, 1),
+    ],
+)
+def test_join_waits_until_the_cluster_has_settled(site, count, unsettled, code):
+    """`code` is the exit status if it never settles. Only this machine's own trouble is a failure."""
+    site.start_n1()
+    assert site.join() == 0
+    site.status = lambda seconds: make_status("n2", count, **(unsettled if seconds < 10 else {}))
+    assert (site.join(), round(site.seconds)) == (0, 10)
+    assert f"{count} machines, {VIP} survives" in site.output
+
+    site.status = lambda _: make_status("n2", count, **unsettled)
+    assert site.join() == code
+
+
+# init --restore
+
+
+@pytest.fixture
+def restored(site):
+    """n1 has a member's files, and a daemon that finds no cluster until it gets the order to restore one."""
+    assert site.init() == 0
+    site.write("n1/etc/role", "member")
+    site.status = lambda _: make_status() if "restore" in site.requests else make_status(state="waiting", holder=None)
+    return site
+
+
+def test_restore_orders_one_bootstrap_and_keeps_the_role(restored):
+    before = restored.read("n1")
+    assert [restored.run("n1", "init", "--restore") for _ in range(2)] == [0, 0]
+    assert restored.requests.count("restore") == 1
+    assert restored.read("n1") == before
+
+
+@pytest.mark.parametrize(
+    "prepare",
+    [
+        lambda site: site.write("n1/etc/role", "witness"),
+        lambda site: (site.directory / "n1/etc/config.yaml").unlink(),
+        lambda site: setattr(site, "owner", "02:00:00:00:00:01"),
+        lambda site: setattr(site, "status", None),
+    ],
+    ids=["witness", "no backup", "address answers", "no daemon"],
+)
+def test_restore_is_refused_at_once(restored, prepare):
+    prepare(restored)
+    assert restored.run("n1", "init", "--restore") == 1
+    assert ("restore" in restored.requests, restored.seconds) == (False, 0)
+
+
+def test_restore_takes_no_other_settings(restored):
+    assert restored.run("n1", "init", "--restore", "--pair") == 1
+    assert restored.run("n1", "init", "--restore", VIP) == 2

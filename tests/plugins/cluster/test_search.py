@@ -1,0 +1,56 @@
+"""How a member that the election cannot help finds the others."""
+
+import pytest
+from attrs import evolve
+from tests.plugins.cluster.members import make_keys
+
+from kubevip.testing import free_port, make_host
+from kubevip_cluster._config import ClusterConfig
+from kubevip_cluster._member.observer import open_member
+from kubevip_cluster._member.peers import Peers, load_peers
+from kubevip_cluster._member.search import Search
+
+pytestmark = pytest.mark.anyio
+
+RAFT = {"leader": "n1", "members": [{"name": f"n{it}", "address": f"127.0.0.1{it}:10000"} for it in (1, 2, 3)]}
+VIPS = [{"address": "dhcp"}, {"address": "127.0.0.2"}]
+
+
+@pytest.fixture
+def member(tmp_path):
+    """Return a function that returns the settings and the host of a member with this status."""
+    keys = make_keys(tmp_path / "keys", "n1", "n2")
+    port = free_port()
+
+    def member(name, **fields):
+        async def status():
+            return fields
+
+        (tmp_path / name).mkdir()
+        config = ClusterConfig(port=port, pki=keys / name, ca_key=keys / "_ca/ca.key")
+        return config, evolve(make_host(tmp_path / name), node_name=name, status=status)
+
+    return member
+
+
+async def search(config, host):
+    await Search(config, host, Peers(config, host, {})).order_restore()
+    return [host.shared(f"{name} of {config.pki}").value for name in ("members", "restore")]
+
+
+async def test_election_learns_the_members_from_the_holder(member):
+    async with open_member(*member("n1", elections=[RAFT])):
+        assert await search(*member("n2", vips=VIPS)) == [
+            {"n1": "127.0.0.11", "n3": "127.0.0.13"},
+            {"is_ordered": True},
+        ]
+
+
+async def test_holder_of_a_pair_learns_of_its_partner(member, tmp_path):
+    async with open_member(*member("n1")):
+        await search(*member("n2", vips=VIPS))
+    assert load_peers(tmp_path / "n1").keys() == {"n2"}
+
+
+async def test_running_election_gets_no_order_to_restore(member):
+    assert (await search(*member("n2", elections=[RAFT])))[1] == {}
