@@ -98,9 +98,9 @@ def choose(monkeypatch):
 @pytest.mark.parametrize(
     ("options", "left_out"),
     [
-        ((), {"upgrade", "rollback", "apply"}),
-        (("--upgrade-from", sys.executable), {"apply"}),
-        (("--election", "etcd"), {"upgrade", "rollback", "recover", "clone", "apply"}),
+        ((), {"upgrade", "rollback", "apply", "interrupt"}),
+        (("--upgrade-from", sys.executable), {"apply", "interrupt"}),
+        (("--election", "etcd"), {"upgrade", "rollback", "recover", "clone", "apply", "interrupt"}),
         (("--init",), {"upgrade", "rollback", *plugin._FOR_LISTED_MEMBERS}),
     ],
 )

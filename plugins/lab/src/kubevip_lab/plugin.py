@@ -31,6 +31,7 @@ ACTION_NAMES = (
     *("faults", "failover", "move", "drain", "restart", "reboot", "edit", "reload", "flush", "delete-interface"),
     *("new-address", "add", "remove", "reinstall", "replace", "reinstall-quorum", "recover", "upgrade", "rollback"),
     *("rolling-edit", "snapshot", "clone", "dead-vlan", "link-bounce", "delete-route", "stranger", "apply"),
+    "interrupt",
 )
 
 INTRODUCTIONS = {
@@ -54,8 +55,6 @@ _FOR_LISTED_MEMBERS = (
     "edit",
     "reload",
     "rolling-edit",
-    "new-address",
-    "replace",
     "reinstall-quorum",
     "recover",
     "clone",
@@ -386,7 +385,7 @@ def _choose_actions(args: argparse.Namespace) -> list[str]:
     if args.upgrade_from is None:
         needs |= dict.fromkeys(("upgrade", "rollback"), "--upgrade-from")
     if not args.init:
-        needs["apply"] = "--init"
+        needs |= dict.fromkeys(("apply", "interrupt"), "--init")
     elif args.election != "raft" or args.insecure or args.upgrade_from or args.timing == "fast":
         raise KubevipError("--init excludes --election, --insecure, --upgrade-from and --timing fast")
     else:

@@ -157,6 +157,11 @@ class Cluster:
                 raise KubevipError(error)
             self.monitor.watch_holders(_RETRY_SECONDS)
 
+    def kill_command(self, node: str, words: tuple[str, ...], seconds: float) -> None:
+        """Start a command of kubevip on a machine, and kill it after `seconds`, unless it has ended by then."""
+        self.report_line(f"the next command is killed after {seconds:.2f} s")
+        self._try_command(node, words, seconds)
+
     def move_address(self, address: int, node: str) -> None:
         """Make `node` the holder of the virtual IP with this index. With VRRP, the other nodes drain for that."""
         vip = self.monitor.vips[address]
@@ -181,7 +186,7 @@ class Cluster:
         self.run_until_accepted(node, "reload", "--upgrade")
         self._promised_until = monotonic() + _UPGRADE_PROMISE_SECONDS
 
-    def _try_command(self, node: str, words: tuple[str, ...]) -> str:
+    def _try_command(self, node: str, words: tuple[str, ...], seconds: float = _COMMAND_SECONDS) -> str:
         """Run a command; return its error, or "" if it succeeds."""
         command = f"`kubevip {' '.join(words)}` on {node}"
         self.report_line(command)
@@ -190,7 +195,7 @@ class Cluster:
             process = self.lab.network.hosts[node].start(
                 arguments, output=output, environment=self.setup.make_environment(node)
             )
-            self.monitor.watch_holders(_COMMAND_SECONDS, lambda: process.poll() is not None)
+            self.monitor.watch_holders(seconds, lambda: process.poll() is not None)
             process.kill()
             status = process.wait()
             output.seek(0)

@@ -1,15 +1,19 @@
-"""The actions of `kubevip lab chaos --init` that use the commands `join`, `leave` and `apply`."""
+"""The actions of `kubevip lab chaos --init` that differ from those for a list of members."""
 
 from __future__ import annotations
 
 import shutil
 import subprocess
+from functools import partial
+from random import Random
+from time import monotonic
 from typing import TYPE_CHECKING
 
 from attrs import evolve
 
 from kubevip.errors import KubevipError
 from kubevip_lab._chaos.checks import plan_edit
+from kubevip_lab._network.lab import other_address
 from kubevip_lab._subjects.joined import JoinedSetup, find_missing_member
 
 if TYPE_CHECKING:
@@ -21,6 +25,7 @@ if TYPE_CHECKING:
     from kubevip_lab._chaos.rounds import Round
 
 _COMMAND_SECONDS = 120.0
+_ROTATION_SECONDS = 20.0  # a rotation of the key takes at least this long
 
 
 def _apply(cluster: Cluster, planned: Round) -> None:
@@ -112,25 +117,94 @@ def _remove(cluster: Cluster, planned: Round) -> None:
     cluster.wait_for(lambda: find_missing_member(cluster.kubevip))
 
 
-def _reinstall(cluster: Cluster, planned: Round) -> None:
+def _reinstall(cluster: Cluster, planned: Round, *, has_new_address: bool = False) -> None:
     """Erase a machine's state, configuration and keys, and let it join again under its name."""
     node = planned.nodes[0]
     cluster.power_off([node], is_abrupt=planned.is_abrupt)
     cluster.wait_until_served(without=planned.nodes)
     cluster.erase_disks([node])
     shutil.rmtree(_find_setup(cluster).find_file(node).parent)
+    if has_new_address:
+        _change_address(cluster, node)
     _join(cluster, node)
 
 
 def _join(cluster: Cluster, node: str) -> None:
-    token = _find_setup(cluster).run(cluster.lab.network.hosts[cluster.list_others([node])[0]], "token")
-    token_file = cluster.setup.directory / "token"
-    token_file.write_text(token)
     cluster.lab.network.restore(node)
-    cluster.run_until_accepted(node, "join", str(cluster.plan.vip), "--token-file", str(token_file))
+    cluster.run_until_accepted(node, *_write_join(cluster, node))
     cluster.install(node)
     cluster.start([node])
     cluster.wait_for(lambda: find_missing_member(cluster.kubevip))
+
+
+def _write_join(cluster: Cluster, node: str) -> tuple[str, ...]:
+    token = _find_setup(cluster).run(cluster.lab.network.hosts[cluster.list_others([node])[0]], "token")
+    token_file = cluster.setup.directory / "token"
+    token_file.write_text(token)
+    return "join", str(cluster.plan.vip), "--token-file", str(token_file)
+
+
+def _change_addresses(cluster: Cluster, planned: Round) -> None:
+    """Change addresses under the running daemons, as DHCP does. A command is needed only if all of them change."""
+    voter = cluster.kubevip.read_status(planned.nodes[0]).elections[0].members[0].name
+    for node in planned.nodes:
+        _change_address(cluster, node)
+    if not cluster.list_others(planned.nodes):
+        for node in cluster.list_others([voter]):
+            cluster.run_until_accepted(node, "raft", "locate", str(cluster.plan.nodes[voter]))
+    cluster.wait_for(lambda: find_missing_member(cluster.kubevip) or _find_old_address(cluster))
+
+
+def _change_address(cluster: Cluster, node: str) -> None:
+    address = other_address(cluster.plan.nodes[node])
+    cluster.report_line(f"{node} gets the address {address}")
+    cluster.plan = evolve(cluster.plan, nodes={**cluster.plan.nodes, node: address})
+    cluster.lab.network.change_address(node, address)
+
+
+def _find_old_address(cluster: Cluster) -> str:
+    for node in cluster.members:
+        for member in cluster.kubevip.read_status(node).elections[0].members:
+            if member.address.partition(":")[0] != str(cluster.plan.nodes[member.name]):
+                return f"{node} has {member.name} at {member.address}"
+    return ""
+
+
+def _interrupt(cluster: Cluster, planned: Round) -> None:
+    """Kill each command that changes the cluster halfway, and then finish its work as the manual says."""
+    node = planned.nodes[0]
+    other = cluster.list_others([node])[0]
+    random = Random(str(planned))
+
+    def kill_halfway(*words: str) -> None:
+        """A command begins to change things at about the time at which its dry run ends."""
+        began = monotonic()
+        cluster.run(node, *words, "--dry-run")
+        cluster.kill_command(node, words, (monotonic() - began) * random.uniform(0.8, 1.3))
+
+    balancers = _edit(cluster, planned, 0)
+    draft = str(_write_draft(cluster, node, balancers))
+    kill_halfway("apply", draft)
+    _wait_for_one_version(cluster)
+    cluster.run_until_accepted(node, "apply", draft)
+    cluster.balancers = balancers
+    cluster.wait_until_ready()
+
+    kill_halfway("leave")
+    cluster.run(node, "leave", "--force")
+    cluster.power_off([node], is_abrupt=False)
+    if any(it.name == node for it in cluster.kubevip.read_status(other).elections[0].members):
+        cluster.run_until_accepted(other, "leave", "--lost", node)
+    cluster.wait_until_served(without=[node])
+
+    cluster.lab.network.restore(node)
+    kill_halfway(*_write_join(cluster, node))
+    _join(cluster, node)
+    cluster.wait_until_ready()
+
+    renew = ("raft", "keys", "renew", "--ca")
+    cluster.kill_command(node, renew, random.uniform(1.0, _ROTATION_SECONDS))
+    cluster.run_until_accepted(other, *renew)
 
 
 def _find_setup(cluster: Cluster) -> JoinedSetup:
@@ -143,5 +217,8 @@ JOINED_ACTIONS: Mapping[str, Callable[[Cluster, Round], None]] = {
     "add": _add,
     "remove": _remove,
     "reinstall": _reinstall,
+    "replace": partial(_reinstall, has_new_address=True),
+    "new-address": _change_addresses,
+    "interrupt": _interrupt,
 }
 """By name, the actions that replace or extend `ACTIONS` in a cluster that `kubevip init` has made."""

@@ -16,7 +16,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from attrs import define, field
+from attrs import define, evolve, field
 from pyroute2 import IPRoute
 from pyroute2.netlink.exceptions import NetlinkError
 from pyroute2.nftables.main import NFTables
@@ -92,6 +92,15 @@ class Network:
                 inside.link("set", index=device, state="up")
                 inside.link("set", index=inside.link_lookup(ifname="lo")[0], state="up")
         self.hosts[host.name] = host
+
+    def change_address(self, name: str, address: IPv4Address) -> None:
+        """Replace the host's own address while its link stays up, as a DHCP client does."""
+        host = self.hosts[name]
+        with _translate_errors(f"change the address of {name}"), host.netlink() as inside:
+            device = inside.link_lookup(ifname=DEVICE)[0]
+            inside.addr("del", index=device, address=str(host.address), prefixlen=SUBNET.prefixlen)
+            inside.addr("add", index=device, address=str(address), prefixlen=SUBNET.prefixlen)
+        self.hosts[name] = evolve(host, address=address)
 
     def add_ipv6(self, name: str) -> None:
         """Give the host an IPv6 address as well."""
