@@ -616,6 +616,12 @@ class Provider(Generic[ConfigT, ServiceT_co]):
 
     Return True if the instance's peers depend on it, as the other members of a raft cluster do.
     """
+    review: Callable[[bytes, Path], Iterable[str]] | None = None
+    """Returns warnings about a configuration file, even if the file does not configure this provider.
+
+    `review` gets the file's content and the state directory, and may block. `kubevip check` prints the warnings, and
+    the daemon logs them. Use it if the provider has state on this machine that a file must not ignore.
+    """
     is_on_by_default: bool = False
     """For an observer: whether the core opens an instance with the default settings if the configuration has none."""
     is_exclusive: bool = True

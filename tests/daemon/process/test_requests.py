@@ -14,7 +14,7 @@ import pytest
 from anyio import create_task_group, current_time, sleep
 from attrs import frozen
 
-from kubevip import Desired, Group, Host, Kind, Latest, Provider, VirtualIP
+from kubevip import Desired, Group, Host, Kind, Latest, Place, Places, Provider, VirtualIP
 from kubevip._plugins.plugin import built_in, load_plugin
 from kubevip._plugins.registry import PluginRegistry
 from kubevip._runtime.context import Context, Observers
@@ -159,6 +159,21 @@ async def test_move_is_done_by_the_election_of_the_group(rig: Rig) -> None:
     async with rig.running():
         assert await rig.ask("move", group="api", to="n2") == "api is held by n2"
         assert rig.record.words[-1] == "move api n2"
+
+
+async def test_move_ignores_the_case_of_a_host_name(rig: Rig) -> None:
+    rig.election.status = lambda: {"members": [{"name": "web-2"}]}
+    async with rig.running():
+        await rig.ask("move", group="api", to="Web-2")
+        assert rig.record.words[-1] == "move api web-2"
+
+
+@pytest.mark.parametrize(("everywhere", "warnings"), [(False, 2), (True, 1)])
+async def test_reload_omits_a_risk_if_all_have_the_edit(rig: Rig, everywhere, warnings) -> None:
+    places = Places(root=Place(file="config.yaml", line=1))
+    rig.reconciler.interruptions.note_restart(*(Group(name="api", election=it, places=places) for it in "ab"))
+    answer = await rig.ask("reload", wait=True, everywhere=everywhere)
+    assert answer.count("config.yaml") == warnings
 
 
 async def test_move_returns_when_the_address_answers(rig: Rig) -> None:

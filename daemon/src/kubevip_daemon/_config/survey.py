@@ -10,8 +10,9 @@ changed file for the same errors.
 
 from __future__ import annotations
 
+import logging
 from collections import defaultdict
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from attrs import evolve, field, frozen
 
@@ -26,6 +27,7 @@ from kubevip_daemon._config.loading import load, load_plugins, node_name
 from kubevip_daemon._config.resolve import resolve
 from kubevip_daemon._config.review.certificates import find_certificate_problems
 from kubevip_daemon._config.review.files import ConfiguredFile, list_files
+from kubevip_daemon._config.review.providers import collect_reviews
 from kubevip_daemon._config.review.unused import find_unused
 from kubevip_daemon._config.validation import errors_of, validate
 
@@ -38,6 +40,8 @@ if TYPE_CHECKING:
     from kubevip._plugins.registry import PluginRegistry
     from kubevip._runtime.resolved import Resolved, ResolvedInstance
     from kubevip_daemon._config.options import Options
+
+logger = logging.getLogger("kubevip.config")
 
 
 @frozen(kw_only=True)
@@ -123,6 +127,7 @@ def survey(options: Options, registry: PluginRegistry | None = None, *, is_about
     else:
         problems = _find_problems_elsewhere(answers, options, resolved, node, machine, awaited_vips)
     problems += find_certificate_problems(resolved)
+    problems += collect_reviews(loaded.file, options, registry)
     if not validation.errors:  # after an error, a section may look unused only because its users are left out
         problems += find_unused(loaded.file, resolved)
     return Survey(
@@ -185,6 +190,13 @@ def _add_awaited(
     return evolve(whole, vips=resolved.vips), awaited
 
 
+class Prediction(NamedTuple):
+    """The problems of a file on this node, and the file's addresses that this node could not hold."""
+
+    problems: tuple[Problem, ...]
+    cannot_hold: tuple[str, ...] = ()
+
+
 @frozen(kw_only=True)
 class ChangeValidator:
     """Validates a changed file as `kubevip check` would on the node `node`. May be called from any thread."""
@@ -194,6 +206,18 @@ class ChangeValidator:
     node: str
 
     def __call__(self, known: Sequence[Desired], desired: Desired, before: Desired | None) -> tuple[Problem, ...]:
+        """Return the problems of a file that takes effect unless it has errors."""
+        problems, _ = self.predict(known, desired, before)
+        return problems if errors_of(problems) else (*problems, *self.log_reviews(desired))
+
+    def log_reviews(self, desired: Desired) -> Sequence[Problem]:
+        """Log and return the providers' warnings about a file that takes effect."""
+        warnings = list(collect_reviews(desired, self.options, self.registry))
+        for warning in warnings:
+            logger.warning("%s", warning)
+        return warnings
+
+    def predict(self, known: Sequence[Desired], desired: Desired, before: Desired | None) -> Prediction:
         """Return the errors of `desired`, which comes after `known`; without errors, return its warnings.
 
         `before` is the running snapshot. An error that it also has on this machine is ignored. For example, a missing
@@ -201,21 +225,24 @@ class ChangeValidator:
         """
         validation = validate(known, desired, self.registry)
         if validation.errors:
-            return validation.errors
-        here = self._problems_here(validation.resolved)
+            return Prediction(validation.errors)
+        here, cannot_hold = self._predict_here(validation.resolved)
         errors = {problem.message: problem for problem in errors_of(here)}
         if errors and before is not None:
             running = validate(known, before, self.registry).resolved
-            for problem in errors_of(self._problems_here(running)):
+            for problem in errors_of(self._predict_here(running).problems):
                 errors.pop(problem.message, None)
         reviewed = (*find_certificate_problems(validation.resolved), *find_unused(desired, validation.resolved))
         warnings = (it for it in (*validation.problems, *here, *reviewed) if it.severity is Severity.WARNING)
-        return tuple(errors.values() or warnings)
+        return Prediction(tuple(errors.values() or warnings), cannot_hold)
 
-    def _problems_here(self, resolved: Resolved) -> Sequence[Problem]:
+    def _predict_here(self, resolved: Resolved) -> Prediction:
         machine = read_machine()
         answers = _collect_descriptions(self.options, resolved, self.node, machine, "daemon")
-        return in_file_order((*_problems_of(answers), *_find_unusable_addresses(resolved.vips, self.node, machine)))
+        problems = in_file_order((*_problems_of(answers), *_find_unusable_addresses(resolved.vips, self.node, machine)))
+        names = {name for it in answers for name in it.description.cannot_hold}
+        names |= {vip.name for it in answers if it.description.holds_nothing for vip in it.outlook.vips}
+        return Prediction(tuple(problems), tuple(str(vip.address) for vip in resolved.vips if vip.name in names))
 
 
 def _find_unusable_addresses(vips: Iterable[VirtualIP], node: str, machine: Machine) -> Iterator[Problem]:

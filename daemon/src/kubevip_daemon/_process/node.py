@@ -187,6 +187,7 @@ class _Node:
         handed_over = read_handed_over(os.environ)
         self._is_upgraded = bool(handed_over)
         validator = ChangeValidator(options=options, registry=registry, node=name)
+        validator.log_reviews(loaded.file)
         self._process = Process(validator, link)
         core = Core(
             loaded.base,

@@ -11,13 +11,13 @@ from anyio import CapacityLimiter
 from kubevip._contract.toolbox.background import in_background
 from kubevip.errors import ConfigError
 from kubevip_daemon._config.loading import base_of, load
+from kubevip_daemon._config.survey import Prediction
 from kubevip_daemon._config.validation import errors_of
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Mapping
 
     from kubevip._contract.desired import Desired
-    from kubevip._contract.places import Problem
     from kubevip_daemon._config.survey import ChangeValidator
     from kubevip_daemon._process.keeper import KeeperLink, NoKeeper
 
@@ -37,20 +37,24 @@ class Process:
         return None if file is None else os.path.abspath(file)
 
     async def validate(self, file: str, running: Desired) -> Mapping[str, object]:
-        """Return the "errors" and "warnings" that a reload would report if `file` replaced the file of `running`."""
-        problems = await in_background(lambda: self._find_problems(Path(file), running), self._thread)
+        """Return the "errors" and "warnings" that a reload would report if `file` replaced the file of `running`.
+
+        "cannot_hold" has the addresses that this node could not hold then.
+        """
+        problems, cannot_hold = await in_background(lambda: self._predict(Path(file), running), self._thread)
         errors = errors_of(problems)
-        return {"errors": list(map(str, errors)), "warnings": [] if errors else list(map(str, problems))}
+        warnings = () if errors else problems
+        return {"errors": list(map(str, errors)), "warnings": list(map(str, warnings)), "cannot_hold": cannot_hold}
 
     def stop(self) -> str:
         """Stop the daemon, as SIGTERM does."""
         self._link.request_stop()
         return "stopping"
 
-    def _find_problems(self, file: Path, running: Desired) -> Sequence[Problem]:
+    def _predict(self, file: Path, running: Desired) -> Prediction:
         options = self._validator.options
         try:
             loaded = load(options._replace(config=file, is_config_named=True), self._validator.registry)
         except ConfigError as error:
-            return error.problems
-        return self._validator((base_of(options.config),), loaded.file, running)
+            return Prediction(tuple(error.problems))
+        return self._validator.predict((base_of(options.config),), loaded.file, running)

@@ -20,9 +20,9 @@ from kubevip._contract.names import LOOK
 from kubevip._contract.toolbox.sizes import CHEAP_PER_TURN
 from kubevip._contract.toolbox.turns import in_turns
 from kubevip._runtime.resolved import Resolved
-from kubevip.abc import SupportsPlacement, SupportsRequests
+from kubevip.abc import SupportsPlacement, SupportsRequests, SupportsStatus
 from kubevip.errors import ControlError, KubevipError
-from kubevip.status import part, text
+from kubevip.status import part, rows, text
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -94,7 +94,8 @@ class Requests:
             case "groups":
                 return await self._groups(request.args)
             case "reload":
-                return await self._reload(wait=_read_flag(request.args, "wait"))
+                is_everywhere = _read_flag(request.args, "everywhere")
+                return await self._reload(wait=_read_flag(request.args, "wait"), is_everywhere=is_everywhere)
             case "upgrade":
                 return await self._upgrades.upgrade(
                     _read_text(request.args, "software"), _read_text(request.args, "program")
@@ -153,7 +154,7 @@ class Requests:
             groups = (read_status(),) if read_status else ()
         return {"node": store.node, "changes": changes, "groups": [asdict(it) async for it in in_turns(groups)]}
 
-    async def _reload(self, *, wait: bool) -> str:
+    async def _reload(self, *, wait: bool, is_everywhere: bool) -> str:
         """Read the configuration again. With `wait`, return its warnings when it is in effect, or raise its errors."""
         if not wait:
             self._sources.read_again()
@@ -164,8 +165,7 @@ class Requests:
             raise ControlError(f"{refusal.origin} is refused; the previous configuration stays in effect:\n{problems}")
         warnings = [str(problem) for problem in self._sources.warnings]
         await self._wait_until_applied()
-        interruptions = dict.fromkeys(self._reconciler.interruptions)  # once for a listener on several addresses
-        self._reconciler.interruptions.clear()
+        interruptions = self._reconciler.interruptions.take(is_everywhere=is_everywhere)
         return "\n".join(("the configuration was read again", *warnings, *interruptions))
 
     async def _drain_backend(self, name: str, is_drained: bool) -> str:
@@ -194,6 +194,7 @@ class Requests:
         election = self._reconciler.opened(Kind.ELECTION, found.election)
         if not isinstance(election, SupportsPlacement):
             raise ControlError(f"group {group!r}: election {found.election!r} cannot move a group")
+        to = _spell_member(to, election, self._store.node)
         if to == self._store.node and self._reconciler.is_drained:
             raise ControlError(
                 f"group {group!r}: {to} is drained and would give it away; first run kubevip drain --undo"
@@ -201,6 +202,13 @@ class Requests:
         since = None if found.leader == to else current_time()
         await election.move(group, to)
         return await _confirm_move(group, to, since, self._store, self._reconciler)
+
+
+def _spell_member(name: str, election: object, own: str) -> str:
+    """Return the member that `name` stands for. A host name may have capitals, which its node name lacks."""
+    status = election.status() if isinstance(election, SupportsStatus) else {}
+    members = [own, *(text(row, "name") for row in rows(status, "members"))]
+    return name if name in members else next((it for it in members if it.lower() == name.lower()), name)
 
 
 async def _list_backends(resolved: Resolved) -> list[Backend]:

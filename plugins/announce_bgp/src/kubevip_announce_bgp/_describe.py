@@ -38,6 +38,7 @@ def describe_bgp(config: BgpConfig, outlook: Outlook) -> Description:
     prefixes: dict[str, list[str]] = {name: [] for name in peers}
     known = {it.title for it in config.peers}
     groups = dict[str, str]()  # the group that announces each prefix
+    cannot_hold: list[str] = []
     for vip in outlook.vips:
         try:
             routes = make_routes(vip)
@@ -63,6 +64,7 @@ def describe_bgp(config: BgpConfig, outlook: Outlook) -> Description:
         for name, prefix in sent:
             prefixes[name].append(prefix)
         if not sent:
+            cannot_hold.append(vip.name)
             message = f"{outlook.node_name} has no peer for {family} routes, so it cannot hold {vip.name}"
             problems.append(vip.places.problem(message, "announce", severity=Severity.WARNING))
 
@@ -70,7 +72,13 @@ def describe_bgp(config: BgpConfig, outlook: Outlook) -> Description:
     lines = [f"BGP {_list(some)} to {_describe_peer(peers[name])}" for name, some in prefixes.items() if some]
     firewall = [text for peer in peers.values() for text in _describe_ports(peer)]
     openings = [opening for peer in peers.values() for opening in _find_openings(peer)]
-    return Description(lines=tuple(lines), firewall=tuple(firewall), problems=tuple(problems), openings=tuple(openings))
+    return Description(
+        lines=tuple(lines),
+        firewall=tuple(firewall),
+        problems=tuple(problems),
+        openings=tuple(openings),
+        cannot_hold=tuple(cannot_hold),
+    )
 
 
 def describe_route(config: RouteConfig, outlook: Outlook) -> Description:

@@ -40,8 +40,20 @@ _SPELLINGS = {
 Item = ResolvedInstance | Group | VirtualIP | LoadBalancer
 
 
+class _Risk(str):
+    """A warning that applies only while some nodes lack the edit."""
+
+    __slots__ = ()
+
+
 class Interruptions(list[str]):
     """The warnings about the last edit of the file, one for each restart, until `kubevip reload` prints them."""
+
+    def take(self, *, is_everywhere: bool) -> list[str]:
+        """Remove the warnings, and return each once. If all nodes have the edit, omit the risk that they differ."""
+        lines = [line for line in dict.fromkeys(self) if not (is_everywhere and isinstance(line, _Risk))]
+        self.clear()
+        return lines
 
     def note(self, item: Item, keys: Sequence[str], effect: str) -> None:
         """Record that the edit of `keys` has `effect`. Kubernetes objects are ignored, because they change often."""
@@ -53,10 +65,11 @@ class Interruptions(list[str]):
     def note_risk(self, item: Item, cause: str) -> None:
         """Record that nodes with and without the edit may each elect a holder for the same address."""
         if item.places.root.line:
-            self.append(
+            risk = _Risk(
                 f"{item.places.root}: {cause}. Until all nodes have the edit, only the probes for address conflicts "
                 "prevent split brain. With BGP or `probes: 0`, stop the nodes that do not have the edit yet"
             )
+            self.append(risk)
             logger.warning("%s", self[-1])
 
     def note_restart(self, old: Item, new: Item) -> None:
