@@ -57,6 +57,32 @@ async def test_node_raises_and_withdraws_in_order(
         assert rig.record.words == ["close apiserver", "arp withdraw api", "address withdraw api", "release api"]
 
 
+MANY_VIPS = [evolve(API, name=f"v{number}", address=IPv4Address("198.18.0.1") + number) for number in range(150)]
+
+
+@pytest.mark.parametrize("edited", [[], [evolve(vip, interface="e1") for vip in MANY_VIPS]], ids=["remove", "restart"])
+async def test_edit_withdraws_many_addresses_together(rig, edited):
+    """One withdrawal takes 0.1 s."""
+    async with rig.running(rig.resolved(API, *MANY_VIPS)):
+        rig.election.lead("api", 100)
+        await sleep(5)
+        await rig.change(rig.resolved(API, *edited), seconds=1)
+        withdrawn = {line.split()[-1] for line in rig.record.words if line.startswith("address withdraw")}
+        assert withdrawn == {vip.name for vip in MANY_VIPS}
+        assert len(rig.store.snapshot().vips) == 1 + len(edited)
+
+
+@pytest.mark.parametrize("seconds", [0.05, 0.15, 5])
+async def test_group_is_released_after_its_last_address(rig, seconds):
+    """Also if the node stops in the middle of the edit."""
+    async with rig.running(rig.resolved(*MANY_VIPS)):
+        rig.election.lead("api", 100)
+        await sleep(5)
+        await rig.change(rig.resolved(), seconds)
+    before_release = rig.record.words[: rig.record.words.index("release api")]
+    assert sum(line.startswith("address withdraw") for line in before_release) == len(MANY_VIPS)
+
+
 async def test_node_closes_the_listener_before_a_lost_address(rig: Rig) -> None:
     async with rig.running(rig.resolved(API, balancers=(BOUND,))):
         rig.election.lead("api", 100)

@@ -191,6 +191,11 @@ def start_stage(key: Key) -> int:
     return _START_ORDER[type_of(key)]
 
 
+def stop_stage(key: Key) -> int:
+    """Return the place of a unit in the order of stopping."""
+    return _STOP_ORDER[type_of(key)]
+
+
 class Units:
     """Tracks the units that should run, in `wanted`, with a reference count for each unit.
 

@@ -10,7 +10,7 @@ The daemon also uses the reconciler to reach the running services, to drain the 
 from __future__ import annotations
 
 import logging
-from itertools import groupby
+from itertools import groupby, islice
 from typing import TYPE_CHECKING, Any
 
 from anyio import CancelScope, Event, create_task_group, move_on_after, sleep
@@ -18,16 +18,16 @@ from anyio import CancelScope, Event, create_task_group, move_on_after, sleep
 from kubevip._contract.desired import Kind
 from kubevip._contract.health import Health, Level
 from kubevip._contract.toolbox.latest import Latest
-from kubevip._contract.toolbox.sizes import CHEAP_PER_TURN, MANY, PER_TURN, REST_SECONDS, TASKS_PER_TURN
+from kubevip._contract.toolbox.sizes import BATCH, CHEAP_PER_TURN, MANY, PER_TURN, REST_SECONDS, TASKS_PER_TURN
 from kubevip._contract.toolbox.turns import in_turns
 from kubevip._plugins.abilities import supports
 from kubevip._runtime.leadership.rating import DRAIN
-from kubevip._runtime.plan import find_regrouped, find_renamed, item_of, plan, start_stage, type_of
+from kubevip._runtime.plan import find_regrouped, find_renamed, item_of, plan, start_stage, stop_stage, type_of
 from kubevip._runtime.unit_tasks import SharedState, make_task
 from kubevip.abc import SupportsMarks, SupportsReasons, SupportsRelief
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 
     from anyio.abc import TaskGroup, TaskStatus
 
@@ -148,15 +148,16 @@ class Reconciler:
         # would start when it loses them, and run its hooks and record a move, although it serves nothing.
         for key in {("group", before.group) for before, _ in regrouped}.intersection(todo.stop) - held:
             self._running[key].retire()
-        for key in todo.stop:
+
+        async def remove_unless_held(key: Key) -> None:
             if key in held:
                 self._running[key].retire()
                 self._emptied.append(key)
             else:
-                task = await self._stop(key)
-                task.forget()
-        for key in todo.restart:
-            await self._stop(key)
+                await self._remove(key)
+
+        await _stop_in_batches(todo.stop, remove_unless_held)
+        await _stop_in_batches(todo.restart, self._stop)
         await self._start_all(tg, {key: wanted[key] for key in (*todo.restart, *todo.start)})
         for key in todo.update:
             self._running[key].update(wanted[key])
@@ -174,9 +175,8 @@ class Reconciler:
                 return  # one warning is enough for an edit
 
     async def _stop_emptied(self) -> None:
-        while self._emptied:
-            task = await self._stop(self._emptied.pop())
-            task.forget()
+        await _stop_in_batches(self._emptied, self._remove)
+        self._emptied.clear()
 
     def _leads(self, group: str) -> bool:
         state = self._shared.group_states.get(group)
@@ -242,6 +242,11 @@ class Reconciler:
         if not task.done.is_set():
             self._draining[task] = key
         return task
+
+    async def _remove(self, key: Key) -> None:
+        """Stop the task of a unit that is no longer configured."""
+        task = await self._stop(key)
+        task.forget()
 
     async def _replace(self, tg: TaskGroup, key: Key, unit: Unit) -> None:
         """Start the new unit, and stop the old unit when the new unit serves."""
@@ -321,6 +326,19 @@ class Reconciler:
     def leads(self) -> bool:
         """Whether this node leads any group."""
         return any(map(self._leads, self._shared.group_states))
+
+
+async def _stop_in_batches(keys: Iterable[Key], stop: Callable[[Key], Awaitable[object]]) -> None:
+    """Call `stop` for each key in order, and concurrently for consecutive keys of one stage.
+
+    Announcers and elections then handle many addresses in one step. A batch is limited, because each unit has only its
+    grace period, however many others wait for the same plugin.
+    """
+    for _, stage in groupby(keys, stop_stage):
+        while batch := list(islice(stage, BATCH)):
+            async with create_task_group() as tg:
+                async for key in in_turns(batch, TASKS_PER_TURN):
+                    tg.start_soon(stop, key)
 
 
 async def _transfer_groups_of(what: str, service: SupportsRelief) -> None:

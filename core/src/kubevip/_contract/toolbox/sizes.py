@@ -16,7 +16,8 @@ PER_TURN = 20
 CHEAP_PER_TURN = 200
 TASKS_PER_TURN = 10
 
-#: During a failover, the plugins that assign and announce addresses get this many addresses in one call.
+#: During a failover, the plugins that assign and announce addresses get this many addresses in one call. An edit
+#: stops this many units at a time.
 BATCH = 128
 
 #: The pause between two turns of deferred work, which leaves the CPU to the election.
