@@ -4,6 +4,8 @@ wrk asks at full speed, on kept connections and on a new one for each request, t
 Meanwhile the limit of connections is changed and reloaded, one edit after the other: kubevip through its control
 socket, HAProxy through that of its master, which passes the sockets on. A failure is any error that wrk counts.
 
+`address_edits.py` describes the other part, which adds and removes 1,000 virtual IPs.
+
 Needs root, `haproxy`, `nginx` and `wrk`. `make bench-edits`, or python benchmarks/edits.py [--json FILE] [--edits N].
 """
 
@@ -24,6 +26,7 @@ from pathlib import Path
 
 from report import Row, argument_parser, enter_network_namespace, publish  # isort: skip -- it unhides the module http
 
+from address_edits import measure_addresses
 from balancers import beside_peer, wait_until
 
 from kubevip.control import Client
@@ -134,7 +137,7 @@ def measure(edit: Edit, edits: int, *, is_kept: bool) -> tuple[float, float]:
     return sum(map(int, errors)), float(said.partition("Requests/sec:")[2].split()[0])
 
 
-def main(options: argparse.Namespace) -> None:
+def measure_balancers(options: argparse.Namespace) -> list[Row]:
     enter_network_namespace()
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     rows: list[Row] = []
@@ -152,10 +155,20 @@ def main(options: argparse.Namespace) -> None:
                     rows += beside_peer(
                         f"{case}: {what}", unit, {it: [one[index] for one in found[it]] for it in found}
                     )
+    return rows
+
+
+def main(options: argparse.Namespace) -> None:
+    rows: list[Row] = []
+    if options.part != "balancers":
+        rows += measure_addresses(options.rounds)
+    if options.part != "addresses":
+        rows += measure_balancers(options)
     publish(rows, options.json)
 
 
 if __name__ == "__main__":
     parser = argument_parser(__doc__, rounds=1)
     parser.add_argument("--edits", type=int, default=100, help="how many edits each measurement makes")
+    parser.add_argument("--part", choices=("addresses", "balancers"), help="default: both")
     main(parser.parse_args())
