@@ -215,6 +215,7 @@ async def test_doctor_finds_each_fault_and_moves_nothing(tmp_path):
         assert fake.writes == []
 
 
+@pytest.mark.quick
 @isolated
 async def test_any_reply_gives_a_clear_error(tmp_path):
     from werkzeug import Response

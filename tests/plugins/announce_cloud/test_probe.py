@@ -71,6 +71,19 @@ async def test_probe_passes_only_during_the_tenure(tmp_path):
         assert await statuses() == [503, 200, 503]
 
 
+async def test_probe_follows_the_newest_tenure(tmp_path):
+    port = free_port()
+    async with open_node(PROBE, {"port": port}, tmp_path, FIRST) as node:
+        await node.take()
+        async with node.announcer.announce(make_vip(FIRST), node.tenure, lambda health: None):
+            await node.announcer.silence_all([node.tenure])
+            assert await ask(port) == 503
+            await node.take()
+        assert await ask(port) == 200
+        await node.wait_until_announced(FIRST)  # and withdrawn, although the lease is still valid
+        assert await ask(port) == 503
+
+
 async def test_probe_fails_without_any_address(tmp_path):
     port = free_port()
     async with open_node(PROBE, {"port": port}, tmp_path):

@@ -125,6 +125,65 @@ async def test_node_never_writes_after_its_tenure(cloud, is_silenced):
         assert (cloud.writes, n1.health()) == ([], Health())
 
 
+async def test_standby_never_tries_to_move(cloud, monkeypatch):
+    monkeypatch.setattr(Driver, "move_here", lambda *_: pytest.fail("a standby has started a move"))
+    async with running(cloud, "n1"):
+        await sleep(100)
+    assert cloud.reads
+
+
+async def test_end_of_a_tenure_cancels_its_move(cloud):
+    async with running(cloud, "n1") as n1:
+        await n1.take()
+        await sleep(MOVE_SECONDS / 2)
+        await n1.give_up()
+        cloud.without_api = {"n1"}
+        await sleep(100)
+        assert (cloud.holders, n1.health().shortfall) == ({}, 1)
+
+
+async def test_node_leaves_a_withdrawn_address_alone(cloud):
+    async with running(cloud, "n1") as n1:
+        await n1.take()
+        await n1.wait_until_announced(VIP)  # and withdrawn, although the lease is still valid
+        cloud.holders[ADDRESS] = "n2"
+        await sleep(100)
+    assert cloud.holders[ADDRESS] == "n2"
+
+
+async def test_earlier_tenure_does_not_end_the_current_one(cloud):
+    async with running(cloud, "n1") as n1:
+        await n1.take()
+        earlier = n1.tenure
+        async with n1.announcer.announce(make_vip(VIP), earlier, lambda health: None):
+            await n1.give_up()
+            await n1.take()
+        await n1.announcer.raise_all([(make_vip(VIP), earlier)])
+        cloud.holders[ADDRESS] = "n2"
+        await until(lambda: cloud.holders[ADDRESS], "n1")
+
+
+async def test_new_holder_trusts_no_answer_from_before(cloud):
+    async with running(cloud, "n1") as n1:
+        await n1.take()
+        await n1.wait_until_announced(VIP)
+        reads = len(cloud.reads)
+        await until(lambda: len(cloud.reads) > reads)  # this read is going to say "here"
+        cloud.holders[ADDRESS] = "n2"
+        await n1.take()
+        await n1.wait_until_announced(VIP)
+        assert cloud.holders[ADDRESS] == "n1"
+
+
+async def test_new_holder_waits_while_the_api_is_down(cloud):
+    cloud.without_api = {"n1"}
+    async with running(cloud, "n1") as n1:
+        began = current_time()
+        await n1.take()
+        await n1.wait_until_announced(VIP)
+        assert current_time() - began == pytest.approx(Driver.max_seconds)
+
+
 @pytest.mark.parametrize(("after_seconds", "within_seconds"), [(2, 3), (17.3, 3), (59, 3), (100, 17)])
 async def test_holder_corrects_a_late_request(cloud, after_seconds, within_seconds):
     async with running(cloud, "n1") as n1:
