@@ -1,6 +1,9 @@
 """Clusters that `kubevip init` and `kubevip join` make, with real daemons, judged by what a client gets."""
 
 import json
+import re
+import signal
+import subprocess
 from contextlib import contextmanager
 
 import pytest
@@ -18,6 +21,10 @@ VIP = "10.77.0.75"
 BACKEND = "10.77.0.50"
 CONFIG = "/etc/kubevip/config.yaml"
 RELAXED = "--timing relaxed"
+SITE = f"""apiVersion: kubevip/v1
+loadBalancers:
+- {{name: site, type: tcp, port: 80, bindTo: [web], backends: ['{BACKEND}:8080']}}
+"""
 
 
 def start(machines, name, command):
@@ -95,6 +102,86 @@ def test_machines_join_serve_https_and_fail_over():
             machines.power_off("n2")
             wait_for_holder(machines, "n1")
             wait_for_page(machines, f"https://{VIP}/", f"--cacert {authority.file}")
+
+    sandbox.call(body)
+
+
+def test_daemons_meet_a_refusal_a_missed_version_and_a_leave():
+    def body():
+        with open_cluster(n2="") as machines:
+            before = read_config(machines, "n2")
+            site = machines.directory / "n1/site.yaml"
+            site.write_text(f"{SITE}virtualIPs: [{{name: web, address: {VIP}, interface: missing0}}]")
+            refuse(machines, "n1", "kubevip apply site.yaml")
+            assert read_config(machines, "n1") == read_config(machines, "n2") == before
+
+            machines.check("n2", "systemctl stop kubevip")
+            site.write_text(SITE)
+            machines.check("n1", "kubevip apply site.yaml")
+            refuse(machines, "n1", "kubevip leave")
+            machines.check("n2", "systemctl start kubevip")
+            wait_until(lambda: read_config(machines, "n2"), read_config(machines, "n1"))
+
+            wait_until(lambda: machines.run("n1", "kubevip status --check").returncode, 0)
+            machines.check("n1", "kubevip leave")
+            wait_for_holder(machines, "n2")
+            wait_for_page(machines, f"http://{VIP}/")
+
+    sandbox.call(body)
+
+
+@pytest.mark.long
+def test_apply_fails_for_a_taken_port_but_not_for_a_backend():
+    def body():
+        with open_cluster(n2="") as machines:
+            site = machines.directory / "n2/site.yaml"
+            site.write_text(SITE.replace("8080']", "9'], healthCheck: {type: tcp}"))
+            assert f"{BACKEND}:9" in machines.check("n2", "kubevip apply site.yaml")
+            for name in ("n1", "n2"):
+                with machines.network.hosts[name].entered():
+                    serve("0.0.0.0", 81, lambda *_: (200, "other"))
+            site.write_text(SITE.replace("port: 80", "port: 81"))
+            assert f"{VIP}:81" in refuse(machines, "n2", "kubevip apply site.yaml")
+
+            group = "groups: {web: {whenUnfit: withdraw, healthCheck: {type: exec, command: ['false']}}}"
+            site.write_text(f"{SITE}virtualIPs: [{{name: web, address: {VIP}, group: web}}]\n{group}")
+            refuse(machines, "n2", "kubevip apply site.yaml")
+            assert machines.list_holders(VIP) == []
+
+    sandbox.call(body)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("options", [RELAXED, "--pair"])
+def test_lost_member_is_shut_out_and_the_key_is_replaced(options):
+    def list_members(machines):
+        status = json.loads(machines.run("n1", "kubevip status --json").stdout)
+        return [member["name"] for member in status["elections"][0].get("members", ())]
+
+    def body():
+        with open_cluster(options, n2="", n3="") as machines:
+            token = machines.check("n1", "kubevip token").strip()
+            machines.power_off("n3")
+            command = machines.check("n1", "kubevip leave --lost n3").splitlines()[-1]
+            machines.power_on("n3")
+            machines.check("n3", "systemctl start kubevip")
+            wait_until(lambda: "cluster-removed" in machines.run("n3", "kubevip status --json").stdout)
+            refuse(machines, "n3", "kubevip apply --force")
+            assert "n3" not in list_members(machines)
+            machines.check("n3", "kubevip leave --force")
+            wait_for_holder(machines, "n1", "n2")
+
+            with machines.network.hosts["admin"].entered():
+                ping = subprocess.Popen(["ping", "-q", "-i", "0.02", VIP], stdout=subprocess.PIPE, text=True)
+            refuse(machines, "n1", f"timeout -s KILL 10 {command}")
+            machines.check("n2", command)
+            ping.send_signal(signal.SIGINT)
+            sent, received = re.search(r"(\d+) packets transmitted, (\d+)", ping.communicate()[0]).groups()
+            assert int(sent) - int(received) <= 1  # the last one may be on its way
+
+            refuse(machines, "n3", f"kubevip join {VIP} --token {token}")
+            join(machines, "n3")
+            wait_until(lambda: machines.run("n3", "kubevip status --check").returncode, 0)
 
     sandbox.call(body)
 

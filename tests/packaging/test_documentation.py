@@ -98,7 +98,7 @@ def test_check_accepts_the_files_in_the_documentation(page: str) -> None:
     for text in files:
         desired, warnings = read_configuration(text.encode(), "example.yaml", {})
         assert isinstance(desired, Desired)
-        assert desired.vips or "sources:" in text
+        assert desired.vips or desired.load_balancers or "sources:" in text
         assert warnings == ()
 
 

@@ -5,6 +5,7 @@ from hashlib import sha256
 from pathlib import Path
 
 import pytest
+import yaml
 from attrs import evolve
 
 from kubevip import Place
@@ -12,6 +13,7 @@ from kubevip.cli import ConfiguredFile
 from kubevip.errors import ConfigError
 from kubevip_cluster._versions.changes import list_changes
 from kubevip_cluster._versions.collection import collect
+from kubevip_cluster._versions.document import Document
 from kubevip_cluster._versions.store import Store
 from kubevip_cluster._versions.version import HOME, Version, VersionError, relocate
 
@@ -51,6 +53,43 @@ def test_version_has_no_file_outside_the_directory(name):
         Version.from_json(evolve(FIRST, files={name: b""}).to_json())
 
 
+@pytest.mark.parametrize("key", ["number", "time"])
+@pytest.mark.parametrize("value", [float("inf"), float("nan"), 2**70, "2", None])
+def test_version_has_a_finite_number_and_time(key, value):
+    with pytest.raises(VersionError):
+        Version.from_json({**FIRST.to_json(), key: value})
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "# caf\u00e9 \U0001f600 DIR\r\nloadBalancers: DIR\r\nother: [DIR, DIR/check.sh, /etc/kubevip/x]\r\n",
+        "loadBalancers: &it 'DIR/'\nother: [*it]",
+        "other: &it DIR\nloadBalancers: *it",
+        "loadBalancers: >-\n  DIR//\nother: DIR",
+    ],
+)
+def test_only_the_value_whose_file_travels_is_changed(tmp_path, text):
+    site = write(tmp_path / "my site/a.pem", "").parent
+    text = text.replace("DIR", str(site))
+    installed = collect(Document(text), [named(site)], tmp_path / "etc", []).write_text(tmp_path / "etc")
+    assert yaml.safe_load(installed) == {**yaml.safe_load(text), "loadBalancers": f"{tmp_path}/etc/files{site}"}
+    assert installed.decode().startswith(text.partition("loadBalancers")[0])
+
+
+def test_stage_leaves_a_script_below_a_named_directory(store):
+    staged = store.write_stage(evolve(FIRST, text=f"[{HOME}/certs/, {HOME}/certs/check.sh]"))
+    assert staged.read_text() == f"[{store.stage}/certs/, {store.directory}/certs/check.sh]"
+
+
+@pytest.mark.parametrize("has_other_copies", [True, False])
+def test_file_of_unknown_origin_stays_on_the_last_member(store, tmp_path, has_other_copies):
+    (tmp_path / "state/cluster/written.json").unlink()  # 0.4.0 has installed the version
+    store.install(evolve(FIRST, number=2))
+    store.remove_files(has_other_copies=has_other_copies)
+    assert (store.directory / "certs/a.pem").exists() != has_other_copies
+
+
 def test_later_version_wins_among_those_of_one_number():
     ranks = [evolve(FIRST, time=9).compute_rank(), evolve(FIRST, time=10).compute_rank(), SECOND.compute_rank()]
     assert ranks == sorted(ranks)
@@ -59,9 +98,9 @@ def test_later_version_wins_among_those_of_one_number():
 def test_file_from_elsewhere_travels_as_a_copy(tmp_path):
     outside = write(tmp_path / "letsencrypt/site.pem", "certificate")
     inside = write(tmp_path / "etc/token", "token")
-    text = f"{outside} {inside} # comment"
-    version = collect(text, [named(outside), named(inside, "observers")], tmp_path / "etc", [])
-    assert version.text == f"{HOME}/files{outside} {HOME}/token # comment"
+    text = f"[{outside}, {inside}] # comment"
+    version = collect(Document(text), [named(outside), named(inside, "observers")], tmp_path / "etc", [])
+    assert version.text == f"[{HOME}/files{outside}, {HOME}/token] # comment"
     assert version.files == {f"files{outside}": b"certificate", "token": b"token"}
 
 
@@ -73,7 +112,7 @@ def test_files_of_one_machine_do_not_travel(tmp_path):
         named(write(etc / "access.log", ""), is_output=True),
         named(write(tmp_path / "nginx.pid", "1"), "groups"),
     ]
-    assert collect("text", files, etc, [etc / "pki"]).files == {}
+    assert collect(Document("text"), files, etc, [etc / "pki"]).files == {}
 
 
 @pytest.mark.parametrize(("age", "expected"), [(-100, b"renewed"), (100, b"copy")])
@@ -81,20 +120,21 @@ def test_original_replaces_its_copy_only_when_newer(tmp_path, age, expected):
     original = write(tmp_path / "letsencrypt/site.pem", "renewed")
     copy = write(tmp_path / f"etc/files{original}", "copy")
     os.utime(original, (0, copy.stat().st_mtime - age))
-    assert list(collect(str(copy), [named(copy)], tmp_path / "etc", []).files.values()) == [expected]
+    assert list(collect(Document(str(copy)), [named(copy)], tmp_path / "etc", []).files.values()) == [expected]
 
 
 @pytest.mark.parametrize("path", ["site.pem", "/nowhere/site.pem", "/etc/../site.pem"])
 def test_unusable_path_is_refused_with_its_place(tmp_path, path):
     with pytest.raises(ConfigError, match=r"site\.yaml:7"):
-        collect(path, [named(Path(path))], tmp_path, [])
+        collect(Document(path), [named(Path(path))], tmp_path, [])
 
 
 def test_thousand_certificates_travel(tmp_path):
     paths = [write(tmp_path / f"ssl/{number}.pem", str(number)) for number in range(1000)]
-    version = collect(" ".join(map(str, paths)), map(named, paths), tmp_path / "etc", [])
+    files = [ConfiguredFile(path=it, place=Place(file="", path=("loadBalancers", at))) for at, it in enumerate(paths)]
+    version = collect(Document("loadBalancers:" + "".join(f"\n- {it}" for it in paths)), files, tmp_path / "etc", [])
     staged = Store(tmp_path / "etc/config.yaml", tmp_path / "state").write_stage(version)
-    assert [Path(path).read_text() for path in staged.read_text().split()] == list(map(str, range(1000)))
+    assert [Path(path).read_text() for path in staged.read_text().split()[2::2]] == list(map(str, range(1000)))
 
 
 def test_install_keeps_previous_and_drops_unused_files(store):

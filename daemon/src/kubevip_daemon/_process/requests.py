@@ -206,7 +206,7 @@ class Requests:
 
 def _spell_member(name: str, election: object, own: str) -> str:
     """Return the member that `name` stands for. A host name may have capitals, which its node name lacks."""
-    status = election.status() if isinstance(election, SupportsStatus) else {}
+    status: Mapping[str, object] = election.status() if isinstance(election, SupportsStatus) else {}
     members = [own, *(text(row, "name") for row in rows(status, "members"))]
     return name if name in members else next((it for it in members if it.lower() == name.lower()), name)
 

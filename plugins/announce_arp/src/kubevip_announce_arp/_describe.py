@@ -59,7 +59,9 @@ def describe_address(config: AddressConfig, outlook: Outlook) -> Description:
         fence = f"not fenced: no failover within {UNFENCED_FAILOVER_SECONDS * 1000:.0f} ms"
     parts = [f"{device} += {' '.join(addresses)}" for device, addresses in by_device.items()]
     lines = (f"{', '.join(parts)} (lifetime {lifetime} s, {fence})",) if parts else ()
-    return Description(lines=lines, problems=tuple(problems))
+    interfaces_up = {interface.name for interface in outlook.machine.interfaces if interface.is_up}
+    cannot_hold = tuple(vip.name for vip in outlook.vips if outlook.devices.get(vip.name) not in interfaces_up)
+    return Description(lines=lines, problems=tuple(problems), cannot_hold=cannot_hold)
 
 
 def describe_arp(config: ArpConfig, outlook: Outlook) -> Description:

@@ -12,7 +12,8 @@ PROVIDER = "cluster"
 DEFAULT_PORT = Port(10010)
 #: The default of the election `raft`, which is in another plugin.
 DEFAULT_RAFT_PORT = Port(10000)
-#: The kind of the problem that a node lacks the newest version of the configuration.
+#: The command that replaces the cluster's key on all members.
+RENEW_COMMAND = "kubevip raft keys renew --ca"
 
 
 @frozen(kw_only=True)
@@ -50,5 +51,6 @@ class ClusterConfig:
     """
     ca_key: Path | None = None
     """The private key of the CA in `pki`. With this key, the node lets machines with a valid token join the cluster,
-    and gives them the key. The node then also treats every certificate of that CA as a member's.
+    and gives them the key. The node then also treats every certificate of that CA as a member's, unless
+    `kubevip leave --lost` has removed its name.
     """

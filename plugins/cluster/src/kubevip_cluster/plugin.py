@@ -6,6 +6,7 @@ Each command imports its modules only when it runs, so that the other commands s
 from __future__ import annotations
 
 import argparse
+import os
 from contextlib import asynccontextmanager
 from functools import partial
 from importlib import import_module
@@ -20,6 +21,7 @@ from kubevip_cluster._config import DEFAULT_PORT, DEFAULT_RAFT_PORT, PROVIDER, C
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Iterable
+    from pathlib import Path
 
     from kubevip import Host, ObserverProvider, Outlook
     from kubevip.abc import Observer
@@ -60,16 +62,29 @@ def describe_cluster(config: ClusterConfig, outlook: Outlook) -> Description:
     )
 
 
+def review_cluster(content: bytes, state_dir: Path) -> Iterable[str]:
+    """Warn of a file that takes this machine out of its cluster."""
+    if not os.path.isdir(state_dir / PROVIDER):  # every daemon calls this, and most need not import the rest
+        return ()
+    from kubevip_cluster._versions.review import review_file
+
+    return review_file(content, state_dir)
+
+
 CLUSTER = Provider(
     name=PROVIDER,
     summary="Let the members ask each other, for apply, drain NODE, and the status of the whole cluster",
     config=ClusterConfig,
     open=open_cluster,
     describe=describe_cluster,
+    review=review_cluster,
     sockets=lambda config: (Socket(port=config.port),),
     claims=lambda config: "the channel between members",
     problem_kinds={
-        "cluster-outdated": "Another member has a newer version of the configuration, which this node cannot install."
+        "cluster-outdated": "Another member has a newer version of the configuration, which this node cannot install.",
+        "cluster-file-changed": "A file such as a certificate has changed here, and waits for `kubevip apply`.",
+        "cluster-key-rotation": "The replacement of the cluster's key is not finished.",
+        "cluster-removed": "`kubevip leave --lost` has removed this node, so the members refuse it.",
     },
 )
 
@@ -159,12 +174,18 @@ def _configure_join(parser: argparse.ArgumentParser) -> None:
 
 def _configure_token(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--ttl", type=_parse_ttl, metavar="DURATION", help="how long the token is valid; default: 2h")
+    # `kubevip raft keys renew --ca` runs this.
+    parser.add_argument("--new-key", action="store_true", help=argparse.SUPPRESS)
     _add_config(parser)
 
 
 def _configure_leave(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--lost", metavar="NODE", help="remove another member instead, which is gone for good")
-    parser.add_argument("--force", action="store_true", help="leave even if the addresses go down, or no daemon runs")
+    parser.add_argument(
+        "--force",
+        action="store_true",
+        help="leave even if the addresses go down, or no daemon runs; with --lost, accept any name",
+    )
     _add_config(parser)
     parser.add_argument("--dry-run", action="store_true", help="run the checks, but change nothing")
 
@@ -176,7 +197,8 @@ def _configure_apply(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--force",
         action="store_true",
-        help="overwrite local edits (copies are kept), or a version that this node lacks",
+        help="overwrite local edits and links (copies are kept) or a version that this node lacks, replace the "
+        "cluster's own sections, or take an address down",
     )
     parser.add_argument("--dry-run", action="store_true", help="validate and show the changes, but change nothing")
 

@@ -47,6 +47,7 @@ class Caller:
 
     name: str
     address: str
+    connected_at: float
     on_close: ExitStack = field(factory=ExitStack)
 
 
@@ -99,12 +100,14 @@ class Server:
             oldest = next(iter(self._strangers))
             del self._strangers[oldest]
             oldest.cancel()
-        scope = CancelScope(deadline=current_time() + STRANGER_SECONDS)
+        began = current_time()
+        scope = CancelScope(deadline=began + STRANGER_SECONDS)
         self._strangers[scope] = None
         try:
             with accepted, scope, closing(Connection(accepted, self._context, is_server=True)) as connection:
                 names = await connection.shake_hands()
-                caller = Caller(name=await self._identify(names, address) if names else "", address=address)
+                name = await self._identify(names, address) if names else ""
+                caller = Caller(name=name, address=address, connected_at=began)
                 if caller.name:
                     self._strangers.pop(scope, None)
                     await self._serve_member(connection, caller, scope)

@@ -35,6 +35,11 @@ def make_joining_context(ca_certificate: str | None) -> ssl.SSLContext:
     return _restrict(make_tls_context(ca_text=ca_certificate, verify=ca_certificate is not None))
 
 
+def has_several_cas(ca_certificates: str) -> bool:
+    """Return whether the content of a `CA_FILE` has more than one CA, as it does while the CA is being replaced."""
+    return ca_certificates.count(ssl.PEM_HEADER) > 1
+
+
 def _restrict(context: ssl.SSLContext) -> ssl.SSLContext:
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname = False  # a node name need not be a valid host name, so the callers compare the names

@@ -40,6 +40,8 @@ def run(parsed: argparse.Namespace, client: Client) -> None:
         installation = installation.with_certified_name()
         _check_same_cluster(installation, token, is_witness=parsed.witness)
         print(f"{installation.node} is set up for this cluster already.")
+        if not parsed.dry_run:
+            anyio.run(_ask_to_return, Endpoint(address=str(parsed.address), port=parsed.port), token, installation)
     else:
         _set_up(installation, token, parsed, client)
     if parsed.dry_run:
@@ -63,7 +65,7 @@ def _read_token(parsed: argparse.Namespace) -> str:
 def _set_up(installation: Installation, token: Token, parsed: argparse.Namespace, client: Client) -> None:
     checks.check_new_machine(installation, client)
     checks.find_interface(parsed.address)
-    request = {"token": token.write(), "name": installation.node}
+    request = {"token": token.write(), "name": installation.node, "dry_run": parsed.dry_run}
     if not parsed.ignore_version:
         request["release"] = __version__
     endpoint = Endpoint(address=str(parsed.address), port=parsed.port)
@@ -95,7 +97,10 @@ async def ask_to_join(endpoint: Endpoint, token: Token, request: Message) -> tup
     try:
         certificate = await _fetch_ca(endpoint)
         if not token.is_for(certificate):
-            raise SetupError(f"the token is not for the cluster at {endpoint.address}: check the address and the token")
+            raise SetupError(
+                f"the token is not for the cluster at {endpoint.address}: check the address, "
+                "and run `kubevip token` on a member"
+            )
         return certificate, await ask(endpoint, make_joining_context(certificate), "join", request)
     except ChannelError as error:
         raise KubevipError(
@@ -104,6 +109,17 @@ async def ask_to_join(endpoint: Endpoint, token: Token, request: Message) -> tup
         ) from None
     except RefusedError as error:
         raise SetupError(f"the cluster refuses this machine: {error}") from None
+
+
+async def _ask_to_return(endpoint: Endpoint, token: Token, installation: Installation) -> None:
+    """Present the token, in case `kubevip leave --lost` has removed this machine."""
+    context = make_joining_context(installation.read_ca_certificate())
+    try:
+        answer = await ask(endpoint, context, "rejoin", {"token": token.write(), "name": installation.node})
+    except KubevipError:  # the cluster may be down until this machine starts
+        return
+    if refusal := text(answer, "refusal"):
+        raise SetupError(f"{installation.node} was removed, and the cluster refuses it: {refusal}")
 
 
 async def _fetch_ca(endpoint: Endpoint) -> str:
@@ -121,7 +137,10 @@ async def _fetch_ca(endpoint: Endpoint) -> str:
 def _check_same_cluster(installation: Installation, token: Token, *, is_witness: bool) -> None:
     node = installation.node
     if not token.is_for(installation.read_ca_certificate()):
-        raise SetupError(f"{node} is a member of another cluster: run `kubevip leave` first")
+        raise SetupError(
+            f"{node} is a member of another cluster, or the cluster's key was replaced: use a new token, or run "
+            "`kubevip leave` first"
+        )
     if is_witness != (installation.read_role() == "witness"):
         raise SetupError(
             f"{node} has joined {'without' if is_witness else 'with'} --witness: run `kubevip leave` first"

@@ -4,13 +4,19 @@ from __future__ import annotations
 
 import sys
 import time
+from pathlib import Path
 from typing import TYPE_CHECKING
+
+import anyio
 
 from kubevip import Kind
 from kubevip.cli import survey
 from kubevip.status import date
-from kubevip_cluster._channel.tls import CA_FILE
+from kubevip_cluster._channel.tls import CA_FILE, has_several_cas
+from kubevip_cluster._commands.members import advise_on_observer, list_members
+from kubevip_cluster._commands.new_key import replace_key
 from kubevip_cluster._config import DEFAULT_PORT, DEFAULT_RAFT_PORT, ClusterConfig
+from kubevip_cluster._member.rotation import UNFINISHED
 from kubevip_cluster._setup.installation import Installation, SetupError
 from kubevip_cluster._token import Token
 
@@ -26,6 +32,9 @@ _MAX_SECONDS = 366 * 86400
 
 def run(parsed: argparse.Namespace, client: Client) -> None:
     """Print only the token to the standard output, so that it can be piped to `kubevip join --token -`."""
+    if parsed.new_key:
+        anyio.run(replace_key, list_members(client), Installation.of(parsed))
+        return
     seconds = DEFAULT_HOURS * 3600 if parsed.ttl is None else parsed.ttl
     if not 1 <= seconds <= _MAX_SECONDS:
         raise SetupError("--ttl: expected a duration from one second to one year")
@@ -40,9 +49,13 @@ def make_token(found: Survey, seconds: float = DEFAULT_HOURS * 3600) -> Token:
     """Return a token for the cluster of a configuration."""
     config = find_observer(found)
     if config is None or config.ca_key is None:
-        raise SetupError(f"{found.file} accepts no tokens, because `kubevip init` or `kubevip join` has not written it")
+        advice = advise_on_observer(Path(found.file)) or "only `kubevip init` and `kubevip join` make that key"
+        raise SetupError(f"{found.file} lacks `observers.cluster.caKey`, so it accepts no tokens: {advice}")
+    certificate = (config.pki / CA_FILE).read_text(errors="replace")
+    if has_several_cas(certificate):
+        raise SetupError(UNFINISHED)
     expires_at = round(time.time() + seconds)  # noqa: TID251 -- another machine verifies it
-    return Token.issue(config.ca_key.read_bytes(), (config.pki / CA_FILE).read_text(errors="replace"), expires_at)
+    return Token.issue(config.ca_key.read_bytes(), certificate, expires_at)
 
 
 def find_raft_port(found: Survey) -> int | None:

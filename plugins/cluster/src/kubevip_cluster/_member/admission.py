@@ -13,7 +13,8 @@ from kubevip import __version__
 from kubevip.errors import KubevipError
 from kubevip.status import HistoryRow, printable, text
 from kubevip_cluster._channel.connection import ChannelError
-from kubevip_cluster._channel.tls import CA_FILE
+from kubevip_cluster._channel.tls import CA_FILE, has_several_cas
+from kubevip_cluster._member.rotation import UNFINISHED
 from kubevip_cluster._token import Token, TokenError
 
 if TYPE_CHECKING:
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
     from kubevip_cluster._channel.connection import Message
     from kubevip_cluster._config import ClusterConfig
     from kubevip_cluster._member.peers import Peers
+    from kubevip_cluster._member.removals import Removals
     from kubevip_cluster._member.updates import Updates
 
 logger = logging.getLogger("kubevip.cluster")
@@ -65,17 +67,18 @@ class Failures:
 class Admission:
     """Gives the CA and the configuration to machines that have a valid token."""
 
-    def __init__(self, config: ClusterConfig, host: Host, peers: Peers, updates: Updates) -> None:
+    def __init__(self, config: ClusterConfig, host: Host, peers: Peers, updates: Updates, removals: Removals) -> None:
         self._config = config
         self._host = host
         self._peers = peers
         self._updates = updates
+        self._removals = removals
         self._failures = Failures()
 
     async def show_ca(self) -> Message:
         """Return the CA's certificate, which the machine compares with its token."""
         self._find_ca_key()
-        return {"certificate": (await _read(self._config.pki / CA_FILE)).decode(errors="replace")}
+        return {"certificate": await self._read_ca()}
 
     async def admit(self, address: str, args: Message) -> Message:
         """Verify a machine's token, name and version. Return all that it needs to become a member.
@@ -84,6 +87,7 @@ class Admission:
         """
         ca_key = await _read(self._find_ca_key())
         self._verify_token(text(args, "token"), ca_key, address)
+        await self._read_ca()
         name = printable(text(args, "name"))
         release = text(args, "release", __version__)
         if release != __version__:
@@ -92,6 +96,8 @@ class Admission:
                 "install the same version, or add --ignore-version"
             )
         await self._check_name(name)
+        if name in self._peers.removed and args.get("dry_run") is not True:
+            await self._removals.change(name, is_removed=False)
         message = f"gave the cluster's key to {name} at {address}, which had a valid token"
         logger.info("%s", message)
         self._host.record(HistoryRow(kind="member", message=message, member=name))
@@ -104,9 +110,33 @@ class Admission:
             "has_local_edits": await self._updates.has_local_edits(),
         }
 
+    async def readmit(self, address: str, args: Message) -> Message:
+        """Let a removed machine in again that still has its files, if it has a valid token.
+
+        A refusal is an answer and no error, because the machine has to ignore the errors of earlier releases.
+        """
+        name = text(args, "name")
+        if name not in self._peers.removed:
+            return {}
+        if name == self._host.node_name:
+            return {"refusal": "this machine has that address itself: give the address of a member"}
+        try:
+            self._verify_token(text(args, "token"), await _read(self._find_ca_key()), address)
+        except KubevipError as error:
+            return {"refusal": str(error)}
+        await self._removals.change(name, is_removed=False)
+        return {}
+
+    async def _read_ca(self) -> str:
+        """Return the CA's certificate. Refuse while the CA is being replaced, which would shut a new machine out."""
+        certificate = (await _read(self._config.pki / CA_FILE)).decode(errors="replace")
+        if has_several_cas(certificate):
+            raise JoinError(UNFINISHED)
+        return certificate
+
     def _find_ca_key(self) -> Path:
         if self._config.ca_key is None:
-            raise JoinError("this cluster accepts no tokens, because `kubevip init` has not made it")
+            raise JoinError("this cluster accepts no tokens, because its file lacks `observers.cluster.caKey`")
         return self._config.ca_key
 
     def _verify_token(self, token: str, ca_key: bytes, address: str) -> None:

@@ -17,6 +17,9 @@ from kubevip_cluster._channel.tls import load_member_context
 from kubevip_cluster._member.admission import Admission
 from kubevip_cluster._member.daemon import Daemon
 from kubevip_cluster._member.peers import Peers, load_peers
+from kubevip_cluster._member.removals import Removals, explain_removal
+from kubevip_cluster._member.renewals import Renewals
+from kubevip_cluster._member.rotation import Rotation
 from kubevip_cluster._member.search import Search
 from kubevip_cluster._member.updates import Updates
 
@@ -44,16 +47,17 @@ async def open_member(config: ClusterConfig, host: Host) -> AsyncGenerator[Membe
         raise ChannelError(f"the certificates in {config.pki} cannot be used: {explain(error)}") from None
     peers = Peers(config, host, await to_thread.run_sync(load_peers, host.state_dir))
     daemon = Daemon(host.state_dir)
-    updates = Updates(host, daemon, peers)
+    updates = Updates(config, host, daemon, peers)
     member = Member(config, host, daemon, peers, updates)
+    await member.removals.load()
     with closing(Listeners(config.port)) as listeners:
         await listeners.update()
         async with create_task_group() as tasks:
             tasks.start_soon(Server(config.pki, context, peers.identify, member.answer).run, listeners)
             if config.ca_key is not None:
                 tasks.start_soon(member.search.run)
-            if config.accept_apply:
-                tasks.start_soon(updates.follow_peers)
+            if config.accept_apply or config.ca_key is not None:
+                tasks.start_soon(updates.follow_peers, member.compare)
             yield member
             tasks.cancel_scope.cancel()
 
@@ -68,15 +72,28 @@ class Member:
         self._peers = peers
         self.search = Search(config, host, peers)
         self._updates = updates
-        self._admission = Admission(config, host, peers, updates)
+        self.removals = Removals(config.pki, host, peers)
+        self._renewals = Renewals(host.node_name, peers, updates)
+        self._rotation = Rotation(config, host, peers, updates)
+        self._admission = Admission(config, host, peers, updates, self.removals)
+
+    async def compare(self) -> None:
+        """Learn what this member has missed, and update its problems."""
+        await self._peers.refresh()
+        if self._config.ca_key is not None:
+            await self.removals.exchange()  # first, so that no version goes to a removed machine, or comes from one
+            await self._rotation.update_problem()
+        if self._config.accept_apply:
+            await self._updates.catch_up()
+            await self._renewals.compare()
 
     def notify(self, event: Event) -> None:
         """Ignore the event. The observer only answers requests."""
 
     def status(self) -> Mapping[str, object]:
-        """Return the number of the installed version, and why a newer one is missing."""
+        """Return the number of the installed version, and this member's problems."""
         rank = self._updates.rank
-        problems = filter(None, [self._updates.problem])
+        problems = filter(None, (it.problem for it in (self.removals, self._updates, self._renewals, self._rotation)))
         return {"version": rank and rank.number, "problem_details": [problem._asdict() for problem in problems]}
 
     async def request(self, verb: str, args: Message) -> object:
@@ -115,8 +132,17 @@ class Member:
             return await self._admission.show_ca()
         if verb == "join":
             return await self._admission.admit(caller.address, args)
-        if not caller.name:
+        if verb == "rejoin":
+            return await self._admission.readmit(caller.address, args)
+        if not caller.name or self._rotation.may_have_old_key(caller):
             raise ControlError(f"{self._host.node_name} does not know the caller as a member")
+        if caller.name not in self._peers.removed:
+            return await self._answer_member(caller, verb, args)
+        if verb == "removals":  # so that its status can say why it is refused
+            return self.removals.to_json()
+        raise ControlError(explain_removal(caller.name))
+
+    async def _answer_member(self, caller: Caller, verb: str, args: Message) -> Message:
         match verb:
             case "status":
                 return {"answer": await self._host.status()}
@@ -132,11 +158,16 @@ class Member:
                 flags = {flag: args.get(flag) is True for flag in ("undo", "persist")}
                 return await self._daemon.request("drain", {**flags, "wait": True, "via": caller.name})
             case "leave":
-                return await self._remove(text(args, "name"))
+                return await self._remove(text(args, "name"), is_lost=args.get("lost") is True)
+            case "removals" if self._config.ca_key is not None:
+                await self.removals.merge(args)
+                return self.removals.to_json()
+            case "rank" if not self._config.accept_apply:  # so that a member can report the version that it lacks
+                return (await self._updates.read_recorded_rank())._asdict()
             case _:
-                return await self._answer_about_versions(caller, verb, args)
+                return await self._answer_about_files(caller, verb, args)
 
-    async def _answer_about_versions(self, caller: Caller, verb: str, args: Message) -> Message:
+    async def _answer_about_files(self, caller: Caller, verb: str, args: Message) -> Message:
         if not self._config.accept_apply:
             raise ControlError("it does not accept `kubevip apply`: set `observers.cluster.acceptApply: true` there")
         match verb:
@@ -151,15 +182,24 @@ class Member:
             case "commit":
                 return await self._updates.commit(caller)
             case "reload":
-                return await self._updates.reload()
+                return await self._updates.reload(is_everywhere=args.get("everywhere") is True)
+            case "changed_files":
+                return self._renewals.changed
+            case "confirm_keys":
+                return await self._rotation.confirm(args)
+            case "rotate":
+                return await self._rotation.take_step(caller, args)
             case _:
                 raise ControlError(f"unknown request {verb[:40]!r}; {self._host.node_name} may run an older version")
 
-    async def _remove(self, name: str) -> Message:
-        """Remove a member that has stopped for good from each election that lists it."""
+    async def _remove(self, name: str, *, is_lost: bool) -> Message:
+        """Remove a member that has stopped for good from each election that lists it, and refuse a lost one."""
         await self._peers.forget(name)
         await self._peers.refresh()
         for election in self._peers.elections:
             if any(member.name == name for member in election.members):
                 await self._daemon.request("remove", {"name": name}, ("election", election.name))
-        return {}
+        # Only now, because the election may still need its vote. Without `caKey`, only listed members are accepted.
+        if is_lost and self._config.ca_key is not None:
+            await self.removals.change(name, is_removed=True)
+        return {"is_refused": name in self._peers.removed}

@@ -54,6 +54,7 @@ class Peers:
         self._listed = {member.name: str(member.address) for member in config.members}
         self._elections: Sequence[ElectionRow] = ()
         self.virtual_ips: Sequence[str] = ()  # some that another member may hold, as of the last `refresh`
+        self.removed = frozenset[str]()  # no members, even if a record or an election still has them
         self._fresh_until = 0.0
         self._refreshing = Lock()
         self._thread = CapacityLimiter(1)
@@ -66,7 +67,8 @@ class Peers:
     @property
     def addresses(self) -> Mapping[str, str]:
         """The IP addresses of the members by name, as of the last `refresh`. This node may be among them."""
-        return {**dict(_list_addresses(self._elections)), **self._listed} or self._recorded
+        known = {**dict(_list_addresses(self._elections)), **self._listed} or self._recorded
+        return {name: address for name, address in known.items() if name not in self.removed}
 
     @property
     def endpoints(self) -> Mapping[str, Endpoint]:
@@ -101,7 +103,7 @@ class Peers:
         if self._config.ca_key is None:  # the CA may be a company's, which also signs for other machines
             return name
         name = name or names[0]
-        if not self.elections:
+        if not self.elections and name not in self.removed:
             await self._record({**self._recorded, name: address})
         return name
 

@@ -20,15 +20,17 @@ from anyio import CancelScope, CapacityLimiter, Lock, current_time, sleep
 from kubevip import in_background
 from kubevip.errors import KubevipError
 from kubevip.status import HistoryRow, ProblemDetail, items, list_some, part, text
-from kubevip_cluster._versions.store import EDIT_SUFFIX, Store
+from kubevip_cluster._channel.client import RefusedError
+from kubevip_cluster._versions.store import EDIT_SUFFIX, Store, load_record
 from kubevip_cluster._versions.version import Rank, Version, VersionError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Awaitable, Callable
 
     from kubevip import Host
     from kubevip_cluster._channel.connection import Message
     from kubevip_cluster._channel.server import Caller
+    from kubevip_cluster._config import ClusterConfig
     from kubevip_cluster._member.daemon import Daemon
     from kubevip_cluster._member.peers import Peers
 
@@ -46,9 +48,10 @@ PAUSE_FACTOR = 100
 class Updates:
     """Installs versions of the configuration on this member. `problem` says why it lacks the newest one."""
 
-    def __init__(self, host: Host, daemon: Daemon, peers: Peers) -> None:
+    def __init__(self, config: ClusterConfig, host: Host, daemon: Daemon, peers: Peers) -> None:
         self.problem: ProblemDetail | None = None
         self.rank: Rank | None = None
+        self._own_keys = [config.pki, config.ca_key or config.pki]
         self._host = host
         self._daemon = daemon
         self._peers = peers
@@ -71,67 +74,74 @@ class Updates:
         """Return the rank of the installed version."""
         if self.rank is None:
             store = await self.open_store()
-            self.rank = await self._run(lambda: store.load_current().compute_rank())
+            self.rank = await self.run(lambda: store.load_current().compute_rank())
         return self.rank
+
+    async def read_recorded_rank(self) -> Rank:
+        """Return the rank for a member that accepts no versions. Its file is not recorded, because users edit it."""
+        version = await self.run(partial(load_record, self._host.state_dir, "current"))
+        return Rank(0, 0.0, "") if version is None else await self.run(version.compute_rank)
 
     async def fetch(self, *, is_previous: bool = False) -> Message:
         """Return the installed version, or the one before it."""
         store = await self.open_store()
-        version = await self._run(store.load_previous if is_previous else store.load_current)
+        version = await self.run(store.load_previous if is_previous else store.load_current)
         if version is None:
             raise VersionError(f"{self._host.node_name} has no previous version")
-        return await self._run(version.to_json)
+        return await self.run(version.to_json)
 
     async def has_local_edits(self) -> bool:
         """Return whether the files differ from the installed version."""
         store = await self.open_store()
-        return bool(await self._run(lambda: store.find_edits(store.load_current())))
+        return bool(await self.run(lambda: store.find_edits(store.load_current())))
 
     async def lock(self, caller: Caller) -> Message:
-        """Reserve this member for one `kubevip apply` until its connection ends. Return the rank of its version."""
+        """Reserve this member for one command until its connection ends. Return the rank of its version."""
         if self._locked_by is not None:
-            raise VersionError(f"another `kubevip apply` is in progress, on {self._locked_by.name}")
+            raise VersionError(f"another `kubevip apply` or a change of keys is in progress, on {self._locked_by.name}")
         self._locked_by = caller
         caller.on_close.callback(self._unlock)
         async with self._busy:  # a missed version may be arriving
             return (await self.read_rank())._asdict()
 
     async def prepare(self, caller: Caller, args: Message) -> Message:
-        """Validate the version in `args`, and keep it for `commit`. Return its warnings."""
-        self._check_lock(caller)
-        version = await self._run(partial(Version.from_json, part(args, "version")))
+        """Validate the version in `args`, and keep it for `commit`. Return what the daemon has found."""
+        self.check_lock(caller)
+        version = await self.run(partial(Version.from_json, part(args, "version")))
         source_hash = text(args, "source_hash")
         is_forced = args.get("force") is True
+        if version.number <= (await self.read_rank()).number:
+            raise VersionError(f"version {version.number} is not newer than the installed one")
         async with self._busy:
             edited = await self._find_edits(version, source_hash, is_forced)
-            warnings = await self._validate(version)
+            found = await self._validate(version)
         self._prepared = (version, source_hash, is_forced)
-        return {"warnings": warnings, "edited": list(map(str, edited))}
+        return {**found, "edited": list(map(str, edited))}
 
     async def commit(self, caller: Caller) -> Message:
         """Install the prepared version. The daemon notices its new file by itself, or at `reload`."""
-        self._check_lock(caller)
+        self.check_lock(caller)
         if self._prepared is None:
             raise VersionError("no version is prepared")
         async with self._busy:
             await self._install(*self._prepared)
         return {}
 
-    async def reload(self) -> Message:
+    async def reload(self, *, is_everywhere: bool = False) -> Message:
         """Put the installed version into effect, and return the daemon's report. This may restart the observer."""
-        return await self._daemon.request("reload", {"wait": True})
+        return await self._daemon.request("reload", {"wait": True, "everywhere": is_everywhere})
 
-    async def follow_peers(self) -> None:
-        """Install each newer version that another member has, until cancelled."""
+    async def follow_peers(self, compare: Callable[[], Awaitable[None]]) -> None:
+        """Regularly call `compare`, which compares this member with the others, until cancelled."""
         pause = FIRST_PAUSE_SECONDS
         while True:
             began = current_time()
             await self._peers.refresh()
             cost = current_time() - began
             try:
-                await self.catch_up()
+                await compare()
             except KubevipError as error:
-                logger.debug("cannot compare versions: %s", error)
+                logger.debug("cannot compare with the other members: %s", error)
             await sleep(pause if pause < MAX_PAUSE_SECONDS else max(pause, cost * PAUSE_FACTOR))
             pause = min(2 * pause, MAX_PAUSE_SECONDS)
 
@@ -140,33 +150,35 @@ class Updates:
         await self.read_rank()  # record the present file as version 0, before anybody edits it
         answers = await self._peers.ask(self._peers.endpoints, "rank")
         ranks = {name: Rank.from_json(it) for name, it in answers.items() if not isinstance(it, KubevipError)}
-        source = max(ranks, key=ranks.__getitem__, default=None)
-        if source is None or not await self._is_wanted(ranks[source]):
+        source = max(ranks, key=ranks.__getitem__, default="")
+        if source not in self._peers.endpoints or not await self._is_wanted(ranks[source]):
             return
         answer = (await self._peers.ask([source], "fetch"))[source]
+        if isinstance(answer, RefusedError):
+            self._report_outdated(ranks[source].number, f"{source} does not pass it on: copy the file of {source}")
         if isinstance(answer, KubevipError):
             raise answer
-        version = await self._run(partial(Version.from_json, answer))
+        version = await self.run(partial(Version.from_json, answer))
         async with self._busy:
-            if not await self._is_wanted(await self._run(version.compute_rank)):
+            if not await self._is_wanted(await self.run(version.compute_rank)):
                 return
             try:
                 await self._validate(version)
                 await self._install(version, "", False)
-                await self.reload()
             except KubevipError as error:
-                self._report_outdated(version, error)
+                self._report_outdated(version.number, str(error).partition("\n")[0])
+                return
+            await self.reload()  # if this fails, the daemon finds the file by itself, or reports that it refuses it
 
     async def _is_wanted(self, rank: Rank) -> bool:
         return rank.number > 0 and rank > await self.read_rank() and self._locked_by is None
 
-    def _report_outdated(self, version: Version, error: KubevipError) -> None:
+    def _report_outdated(self, number: int, reason: str) -> None:
         node = self._host.node_name
-        reason = str(error).partition("\n")[0]
         problem = ProblemDetail(
             kind="cluster-outdated",
             objects=(node,),
-            message=f"{node} lacks version {version.number} of the configuration: {reason}",
+            message=f"{node} lacks version {number} of the configuration: {reason}",
             consequence="it serves an older configuration than the other members",
             remedy="fix the cause; to overwrite a local edit, run `kubevip apply --force` on another member",
         )
@@ -174,7 +186,8 @@ class Updates:
             logger.warning("%s", problem.message)
         self.problem = problem
 
-    def _check_lock(self, caller: Caller) -> None:
+    def check_lock(self, caller: Caller) -> None:
+        """Raise a `VersionError` unless `caller` has the lock."""
         if self._locked_by is not caller:
             raise VersionError("the member is not locked for this command")
 
@@ -185,7 +198,13 @@ class Updates:
     async def _find_edits(self, version: Version, source_hash: str, is_forced: bool) -> list[Path]:
         """Return the files whose local edits the version would overwrite. Without `is_forced`, refuse to do so."""
         store = await self.open_store()
-        edited = await self._run(partial(store.find_edits, version, source_hash))
+        edited = await self.run(partial(store.find_edits, version, source_hash))
+        links = await self.run(lambda: [str(path) for path in edited if path.is_symlink()])
+        if links and not is_forced:
+            raise VersionError(
+                f"{list_some(links)} is a symbolic link, which a file would replace\n"
+                f"Give its target the new content first, or add --force, which keeps the link as *{EDIT_SUFFIX}"
+            )
         if edited and not is_forced:
             raise VersionError(
                 f"{list_some([str(path) for path in edited])} has a local edit\n"
@@ -193,37 +212,47 @@ class Updates:
             )
         return edited
 
-    async def _validate(self, version: Version) -> list[str]:
-        """Let the daemon validate a version as it would in a reload. Return the warnings, or raise the errors."""
+    async def _validate(self, version: Version) -> Message:
+        """Let the daemon validate a version as it would in a reload. Return its answer, or raise the errors."""
         store = await self.open_store()
-        await self._run(partial(store.check_writable, version))
+        await self.run(partial(self._check_keys_stay, version, store.directory))
+        await self.run(partial(store.check_writable, version))
         try:
-            file = await self._run(partial(store.write_stage, version))
+            file = await self.run(partial(store.write_stage, version))
             result = part(await self._daemon.request("validate", {"file": str(file)}), "answer")
         finally:
             with CancelScope(shield=True):  # the stage has private keys
-                await self._run(store.remove_stage)
+                await self.run(store.remove_stage)
 
         def read_problems(key: str) -> list[str]:
             return [str(problem).replace(str(store.stage), str(store.directory)) for problem in items(result, key)]
 
         if errors := read_problems("errors"):
             raise VersionError("\n".join(errors))
-        return read_problems("warnings")
+        return {**result, "warnings": read_problems("warnings")}
+
+    def _check_keys_stay(self, version: Version, directory: Path) -> None:
+        """Refuse a version with this member's keys, because restoring it could bring a replaced key back."""
+        for name in version.files:
+            if any((directory / name).is_relative_to(own) for own in self._own_keys):
+                raise VersionError(
+                    f"the version would overwrite {directory / name}, which is one of the cluster's keys"
+                )
 
     async def _install(self, version: Version, source_hash: str, is_forced: bool) -> None:
         store = await self.open_store()
         edited = await self._find_edits(version, source_hash, is_forced)
         with CancelScope(shield=True):  # a stop must not leave half of the files
-            await self._run(partial(store.keep_edits, edited))
-            await self._run(partial(store.install, version))
-            self.rank = await self._run(version.compute_rank)
+            await self.run(partial(store.keep_edits, edited))
+            await self.run(partial(store.install, version))
+            self.rank = await self.run(version.compute_rank)
         self.problem = None
         message = f"installed version {version.number} of the configuration, which {version.author} applied"
         logger.info("%s", message)
         self._host.record(HistoryRow(kind="command", message=message, user=version.author))
 
-    async def _run(self, work: Callable[[], T]) -> T:
+    async def run(self, work: Callable[[], T]) -> T:
+        """Do blocking work on the files in a thread, one piece at a time."""
         try:
             return await in_background(work, self._thread)
         except OSError as error:

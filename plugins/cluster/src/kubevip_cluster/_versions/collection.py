@@ -1,7 +1,7 @@
 """Makes a version from a configuration file, by collecting the files that it names. All functions block.
 
 A version has every file that a load balancer names, and every other file below the configuration's directory that is
-not part of this node's identity. A file from elsewhere gets a place below `COPIES`, and the text is changed to name it.
+not part of this node's identity. A file from elsewhere gets a place below `COPIES`, and its key is changed to name it.
 """
 
 from __future__ import annotations
@@ -12,27 +12,28 @@ from typing import TYPE_CHECKING
 
 from kubevip import Problem
 from kubevip.errors import ConfigError
-from kubevip_cluster._versions.version import COPIES, HOME, MAX_BYTES, Version, VersionError, relocate
+from kubevip_cluster._versions.version import COPIES, MAX_BYTES, Version, VersionError, make_portable
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping
 
     from kubevip.cli import ConfiguredFile
+    from kubevip_cluster._versions.document import Document, Node
 
 #: The files that a load balancer reads from a directory of certificates.
-_SUFFIXES = (".pem", ".crt", ".key")
+SUFFIXES = (".pem", ".crt", ".key")
 
 
-def collect(text: str, named: Iterable[ConfiguredFile], directory: Path, private: Collection[Path]) -> Version:
+def collect(document: Document, named: Iterable[ConfiguredFile], directory: Path, private: Collection[Path]) -> Version:
     """Return the version, without a number.
 
-    :param named: the files that the keys of `text` name.
+    :param named: the files that the keys of `document` name.
     :param directory: the directory of this node's configuration.
     :param private: the files and directories that differ between the members.
     :raises ConfigError: when a file cannot be read.
     :raises VersionError: when the files are too large.
     """
-    moves = {str(directory): HOME}
+    values: dict[Node, str] = {}
     names: dict[str, None] = {}
     files: dict[str, bytes] = {}
     for file in named:
@@ -44,17 +45,29 @@ def collect(text: str, named: Iterable[ConfiguredFile], directory: Path, private
             raise ConfigError([Problem(place=file.place, message=message)])
         is_inside = path.is_relative_to(directory)
         name = str(path.relative_to(directory)) if is_inside else f"{COPIES}{path}"
-        if name in names and str(path) in moves:
+        place = str(directory / name)
+        for node in document.root.find_nearest(file.place.path).walk():
+            if node.value and Path(node.value) == path and node.value.removesuffix("/") != place:
+                values[node] = place
+        if name in names:
             continue
-        moves[str(path)] = f"{HOME}/{name}"
         names[name] = None
         try:
             files |= _read_all(_find_source(path, directory), name)
         except OSError as error:
             raise ConfigError([Problem(place=file.place, message=f"{error.filename}: {error.strerror}")]) from None
-        if len(text) + sum(map(len, files.values())) > MAX_BYTES:
+        if len(document.text) + sum(map(len, files.values())) > MAX_BYTES:
             raise VersionError(f"with {path}, the files are larger than {MAX_BYTES >> 20} MiB")
-    return Version(text=relocate(text, moves), named=tuple(names), files=files)
+    return Version(text=make_portable(document.replace(values), directory), named=tuple(names), files=files)
+
+
+def read_newest(name: str, directory: Path) -> tuple[Path, Mapping[str, bytes]]:
+    """Return where the next version would take one of its `named` entries from, and the files there.
+
+    :raises OSError: when a file cannot be read.
+    """
+    source = _find_source(directory / name, directory)
+    return source, _read_all(source, name)
 
 
 def _is_shared(file: ConfiguredFile, directory: Path, private: Collection[Path]) -> bool:
@@ -76,11 +89,11 @@ def _find_last_change(path: Path) -> float:
     """Return when a file, or the files of a directory, last changed; 0 if it is missing."""
     if not os.path.exists(path):
         return 0.0
-    return max(each.stat().st_mtime for each in (path, *_list_directory(path)))
+    return max(max(each.stat().st_mtime, each.lstat().st_mtime) for each in (path, *_list_directory(path)))
 
 
 def _list_directory(path: Path) -> list[Path]:
-    return sorted(each for each in path.glob("*") if each.suffix in _SUFFIXES and each.is_file())
+    return sorted(each for each in path.glob("*") if each.suffix in SUFFIXES and each.is_file())
 
 
 def _read_all(path: Path, name: str) -> Mapping[str, bytes]:

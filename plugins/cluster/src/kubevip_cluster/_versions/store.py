@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING
 
 from kubevip import save_file
 from kubevip_cluster._channel.connection import decode, encode
-from kubevip_cluster._versions.version import COPIES, HOME, Version, VersionError, decode_text, relocate
+from kubevip_cluster._versions.document import decode_text, encode_text
+from kubevip_cluster._versions.version import COPIES, Version, VersionError, make_portable
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -38,7 +39,7 @@ class Store:
         """Return the installed version. Without a record, the present file becomes version 0."""
         current = self._load("current")
         if current is None:
-            current = Version(text=relocate(decode_text(self.config_file.read_bytes()), {str(self.directory): HOME}))
+            current = Version(text=make_portable(decode_text(self.config_file.read_bytes()), self.directory))
             self._save("current", current)
         return current
 
@@ -47,7 +48,7 @@ class Store:
         return self._load("previous")
 
     def find_edits(self, new: Version, source_hash: str = "") -> list[Path]:
-        """Return the files whose local edits would be lost if `new` were installed.
+        """Return the files whose local edits would be lost if `new` were installed. A symbolic link counts as one.
 
         :param source_hash: the SHA-256 of the file from which `new` was made. An edit with that content is not lost.
         """
@@ -55,9 +56,9 @@ class Store:
         edited: list[Path] = []
         for path, content in self._list_contents(new).items():
             present = _read(path)
-            if present is None or present in (content, recorded.get(path)):
+            if present == content:
                 continue
-            if sha256(present).hexdigest() != source_hash:
+            if path.is_symlink() or (present is not None and _is_edit(present, recorded.get(path), source_hash)):
                 edited.append(path)
         return edited
 
@@ -90,7 +91,12 @@ class Store:
     def keep_edits(self, edited: list[Path]) -> None:
         """Copy each of these files to a name with `EDIT_SUFFIX`."""
         for path in edited:
-            save_file(f"{path}{EDIT_SUFFIX}", path.read_bytes())
+            kept = Path(f"{path}{EDIT_SUFFIX}")
+            if path.is_symlink():
+                kept.unlink(missing_ok=True)
+                kept.symlink_to(path.readlink())
+            else:
+                save_file(kept, path.read_bytes())
 
     def install(self, version: Version) -> None:
         """Write the version's files, then its configuration, and then the record.
@@ -99,6 +105,7 @@ class Store:
         edit, and the member installs the version again.
         """
         old = self._load("current")
+        self._record_written(old, version)
         for path, content in self._list_contents(version).items():
             if _read(path) != content:
                 _write(path, content)
@@ -106,6 +113,34 @@ class Store:
             self._remove_unused(old, version)
             self._save("previous", old)
         self._save("current", version)
+
+    def remove_files(self, *, has_other_copies: bool) -> None:
+        """Remove the files that any version has brought to this machine. The user's originals and edits stay.
+
+        :param has_other_copies: whether other members have the files. If so, a file of unknown origin is removed too.
+        """
+        versions = filter(None, [self._load("previous"), self._load("current")] if has_other_copies else [])
+        hashes = {name: sha256(content).hexdigest() for it in versions for name, content in it.files.items()}
+        for name, written in {**hashes, **self._load_written()}.items():
+            path = self.directory / name
+            if path.is_file() and not path.is_symlink() and sha256(path.read_bytes()).hexdigest() == written:
+                path.unlink()
+
+    def _record_written(self, old: Version | None, new: Version) -> None:
+        """Record the SHA-256 of each file that `install` is going to write, and "" for each original of the user."""
+        written = dict(self._load_written())
+        for name, content in new.files.items():
+            if _read(self.directory / name) != content:
+                written[name] = sha256(content).hexdigest()
+            elif old is None or name not in old.files:
+                written.setdefault(name, "")
+        if written:
+            _write(self._state / "written.json", encode(written))
+
+    def _load_written(self) -> Mapping[str, object]:
+        with suppress(FileNotFoundError, ValueError):
+            return decode((self._state / "written.json").read_bytes())
+        return {}
 
     def _remove_unused(self, old: Version, new: Version) -> None:
         """Remove the copies that nothing names any more, and the certificates that have left a named directory."""
@@ -121,12 +156,22 @@ class Store:
         return {**files, self.config_file: version.write_text(self.directory)}
 
     def _load(self, name: str) -> Version | None:
-        with suppress(FileNotFoundError, ValueError, VersionError):  # the other members have what a damaged record had
-            return Version.from_json(decode((self._state / f"{name}.json").read_bytes()))
-        return None
+        return load_record(self._state.parent, name)
 
     def _save(self, name: str, version: Version) -> None:
         _write(self._state / f"{name}.json", encode(version.to_json()))
+
+
+def load_record(state_dir: Path, name: str) -> Version | None:
+    """Return the "current" or the "previous" version, if it is recorded."""
+    with suppress(FileNotFoundError, ValueError, VersionError):  # the other members have what a damaged record had
+        return Version.from_json(decode((state_dir / STATE_NAME / f"{name}.json").read_bytes()))
+    return None
+
+
+def _is_edit(present: bytes, recorded: bytes | None, source_hash: str) -> bool:
+    """Return whether a file is neither the recorded one, in any encoding, nor the source of the new version."""
+    return recorded not in (present, encode_text(decode_text(present))) and sha256(present).hexdigest() != source_hash
 
 
 def _read(path: Path) -> bytes | None:

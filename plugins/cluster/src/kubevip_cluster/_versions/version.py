@@ -13,15 +13,20 @@ from attrs import field, frozen
 
 from kubevip.errors import KubevipError
 from kubevip.status import items, number, part, text
+from kubevip_cluster._versions.document import encode_text
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
 #: In a version's text, this path stands for the directory of the configuration file, wherever a member has it.
 HOME = "/etc/kubevip"
+#: On a member with another directory, a user may mean that very path. This spelling keeps it from being replaced.
+_LITERAL_HOME = "/etc/./kubevip"
 #: The subdirectory for copies of files from elsewhere. The daemon may write only to its configuration's directory.
 COPIES = "files"
 MAX_BYTES = 16 << 20
+#: JSON cannot count exactly beyond this number (RFC 8259, 6).
+MAX_NUMBER = 2**53 - 1
 
 
 class VersionError(KubevipError):
@@ -67,8 +72,8 @@ class Version:
 
         :param files_directory: where the version's own files are, if they are not installed yet.
         """
-        moves = {f"{HOME}/{name}": str(files_directory / name) for name in self.named} if files_directory else {}
-        return relocate(self.text, {HOME: str(directory), **moves}).encode(errors="surrogateescape")
+        staged = {f"{HOME}/{name}": str(files_directory / name) for name in self.named} if files_directory else {}
+        return encode_text(relocate(self.text, {HOME: str(directory), _LITERAL_HOME: HOME}, staged))
 
     def to_json(self) -> dict[str, object]:
         """Return the version as it is sent and stored."""
@@ -98,6 +103,8 @@ class Version:
         if not text(fields, "text"):
             raise VersionError("the version has no configuration")
         rank = Rank.from_json(fields)
+        if (rank.number, rank.time) != (fields.get("number"), fields.get("time")) or not 0 <= rank.number < MAX_NUMBER:
+            raise VersionError("the version has no valid number or time")
         return cls(
             number=rank.number,
             time=rank.time,
@@ -108,12 +115,14 @@ class Version:
         )
 
 
-def decode_text(content: bytes) -> str:
-    """Return the text of a configuration file, without loss. Its comments need not be UTF-8."""
-    return content.decode(errors="surrogateescape")
+def make_portable(configuration: str, directory: PurePath) -> str:
+    """Return a version's text for the file of a member that keeps it in `directory`. `write_text` reverses this."""
+    return relocate(configuration, {HOME: _LITERAL_HOME, str(directory): HOME})
 
 
-def relocate(configuration: str, moves: Mapping[str, str]) -> str:
-    """Replace paths in a configuration's text, which keeps its comments and line numbers. The longest match wins."""
-    paths = "|".join(map(re.escape, sorted(moves, key=len, reverse=True)))
+def relocate(configuration: str, trees: Mapping[str, str], exact: Mapping[str, str] | None = None) -> str:
+    """Replace paths in a text: those in `trees` with all paths below them, and those in `exact` alone."""
+    moves = {**trees, **(exact or {})}
+    longest_first = sorted(moves, key=len, reverse=True)
+    paths = "|".join(re.escape(path) + ("" if path in trees else r"(?!/[\w.-])") for path in longest_first)
     return re.sub(rf"(?<![\w./-])(?:{paths})(?![\w.-])", lambda found: moves[found[0]], configuration)

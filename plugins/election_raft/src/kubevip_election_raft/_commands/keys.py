@@ -1,13 +1,19 @@
-"""`kubevip raft keys ...`: creates, renews and shows the certificates of members. It needs no running daemon."""
+"""`kubevip raft keys ...`: creates, renews and shows the certificates of members. It needs no running daemon.
+
+A cluster that `kubevip init` has made has no directory of keys. There, `renew --ca` changes the running members.
+"""
 
 from __future__ import annotations
 
 import argparse
+import os
+import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NoReturn
 
-from kubevip.errors import how_to_install
+from kubevip.errors import NoDaemonError, how_to_install
+from kubevip.status import read_status
 from kubevip_election_raft._config import DEFAULT_PKI
 from kubevip_election_raft._tls.keys import CERTIFICATE_FILE, FILES, Keys, KeysError, fingerprints, load_keys
 from kubevip_netfilter.unit import find_daemon_uid
@@ -41,11 +47,15 @@ def configure(verbs: argparse._SubParsersAction[argparse.ArgumentParser]) -> lis
 
     renew = actions.add_parser("renew", help="make new keys for members, or take the next step towards a new CA")
     renew.add_argument("names", nargs="*", metavar="NAME", help="default: all that have keys")
-    renew.add_argument("--ca", action="store_true", help="replace the CA in three steps: do the next one")
+    renew.add_argument(
+        "--ca",
+        action="store_true",
+        help="replace the CA: on all members after `kubevip init`; in a directory, do the next of three steps",
+    )
     renew.set_defaults(carry_out_verb=_renew)
 
     for command in (init, add, renew):
-        command.add_argument("--out", metavar="DIR", default=_DEFAULT_OUT, help=f"default: {_DEFAULT_OUT}")
+        command.add_argument("--out", metavar="DIR", help=f"default: {_DEFAULT_OUT}")
 
     derive = actions.add_parser("derive", help="derive this machine's keys from a shared private key")
     derive.add_argument("shared", metavar="FILE", help="that key, such as /etc/kubernetes/pki/ca.key")
@@ -80,9 +90,15 @@ def _add(args: argparse.Namespace, client: Client) -> int:
 
 def _renew(args: argparse.Namespace, client: Client) -> int:
     store = _open(args)
+    if args.ca and args.names:
+        raise KeysError("--ca is about all members: name none")
+    if args.out is None and not store.ca_directory.exists() and _has_channel(client):
+        if not args.ca:
+            raise KeysError(
+                "to give all members of this cluster new keys, add --ca; for a directory of keys, add --out"
+            )
+        _renew_on_members(client)
     if args.ca:
-        if args.names:
-            raise KeysError("--ca is about all members: name none")
         step = store.replace_authority()
         client.record_offline_command("kubevip raft keys renew --ca")
         print(f"step {step.value} of 3: {_AFTER_STEP[step.value]}")
@@ -91,6 +107,21 @@ def _renew(args: argparse.Namespace, client: Client) -> int:
         _print_directory(store.renew(name), name)
         client.record_offline_command(f"kubevip raft keys renew {name}")
     return 0
+
+
+def _has_channel(client: Client) -> bool:
+    """Return whether this machine's daemon runs, and has the observer by which it reaches the other members."""
+    try:
+        services = read_status(client.request("status")).services
+    except NoDaemonError:
+        return False
+    return any((it.kind, it.provider) == ("observer", "cluster") for it in services)
+
+
+def _renew_on_members(client: Client) -> NoReturn:
+    """Continue in the plugin `cluster`, which this plugin may not import."""
+    words = ["token", "--new-key", "--state-dir", str(client.path.parent)]
+    os.execv(sys.executable, [sys.executable, "-P", "-m", "kubevip", *words])
 
 
 def _derive(args: argparse.Namespace, client: Client) -> int:
@@ -141,7 +172,7 @@ def _open(args: argparse.Namespace) -> KeyStore:
         from kubevip_election_raft._tls.key_store import KeyStore
     except ImportError as error:
         raise _no_library(error) from None
-    return KeyStore(Path(args.out))
+    return KeyStore(Path(_DEFAULT_OUT if args.out is None else args.out))
 
 
 def _no_library(error: ImportError) -> KeysError:

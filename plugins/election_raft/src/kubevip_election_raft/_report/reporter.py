@@ -52,7 +52,8 @@ class ClusterReporter:
         """Return the cluster's fields for `kubevip status`.
 
         `refused` counts the connections that were turned away. `groups_without_spare` are held here, and no other
-        member could take them over; the field is absent in a cluster of one member.
+        member could take them over; the field is absent in a cluster of one member. A change of the cluster's key
+        waits for `certificates_digest`.
         """
         node = self._node
         transport = self._transport
@@ -61,6 +62,7 @@ class ClusterReporter:
         described["is_real_time"] = self.calibration.is_real_time
         described["notes"] = self._list_notes(find_unfenced_seconds)
         described["refused"] = transport.refused_count
+        described["certificates_digest"] = transport.certificates_digest
         described["warnings"] = self._list_warnings(now)
 
         groups = self._gossip.find_groups_without_spare(status.list_unreachable(node, transport, now))

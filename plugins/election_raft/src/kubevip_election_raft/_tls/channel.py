@@ -72,11 +72,13 @@ class PlainChannel:
 class TlsChannel:
     """TLS 1.3 in which both sides show a certificate."""
 
-    def __init__(self, context: ssl.SSLContext, *, is_server: bool) -> None:
+    def __init__(self, context: ssl.SSLContext, *, is_server: bool, removed: frozenset[str] = frozenset()) -> None:
         """Begin a handshake.
 
         :param context: the server or client context from `Keys`. It requires a certificate from the other side.
+        :param removed: the names that are refused even with a valid certificate.
         """
+        self._removed = removed
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=is_server)
@@ -114,6 +116,8 @@ class TlsChannel:
         assert certificate is not None  # the context demands one
         names = cast("tuple[tuple[str, str], ...]", certificate.get("subjectAltName", ()))
         self.peer_names = tuple(value for kind, value in names if kind == "DNS")
+        if not self._removed.isdisjoint(self.peer_names):
+            raise ChannelError(f"{self.peer_names[0]} was removed from the cluster")
         return True
 
     def outgoing(self) -> bytes:

@@ -117,7 +117,8 @@ class KeyStore:
         """Return the current CA. First finish the last step of a replacement, if that step was interrupted."""
         if not (self.ca_directory / CA_KEY_FILE).exists():
             raise KeysError(
-                f"{self.ca_directory / CA_KEY_FILE}: there is none; `init` makes keys, or name their directory: --out"
+                f"{self.ca_directory / CA_KEY_FILE}: there is none; `init` makes keys, or name their directory: --out. "
+                "In a cluster from `kubevip init`, run `renew --ca` on a member whose daemon runs"
             )
         if (self.ca_directory / _NEXT_KEY).exists() and not (self.ca_directory / _NEXT_CERTIFICATE).exists():
             (self.ca_directory / _NEXT_KEY).replace(self.ca_directory / CA_KEY_FILE)  # the last step was interrupted

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import logging
+from hashlib import sha256
 from pathlib import Path
 from typing import Self
 
 from kubevip_election_raft._tls.channel import Channel, PlainChannel, TlsChannel
-from kubevip_election_raft._tls.keys import Keys, KeysError, load_keys, stat_signature
+from kubevip_election_raft._tls.keys import Keys, KeysError, load_keys, load_removed, stat_signature
 
 logger = logging.getLogger("kubevip.raft.keys")
 
@@ -27,6 +28,7 @@ class Keyring:
         self._keys = keys
         # Signatures of the files: of those that were last loaded, and of those that the last `refresh` saw.
         self._in_use = self._seen = () if keys is None else stat_signature(keys.directory)
+        self._removed = frozenset[str]() if keys is None else load_removed(keys.directory)
         self.problem = ""
 
     @classmethod
@@ -46,6 +48,11 @@ class Keyring:
         return self._keys is None
 
     @property
+    def digest(self) -> str:
+        """The SHA-256 of the `ca.crt` and the `tls.crt` in use; "" without certificates."""
+        return "" if self._keys is None else sha256((self._keys.trusted + self._keys.certificate).encode()).hexdigest()
+
+    @property
     def warnings(self) -> tuple[str, ...]:
         """Problems that need a remedy."""
         problem = (self.problem,) if self.problem else ()
@@ -55,7 +62,8 @@ class Keyring:
         """Return a new channel for one side of a connection."""
         if self._keys is None:
             return PlainChannel()
-        return TlsChannel(self._keys.server if is_server else self._keys.client, is_server=is_server)
+        context = self._keys.server if is_server else self._keys.client
+        return TlsChannel(context, is_server=is_server, removed=self._removed)
 
     def refresh(self) -> bool:
         """Reload changed certificates, and return whether new ones are in use. May block.
@@ -64,6 +72,7 @@ class Keyring:
         """
         if self._keys is None:
             return False
+        self._removed = load_removed(self._keys.directory)
         seen = self._seen
         self._seen = stat_signature(self._keys.directory)
         if self._seen == self._in_use or self._seen != seen:

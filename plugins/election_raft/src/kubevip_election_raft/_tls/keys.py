@@ -9,6 +9,7 @@ Before the files are used, they must pass a handshake between a client and a ser
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import ssl
@@ -21,6 +22,7 @@ from typing import NoReturn
 from attrs import field, frozen
 
 from kubevip.errors import ElectionError
+from kubevip.status import part
 from kubevip_election_raft._tls.channel import ChannelError, ExpiredError, TlsChannel, WrongCaError
 
 CA_FILE = "ca.crt"
@@ -33,6 +35,9 @@ CA_KEY_FILE = "ca.key"
 
 #: A file next to derived certificates. It records the shared key that they come from, and the name of their CA.
 MADE_BY = "made-by.json"
+
+#: A file in which the observer `cluster` lists the machines that `kubevip leave --lost` has removed.
+REMOVED_FILE = "removed.json"
 
 #: During a change of the shared key, a subdirectory with the certificates of the old key.
 PREVIOUS = "previous"
@@ -132,6 +137,15 @@ def load_keys(directory: Path, name: str | None, *, also_trusted: str = "", uid:
         server=server,
         client=client,
     )
+
+
+def load_removed(directory: Path) -> frozenset[str]:
+    """Return the names whose certificates are refused; none if `REMOVED_FILE` is missing or damaged. May block."""
+    try:
+        entries = part({"": json.loads((directory / REMOVED_FILE).read_bytes())}, "")
+    except (OSError, ValueError):
+        return frozenset()
+    return frozenset(name for name in entries if part(entries, name).get("is_removed") is True)
 
 
 def fingerprints(pem: str) -> list[str]:

@@ -118,6 +118,7 @@ class Transport:
         """
         self._identity = identity
         self._keyring = keyring
+        self.certificates_digest = keyring.digest  # of the certificates that all connections use
         self._handler = handler
         self._clock = clock
         self._rng = rng
@@ -481,3 +482,4 @@ class Transport:
             for name in tuple(self.links):
                 self.hang_up(name)
                 await sleep(RENEWAL_SECONDS)
+            self.certificates_digest = self._keyring.digest

@@ -1,0 +1,113 @@
+"""Turns the file that a user applies into a version, and refuses a file that would take the cluster apart."""
+
+from __future__ import annotations
+
+from hashlib import sha256
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING
+
+from attrs import evolve, frozen
+
+from kubevip import Kind
+from kubevip.cli import survey
+from kubevip.errors import ConfigError
+from kubevip_cluster._commands.sessions import UnchangedError
+from kubevip_cluster._commands.token import find_observer
+from kubevip_cluster._setup.installation import CA_KEY_NAME, ROLE_NAME
+from kubevip_cluster._versions import sections
+from kubevip_cluster._versions.collection import collect
+from kubevip_cluster._versions.document import Document, decode_text, encode_text
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from kubevip import Problem
+    from kubevip.cli import Options, Survey
+    from kubevip_cluster._commands.members import Members
+    from kubevip_cluster._versions.version import Version
+
+
+@frozen(kw_only=True)
+class Proposal:
+    """A version without a number. `source_hash` is the SHA-256 of the user's file.
+
+    `kept` are the sections that came from the cluster's file. `check_seconds` is the time after which an edited health
+    check may take an address down.
+    """
+
+    version: Version
+    source_hash: str = ""
+    kept: Sequence[str] = ()
+    check_seconds: float = 0.0
+
+
+def propose(options: Options, members: Members, current: Document, *, is_forced: bool) -> Proposal:
+    """Return the version for the file `options.config`. Blocks.
+
+    :param current: the file that the cluster runs.
+    :raises ConfigError: when the file is invalid.
+    :raises UnchangedError: when it replaces the cluster's own sections, unless `is_forced`.
+    """
+    found = survey(options, is_about_file=True)  # first, because it refuses what is too large or not YAML
+    file = Path(found.file)
+    content = file.read_bytes()
+    directory = members.config_file.parent
+    is_set_up = (directory / ROLE_NAME).exists()
+    original = Document(decode_text(content))
+    new = original
+    kept: Sequence[str] = ()
+    if is_set_up and file.resolve() != members.config_file.resolve():  # an edit in place is in effect as it is
+        new, kept = sections.keep_sections(original, current)
+    try:
+        if kept:
+            found = _survey_text(new.text, options)
+        if found.is_refused:
+            raise ConfigError(found.errors)
+        observer = find_observer(found)
+        private = [members.pki, directory / CA_KEY_NAME] if is_set_up else [members.pki]
+        private += [observer.pki, observer.ca_key or observer.pki] if observer else []
+        version = collect(new, found.list_files(), directory, private)
+    except ConfigError as error:
+        raise ConfigError([_locate(it, file, original) if kept else it for it in error.problems]) from None
+
+    losses = _list_losses(new, current, found) if is_set_up else list(sections.list_channel_losses(new, current))
+    if losses and not is_forced:
+        effects = "".join(f"\n    {loss.effect} ({loss.key})" for loss in losses)
+        remedy = "Leave these sections out of the file that you apply" if is_set_up else "Keep these keys as they are"
+        raise UnchangedError(
+            f"{file} would end, on all members:{effects}\nNothing was changed. {remedy}. If you mean it, add --force."
+        )
+    is_edited = new.root.get("groups").write_flow() != current.root.get("groups").write_flow()
+    check_seconds = _find_check_seconds(found) if is_edited else 0.0
+    return Proposal(version=version, source_hash=sha256(content).hexdigest(), kept=kept, check_seconds=check_seconds)
+
+
+def _survey_text(text: str, options: Options) -> Survey:
+    with TemporaryDirectory(prefix="kubevip-") as temporary:
+        file = Path(temporary, "config.yaml")
+        file.write_bytes(encode_text(text))
+        return survey(options._replace(config=file), is_about_file=True)
+
+
+def _locate(problem: Problem, file: Path, original: Document) -> Problem:
+    """Move a problem to its line in the user's file. A problem in a section that was kept gets no line."""
+    node = original.root.find_nearest(problem.place.path)
+    line = 0 if node is original.root else original.text.count("\n", 0, node.key_start or node.start) + 1
+    return evolve(problem, place=evolve(problem.place, file=str(file), line=line))
+
+
+def _list_losses(new: Document, current: Document, found: Survey) -> list[sections.Loss]:
+    losses = [*sections.list_election_losses(new, current), *sections.list_channel_losses(new, current)]
+    if losses:
+        return losses
+    if sections.has_other_keys(new, current):
+        losses.append(sections.Loss("observers.cluster", "the use of the cluster's keys, and with it all tokens"))
+    used = {election.name for election in found.resolved.of_kind(Kind.ELECTION)}
+    unused = [name for name in sections.list_own_elections(current) if used and name not in used]
+    return [*losses, *map(sections.describe_election_loss, unused)]
+
+
+def _find_check_seconds(found: Survey) -> float:
+    checks = [check for group in found.resolved.groups if group.withdraws_when_unfit for check in group.checks]
+    return max((it.fall * max(it.interval_seconds, it.timeout_seconds) for it in checks), default=0.0)

@@ -1,0 +1,127 @@
+"""Remembers the names that `kubevip leave --lost` has removed, because those machines still have valid certificates.
+
+The list is a file next to the certificates, like a revocation list. The election `raft` reads it there, and a backup of
+the configuration's directory has it. Members regularly exchange their lists, so an absent member learns of a removal
+when it returns. Each entry counts its changes, and the higher count wins, so that no clock matters.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from typing import TYPE_CHECKING, NamedTuple
+
+from anyio import Lock, to_thread
+
+from kubevip import save_file
+from kubevip.errors import ControlError, KubevipError
+from kubevip.status import HistoryRow, ProblemDetail, number, part, printable
+from kubevip_cluster._channel.connection import decode, encode
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from pathlib import Path
+
+    from kubevip import Host
+    from kubevip_cluster._channel.connection import Message
+    from kubevip_cluster._member.peers import Peers
+
+logger = logging.getLogger("kubevip.cluster")
+
+REMOVED_FILE = "removed.json"
+EXCHANGE_SECONDS = 2.5
+
+
+class Entry(NamedTuple):
+    """Whether a name is removed, and how often that has changed."""
+
+    changes: int = 0
+    is_removed: bool = False
+
+    @classmethod
+    def from_json(cls, fields: Message) -> Entry:
+        """Read the result of `_asdict`."""
+        return cls(int(number(fields, "changes") or 0), fields.get("is_removed") is True)
+
+
+class Removals:
+    """This member's list. It keeps `peers.removed` up to date."""
+
+    def __init__(self, pki: Path, host: Host, peers: Peers) -> None:
+        self._file = pki / REMOVED_FILE
+        self._host = host
+        self._peers = peers
+        self._entries: Mapping[str, Entry] = {}
+        self._saving = Lock()
+
+    @property
+    def problem(self) -> ProblemDetail | None:
+        """Says if this node itself is removed."""
+        node = self._host.node_name
+        if node not in self._peers.removed:
+            return None
+        return ProblemDetail(
+            kind="cluster-removed",
+            objects=(node,),
+            message=explain_removal(node),
+            consequence="the members refuse this machine",
+        )
+
+    async def load(self) -> None:
+        """Read the file."""
+        with suppress(OSError, ValueError):  # the other members have what a damaged file had
+            self._use(self._add(decode(await to_thread.run_sync(self._file.read_bytes))))
+
+    def to_json(self) -> Message:
+        """Return the list as it is sent and stored."""
+        return _to_json(self._entries)
+
+    async def change(self, name: str, *, is_removed: bool) -> None:
+        """Shut a name out or let it in again, and tell the members that answer."""
+        await self.exchange()  # this member may have missed the last change
+        entry = self._entries.get(name, Entry())
+        if entry.is_removed != is_removed:
+            await self.merge(_to_json({name: Entry(entry.changes + 1, is_removed)}))
+            await self.exchange()
+
+    async def exchange(self) -> None:
+        """Send the list to the other members, and merge theirs."""
+        answers = await self._peers.ask(self._peers.endpoints, "removals", self.to_json(), EXCHANGE_SECONDS)
+        for name, answer in answers.items():
+            if not isinstance(answer, KubevipError) and name not in self._peers.removed:
+                await self.merge(answer)
+
+    async def merge(self, others: Message) -> None:
+        """Take the newer entries from another member's list."""
+        async with self._saving:
+            entries = self._add(others)
+            if entries == self._entries:
+                return
+            try:
+                await to_thread.run_sync(save_file, self._file, encode(_to_json(entries)))
+            except OSError as error:
+                raise ControlError(f"cannot save the removed members: {error.filename}: {error.strerror}") from None
+            before = self._peers.removed
+            self._use(entries)
+            for name in sorted(before ^ self._peers.removed):
+                news = "is admitted again" if name in before else "is removed, and refused until it joins with a token"
+                message = f"{printable(name)} {news}"
+                logger.info("%s", message)
+                self._host.record(HistoryRow(kind="member", message=message, member=name))
+
+    def _add(self, others: Message) -> Mapping[str, Entry]:
+        newest = {name: max(Entry.from_json(part(others, name)), self._entries.get(name, Entry())) for name in others}
+        return {**self._entries, **newest}
+
+    def _use(self, entries: Mapping[str, Entry]) -> None:
+        self._entries = entries
+        self._peers.removed = frozenset(name for name, entry in entries.items() if entry.is_removed)
+
+
+def explain_removal(name: str) -> str:
+    """Return the message for a removed machine."""
+    return f"{name} was removed from the cluster: run `kubevip join` with a new token on it, or `kubevip leave --force`"
+
+
+def _to_json(entries: Mapping[str, Entry]) -> Message:
+    return {name: entry._asdict() for name, entry in entries.items()}

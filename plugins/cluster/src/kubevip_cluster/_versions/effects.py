@@ -1,0 +1,64 @@
+"""Tells from the members' statuses what a change does to clients. Does no I/O."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from kubevip import FitnessScale
+from kubevip.status import items, problems_of
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping
+
+    from kubevip.status import Status
+
+    #: The status of each member that has answered, by name.
+    Statuses = Mapping[str, Status]
+
+
+def find_unholdable(statuses: Statuses, validations: Collection[Mapping[str, object]]) -> list[str]:
+    """Return the addresses that are up, and that no member could hold with the version that they have validated.
+
+    A member of an earlier release reports nothing, and so counts as able to hold all.
+    """
+    addresses = _list_held(statuses)
+    for validation in validations:
+        addresses &= set(map(str, items(validation, "cannot_hold")))
+    return sorted(addresses)
+
+
+def find_stranded(leaving: Status, others: Statuses) -> list[str]:
+    """Return the addresses that `leaving` holds, and that none of the `others` is fit to take."""
+    addresses = {vip.address for vip in leaving.vips if vip.is_held}
+    for status in others.values():
+        fit = {group.name for group in status.groups if group.fitness > FitnessScale.UNFIT and not group.is_witness}
+        addresses -= {vip.address for vip in status.vips if vip.group in fit and vip.health.level != "failed"}
+    return sorted(addresses)
+
+
+def list_down(statuses: Statuses) -> set[str]:
+    """Return the addresses that nobody holds, and the listeners that should listen and do not."""
+    held = _list_held(statuses)
+    down: set[str] = set()
+    for status in statuses.values():
+        elsewhere = {vip.address for vip in status.vips if not vip.is_held}
+        down |= {f"address {address}" for address in elsewhere - held}
+        for listener in status.listeners:
+            if not listener.is_listening and listener.on.rpartition(":")[0].strip("[]") not in elsewhere:
+                down.add(f"listener {listener.name} on {listener.on}")
+    return down
+
+
+def list_new_problems(before: Statuses, after: Statuses) -> Mapping[str, list[str]]:
+    """Return the messages of the problems that each member did not have before."""
+    known = {(name, it.kind, it.objects) for name, status in before.items() for it in problems_of(status)}
+    return {
+        name: [it.message for it in problems_of(status) if (name, it.kind, it.objects) not in known]
+        for name, status in after.items()
+    }
+
+
+def _list_held(statuses: Statuses) -> set[str]:
+    """Return the addresses that are up. Only for a holder that has not answered, the others' word counts."""
+    vips = (vip for status in statuses.values() for vip in status.vips)
+    return {vip.address for vip in vips if vip.is_held or (vip.holder and vip.holder not in statuses)}

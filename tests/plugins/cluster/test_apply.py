@@ -1,0 +1,284 @@
+"""`kubevip apply` against three members."""
+
+import os
+from contextlib import nullcontext
+
+import pytest
+import yaml
+from attrs import evolve
+from tests.plugins.cluster.loopback import SITE, VIP
+from tests.plugins.proxy_http.authority import Authority
+
+from kubevip import Severity
+from kubevip.cli import survey
+from kubevip.errors import ConfigError, ControlError
+from kubevip_cluster._channel.client import RefusedError
+from kubevip_cluster._commands.sessions import IncompleteError, UnchangedError
+from kubevip_daemon._config.loading import load
+from kubevip_daemon._config.survey import ChangeValidator
+
+NO_INTERFACE = f"{SITE}virtualIPs: [{{name: web, address: {VIP}, interface: missing0}}]\n"
+
+
+def list_versions(machines):
+    return [machine.version for machine in machines]
+
+
+def refuse(machines, text, *words):
+    before = [machine.file.read_bytes() for machine in machines]
+    with pytest.raises(UnchangedError):
+        machines[0].apply(text, *words)
+    assert [machine.file.read_bytes() for machine in machines] == before
+
+
+def with_tls(certificate):
+    return SITE.replace("]}", f"], tcp: {{tls: {{certificates: [{{certFile: {certificate}}}]}}}}}}")
+
+
+def read_served(machine):
+    tls = yaml.safe_load(machine.file.read_text())["loadBalancers"][0]["tcp"]["tls"]
+    path = machine.etc / tls["certificates"][0]["certFile"]
+    assert path.is_relative_to(machine.etc)
+    return path.read_bytes()
+
+
+@pytest.mark.parametrize("words", [(), ("--force",)])
+def test_members_keep_their_sections_and_addresses(machines, words):
+    before = [yaml.safe_load(machine.file.read_text()) for machine in machines]
+    machines[1].apply(SITE, *words)
+    assert [yaml.safe_load(it.file.read_text()) for it in machines] == [it | yaml.safe_load(SITE) for it in before]
+
+
+def test_error_has_its_line_in_the_users_file(machines):
+    with pytest.raises(ConfigError) as raised:
+        machines[0].apply("observers:\n  history: {}\n" + SITE.replace("port: 80", "port: x"))
+    assert [(it.place.file, it.place.line) for it in raised.value.problems] == [(f"{machines[0].home}/site.yaml", 5)]
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [("  raft:", "  other:\n    type: raft"), ("roleFile", "#"), ("caKey", "#"), ("Apply: true", "Apply: false")],
+)
+def test_only_force_replaces_the_clusters_sections(machines, old, new):
+    text = machines[0].file.read_text().replace(old, new)
+    refuse(machines, text)
+    machines[0].apply(text, "--force")
+    assert machines[0].file.read_text() == text
+
+
+def test_apply_refuses_to_leave_the_election_unused(machines):
+    text = machines[0].file.read_text().replace("elections:", "elections:\n  single: {}")
+    refuse(machines, text.replace("- name: web", "- name: web\n  group: g", 1) + "groups: {g: {election: single}}")
+
+
+def test_previous_never_returns_to_another_key(machines):
+    for machine in machines:
+        (machine.etc / "new.key").write_text("new")
+    text = machines[0].file.read_text().replace("cluster.key", "new.key")
+    refuse(machines, text)
+    machines[0].apply(text, "--force")
+    with pytest.raises(UnchangedError):
+        machines[0].run("apply", "--previous", "--force")
+
+
+def test_edit_in_place_is_not_completed_but_reported(machines, caplog):
+    n1 = machines[0]
+    assert survey(n1.options).problems == ()
+    n1.file.write_text(SITE.replace("[web]", "all"))
+    (warning,) = survey(n1.options).problems
+    assert warning.severity is Severity.WARNING
+    loaded = load(n1.options, n1.cluster.registry)
+    ChangeValidator(options=n1.options, registry=n1.cluster.registry, node="n1")([loaded.base], loaded.file, None)
+    assert str(warning) in caplog.messages
+    with pytest.raises(UnchangedError):
+        n1.run("apply")
+
+
+def test_nobody_commits_when_one_member_refuses(machines):
+    (machines[2].etc / "role").write_text("no role")
+    refuse(machines, SITE, "--force")
+
+
+def test_nobody_commits_when_a_member_may_not_write(machines, monkeypatch):
+    monkeypatch.setattr(os, "access", lambda path, mode: path != machines[2].etc)
+    refuse(machines, SITE)
+
+
+def test_dry_run_and_equal_file_change_nothing(machines):
+    machines[0].apply(SITE, "--dry-run")
+    machines[0].run("apply")
+    assert list_versions(machines) == [1, 1, 1]
+
+
+def test_minority_changes_nothing(machines):
+    machines[1].stop()
+    machines[2].stop()
+    refuse(machines, SITE, "--force")
+
+
+def test_second_command_changes_nothing(machines):
+    with machines[1].connect(machines[2]) as ask:
+        ask("lock")
+        refuse(machines, SITE)
+
+
+def test_members_with_different_first_files_need_force(machines):
+    machines[1].store.install(evolve(machines[1].store.load_current(), text=SITE))
+    for machine in machines:
+        (machine.home / "cluster/current.json").unlink()
+    for machine in machines:
+        machine.compare()
+    assert machines[1].file.read_text() == SITE != machines[0].file.read_text()
+    refuse(machines, machines[0].file.read_text())
+
+
+def test_only_force_takes_an_address_down(machines):
+    (machines[2].etc / "role").write_text("witness")
+    refuse(machines, NO_INTERFACE)
+    refuse(machines, NO_INTERFACE.replace("missing0", "down0"))
+    machines[0].apply(NO_INTERFACE, "--force")
+
+
+def test_address_that_is_down_blocks_no_change(machines):
+    machines[0].shown = {number: {"vips": [{"address": VIP}]} for number in (1, 2)}
+    machines[0].apply(NO_INTERFACE)
+    assert list_versions(machines) == [2, 2, 2]
+
+
+@pytest.mark.parametrize(
+    ("index", "shown", "fails"),
+    [
+        (0, {"vips": [{"address": VIP, "health": {"level": "failed", "reason": "CAUSE"}}]}, True),
+        (0, {"listeners": [{"on": f"{VIP}:80", "problem": "CAUSE"}]}, True),
+        (1, {"listeners": [{"on": "*:80", "problem": "CAUSE"}]}, True),
+        (1, {"listeners": [{"on": f"{VIP}:80", "problem": "CAUSE"}]}, False),
+        (0, {"listeners": [{"on": f"{VIP}:80", "is_listening": True, "backends": [{"reason": "CAUSE"}]}]}, False),
+    ],
+)
+def test_apply_reports_what_the_change_has_caused(machines, capsys, index, shown, fails):
+    machines[index].shown = {1: {"problems": ["OLD"]}, 2: {"problems": ["OLD"], **shown}}
+    with pytest.raises(IncompleteError) if fails else nullcontext():
+        machines[2].apply(SITE)
+    output = capsys.readouterr().out
+    assert ("CAUSE" in output, "OLD" in output) == (True, False)
+
+
+def test_apply_fails_when_a_member_does_not_reload(machines):
+    machines[1].refused.add("reload")
+    with pytest.raises(IncompleteError):
+        machines[0].apply(SITE)
+
+
+@pytest.fixture
+def outdated(machines):
+    """n1, which was off during an apply."""
+    machines[0].stop()
+    machines[1].apply(SITE)
+    machines[0].start()
+    return machines[0]
+
+
+def test_returning_member_fetches_before_it_may_apply(machines, outdated):
+    refuse(machines, SITE)
+    machines[1].compare()
+    outdated.compare()
+    assert list_versions(machines) == [2, 2, 2]
+    outdated.run("apply", "--previous")
+    assert machines[2].store.load_current().text == outdated.cluster.first_version.text
+
+
+def test_member_fetches_no_older_version(machines, outdated):
+    machines[2].stop()
+    machines[1].compare()
+    assert machines[1].version == 2
+
+
+def test_locked_member_fetches_nothing(machines, outdated):
+    with machines[1].connect(outdated) as ask:
+        ask("lock")
+        outdated.compare()
+    assert outdated.version == 1
+
+
+@pytest.mark.parametrize("name", ["config.yaml", "role"])
+def test_returning_member_keeps_an_edit_or_refuses(outdated, name):
+    (outdated.etc / name).write_text("mine")
+    outdated.compare()
+    assert (outdated.version, outdated.problems) == (1, ["cluster-outdated"])
+
+
+def test_failed_reload_leaves_no_member_outdated(outdated):
+    outdated.refused.add("reload")
+    with pytest.raises(ControlError):
+        outdated.compare()
+    assert (outdated.version, outdated.problems) == (2, [])
+
+
+def test_member_reports_a_version_that_nobody_passes_on(machines, outdated):
+    for machine in machines[1:]:
+        machine.stop()
+        machine.start(accept_apply=False)
+    with pytest.raises(RefusedError):
+        outdated.compare()
+    assert outdated.problems == ["cluster-outdated"]
+
+
+@pytest.mark.parametrize("new", ["acceptApply: false", "acceptApply: true\n    port: 10011"])
+def test_channel_changes_only_with_all_members(machines, new):
+    machines[2].stop()
+    refuse(machines, machines[0].file.read_text().replace("acceptApply: true", new), "--force")
+
+
+@pytest.mark.parametrize("change", [{"number": 1}, {"files": {"cluster.key": b""}}, {"files": {"pki/ca.crt": b""}}])
+def test_member_refuses_an_old_version_or_one_with_keys(machines, change):
+    version = evolve(machines[0].store.load_current(), **{"number": 2, **change})
+    with machines[0].connect(machines[1]) as ask:
+        ask("lock")
+        with pytest.raises(RefusedError):
+            ask("prepare", version=version.to_json(), force=True)
+
+
+def test_only_force_overwrites_an_edit_and_keeps_it(machines):
+    machines[1].file.write_text("mine")
+    refuse(machines, SITE)
+    machines[0].apply(SITE, "--force")
+    assert (machines[1].etc / "config.yaml.local").read_text() == "mine"
+
+
+def test_only_force_replaces_a_link_and_keeps_it(machines, tmp_path):
+    target = machines[1].file.rename(tmp_path / "target.yaml")
+    machines[1].file.symlink_to(target)
+    refuse(machines, SITE)
+    machines[0].apply(SITE, "--force")
+    assert (machines[1].etc / "config.yaml.local").readlink() == target
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-8-sig", "cp1252"])
+def test_certificate_travels_from_any_encoding(machines, tmp_path, encoding):
+    certificate = Authority(tmp_path).issue(VIP)
+    machines[0].apply("# caf\u00e9\n" + with_tls(certificate), encoding=encoding)
+    assert f"{machines[1].etc}/files{certificate}".encode() in machines[1].file.read_bytes()
+
+
+@pytest.mark.parametrize("directory", ["home", "etc"])
+def test_renewal_is_reported_until_it_is_applied(machines, directory):
+    n1, n2, _ = machines
+    certificate = Authority(getattr(n1, directory)).issue(VIP)
+    n1.apply(with_tls(certificate))
+    n1.compare()
+    assert n1.problems == []
+    certificate.write_text(certificate.read_text() + "renewed\n")
+    n1.compare()
+    assert n1.problems == ["cluster-file-changed"]
+    n1.run("apply")
+    assert (n1.problems, read_served(n2)) == ([], certificate.read_bytes())
+
+
+def test_renewal_on_every_member_is_no_problem(machines):
+    certificate = Authority(machines[0].etc).issue(VIP)
+    machines[0].apply(with_tls(certificate))
+    renewed = certificate.read_text() + "renewed\n"
+    for machine in machines:
+        (machine.etc / certificate.name).write_text(renewed)
+        machine.compare()
+    assert machines[2].problems == []
