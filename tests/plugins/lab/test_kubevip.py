@@ -61,9 +61,7 @@ def test_two_nodes_never_hold_an_address_under_random_faults(tmp_path: Path) -> 
 
 
 @pytest.mark.long
-@pytest.mark.quick
 def test_address_fails_over_when_its_holder_loses_power(tmp_path: Path) -> None:
-    """The timing is relaxed, because `make test` keeps all CPUs busy."""
     arguments = ("--fault", "poweroff", "--rounds", "1", "--timing", "relaxed", "--interval", "20ms")
     done = lab("failover", *arguments, "--json", directory=tmp_path)
 
