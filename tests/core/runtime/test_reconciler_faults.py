@@ -439,3 +439,16 @@ async def test_address_that_is_removed_as_its_announcer_fails_leaves_the_node_fi
         del rig.opening["arp"]
         await sleep(60)
         assert fitness_of(rig) == [100]
+
+
+async def test_status_keeps_the_problem_during_a_slow_retry(rig: Rig) -> None:
+    @asynccontextmanager
+    async def fail_slowly(config: NoConfig, host: Host) -> AsyncGenerator[None]:
+        await sleep(100)
+        raise AnnounceError("no answer")
+        yield
+
+    rig.providers[Kind.ANNOUNCER, "arp"] = evolve(rig.providers[Kind.ANNOUNCER, "arp"], open=fail_slowly)
+    async with rig.running(rig.resolved(API)):
+        await sleep(150)
+        assert [it.problem for it in rig.store.snapshot().services if it.name == "arp"] == ["no answer"]
