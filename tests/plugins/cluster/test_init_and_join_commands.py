@@ -244,11 +244,14 @@ def test_repeated_join_accepts_only_the_same_cluster(site):
     assert site.read("n2") == before
 
 
-def test_join_retries_while_the_address_fails_over(site, monkeypatch):
+@pytest.mark.parametrize("lost", ["ca", "join"])
+def test_join_retries_while_the_address_fails_over(site, monkeypatch, lost):
     site.start_n1()
     ask = join.ask
 
-    async def fail_once(*_):
+    async def fail_once(endpoint, context, verb, *args):
+        if verb != lost:
+            return await ask(endpoint, context, verb, *args)
         monkeypatch.setattr(join, "ask", ask)
         raise ChannelError("no answer")
 

@@ -61,6 +61,7 @@ def described(monkeypatch: pytest.MonkeyPatch) -> Any:
             **status.describe_waiting(node, transport, endpoints, 100.0),
             "warnings": status.list_warnings(node, transport, 100.0, finds_itself=False),
             "lost": status.describe_lost_voters(node, transport, 100.0),
+            "lost_from_init": status.describe_lost_voters(node, transport, 100.0, is_from_init=True),
             "unreachable": status.list_unreachable(node, transport, 100.0),
         }
 
@@ -99,6 +100,7 @@ def test_status_names_the_missing_members_without_a_leader(
 def test_status_names_the_command_that_frees_a_lost_vote(described: Any) -> None:
     assert described("n1", n2=99.9, n3=80.0)["lost"] == ""
     assert described("n1", n2=99.9, n3=60.0)["lost"].endswith("run: kubevip raft remove n3")
+    assert described("n1", n2=99.9, n3=60.0)["lost_from_init"].endswith("kubevip leave --lost n3")
     assert described(None, n2=60.0, n3=60.0)["lost"] == ""  # the command needs a quorum
 
 

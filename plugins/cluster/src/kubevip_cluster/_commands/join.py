@@ -93,22 +93,31 @@ def _set_up(installation: Installation, token: Token, parsed: argparse.Namespace
 
 
 async def ask_to_join(endpoint: Endpoint, token: Token, request: Message) -> tuple[str, Message]:
-    """Verify the cluster, and only then send it the token. Return the CA's certificate and the member's answer."""
-    try:
-        certificate = await _fetch_ca(endpoint)
-        if not token.is_for(certificate):
-            raise SetupError(
-                f"the token is not for the cluster at {endpoint.address}: check the address, "
-                "and run `kubevip token` on a member"
-            )
-        return certificate, await ask(endpoint, make_joining_context(certificate), "join", request)
-    except ChannelError as error:
-        raise KubevipError(
-            f"{error}: check that no firewall blocks port {endpoint.port}/tcp. If the virtual IP is down or has "
-            "changed, give the address of any running member instead"
-        ) from None
-    except RefusedError as error:
-        raise SetupError(f"the cluster refuses this machine: {error}") from None
+    """Return the CA's certificate and the member's answer. Retry for a while, because the address may be moving."""
+    end = anyio.current_time() + RETRY_SECONDS
+    while True:
+        try:
+            return await _present_token(endpoint, token, request)
+        except RefusedError as error:
+            raise SetupError(f"the cluster refuses this machine: {error}") from None
+        except ChannelError as error:
+            if anyio.current_time() >= end:
+                raise KubevipError(
+                    f"{error}: check that no firewall blocks port {endpoint.port}/tcp. If the virtual IP is down or "
+                    "has changed, give the address of any running member instead"
+                ) from None
+        await anyio.sleep(service.POLL_SECONDS)
+
+
+async def _present_token(endpoint: Endpoint, token: Token, request: Message) -> tuple[str, Message]:
+    """Verify the cluster, and only then send it the request with the token."""
+    certificate = text(await ask(endpoint, make_joining_context(None), "ca"), "certificate")
+    if not token.is_for(certificate):
+        raise SetupError(
+            f"the token is not for the cluster at {endpoint.address}: check the address, "
+            "and run `kubevip token` on a member"
+        )
+    return certificate, await ask(endpoint, make_joining_context(certificate), "join", request)
 
 
 async def _ask_to_return(endpoint: Endpoint, token: Token, installation: Installation) -> None:
@@ -120,18 +129,6 @@ async def _ask_to_return(endpoint: Endpoint, token: Token, installation: Install
         return
     if refusal := text(answer, "refusal"):
         raise SetupError(f"{installation.node} was removed, and the cluster refuses it: {refusal}")
-
-
-async def _fetch_ca(endpoint: Endpoint) -> str:
-    """Return the certificate of the CA at `endpoint`. Retry for a while, because the address may be failing over."""
-    end = anyio.current_time() + RETRY_SECONDS
-    while True:
-        try:
-            return text(await ask(endpoint, make_joining_context(None), "ca"), "certificate")
-        except ChannelError:
-            if anyio.current_time() >= end:
-                raise
-        await anyio.sleep(service.POLL_SECONDS)
 
 
 def _check_same_cluster(installation: Installation, token: Token, *, is_witness: bool) -> None:

@@ -88,6 +88,7 @@ async def search_cluster(
             return evolve(found, members=others)  # omit this machine, so that it never bootstraps a cluster
         else:
             why = "this machine was the only voter, and has lost its disk"
+            remedy = f". `kubevip status` on {found.answered_by} says how to recover the cluster"
         waited_seconds = clock() - began
         has_other_keys = group_file is not None and isinstance(found, NoCluster) and found.has_other_keys
         if not is_first and waited_seconds >= wait_seconds:

@@ -150,7 +150,8 @@ def _find_own_record(config: RaftConfig, host: Host, discovery: Discovery, saved
     address = discovery.address or read_own_address(host.machine(), discovery.at[0], before)
     if address is None:
         raise NoAddressError(
-            f"this machine has no address on the network of {discovery.at[0]} yet; set `address` where it never has one"
+            f"this machine has no address on the network of {discovery.at[0]} yet; correct `join` if the cluster has "
+            "left that network, or set `address` where the machine never has one"
         )
     return MemberRecord(
         name=host.node_name,
