@@ -5,6 +5,7 @@ from contextlib import ExitStack, asynccontextmanager
 from ipaddress import ip_address
 
 import pytest
+from anyio import fail_after, wait_readable
 from attrs import evolve
 from tests.plugins.cluster.members import make_keys
 
@@ -104,6 +105,17 @@ async def test_idle_connections_do_not_keep_members_out(open_n1, keys, monkeypat
             for _ in range(6):
                 idle.enter_context(socket.create_connection((n1.address, n1.port)))
             assert await ask(n1, load_member_context(keys / "n2"), "status")
+
+
+@pytest.mark.parametrize(("count", "seconds"), [(1, 3600), (64, 0)])
+async def test_server_ends_the_oldest_idle_connection(open_n1, monkeypatch, count, seconds):
+    monkeypatch.setattr(server, "MAX_STRANGERS", count)
+    monkeypatch.setattr(server, "STRANGER_SECONDS", seconds)
+    async with open_n1() as n1:
+        with socket.create_connection((n1.address, n1.port)) as oldest, socket.create_connection((n1.address, n1.port)):
+            with fail_after(20):
+                await wait_readable(oldest)
+            assert oldest.recv(1) == b""
 
 
 async def test_node_without_opt_in_takes_no_version(open_n1, keys):

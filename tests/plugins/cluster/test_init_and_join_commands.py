@@ -8,6 +8,7 @@ from contextlib import ExitStack
 from ipaddress import ip_interface
 from types import SimpleNamespace
 
+import anyio
 import pytest
 from anyio.from_thread import start_blocking_portal
 from attrs import evolve
@@ -17,9 +18,12 @@ from kubevip._plugins import machine as machine_reader
 from kubevip.control import Client
 from kubevip.errors import NoDaemonError
 from kubevip.testing import free_port, make_host
+from kubevip_cluster._channel.client import Endpoint, ask
 from kubevip_cluster._channel.connection import ChannelError
+from kubevip_cluster._channel.tls import load_member_context
 from kubevip_cluster._commands import join
 from kubevip_cluster._config import ClusterConfig
+from kubevip_cluster._member.admission import Admission
 from kubevip_cluster._member.daemon import Daemon
 from kubevip_cluster._member.observer import open_member
 from kubevip_cluster._member.peers import load_peers, save_peers
@@ -139,6 +143,7 @@ OBSTACLES = {
     "keys": lambda site: site.write("n2/etc/pki/tls.key", "mine"),
     "raft state": lambda site: site.write("n2/state/raft/state", "mine"),
     "host name": lambda site: site.host_names.update(n2="localhost"),
+    "odd name": lambda site: site.host_names.update(n2="n" * 64),
     "daemon": lambda site: setattr(site, "status", lambda _: make_status()),
     "firewall": lambda site: setattr(site, "firewall", "ufw allow 10000/tcp"),
     "subnet": lambda site: setattr(site, "subnets", {"eth0": "198.51.100.1/24"}),
@@ -228,6 +233,51 @@ def test_join_refuses_options_that_do_not_fit_the_cluster(site):
     assert site.read("n2") == {}
 
 
+def test_join_refuses_a_file_that_does_not_work_here(site):
+    site.start_n1()
+    versions = store.Store(site.directory / "n1/etc/config.yaml", site.directory / "n1/state")
+    current = versions.load_current()
+    versions.install(evolve(current, number=2, text=current.text.replace("cluster.key", "missing.key")))
+    assert (site.join(), site.read("n2")) == (1, {})
+
+
+def test_impostor_that_shows_the_ca_gets_no_token(site, monkeypatch):
+    """The CA's certificate is public. Here n1 shows that of n9's cluster, whose key it does not have."""
+    site.start_n1()
+    assert site.init(node="n9") == 0
+    site.token = site.output.split()[-1]
+    received = []
+
+    async def show_ca(_):
+        return {"certificate": site.read("n9")["etc/pki/ca.crt"].decode()}
+
+    async def record(_, address, args):
+        received.append(args)
+        return {}
+
+    for name, answer in {"show_ca": show_ca, "admit": record, "readmit": record}.items():
+        monkeypatch.setattr(Admission, name, answer)
+    monkeypatch.setattr(join, "RETRY_SECONDS", 0)
+    assert (site.join(), site.join(node="n9"), received) == (1, 0, [])
+
+
+def test_removed_name_returns_only_by_a_real_join(site):
+    site.start_n1()
+    assert site.join() == 0
+    n1 = Endpoint(address=MEMBER, port=site.member.port)
+    removed = {name: {"changes": 1, "is_removed": True} for name in ("n2", "n3")}
+
+    def list_removed():
+        entries = anyio.run(ask, n1, load_member_context(site.member.pki), "removals", removed)
+        return [name for name, entry in entries.items() if entry["is_removed"]]
+
+    assert list_removed() == ["n2", "n3"]
+    assert (site.join("--dry-run"), site.join("--dry-run", node="n3")) == (0, 0)
+    assert site.join("--token", site.token.replace("kv1.", "kv1.1")) == 1
+    assert list_removed() == ["n2", "n3"]
+    assert (site.join(), site.join(node="n3"), list_removed()) == (0, 0, [])
+
+
 def test_join_refuses_another_release_unless_told(site, monkeypatch):
     site.start_n1()
     monkeypatch.setattr(join, "__version__", "99.0.0")
@@ -247,7 +297,6 @@ def test_repeated_join_accepts_only_the_same_cluster(site):
 @pytest.mark.parametrize("lost", ["ca", "join"])
 def test_join_retries_while_the_address_fails_over(site, monkeypatch, lost):
     site.start_n1()
-    ask = join.ask
 
     async def fail_once(endpoint, context, verb, *args):
         if verb != lost:

@@ -91,14 +91,16 @@ class Members:
         rng = Random(f"{directory.name} {name}")
         return host(directory, name, rng=rng, machine=lambda: machine(eth0=[f"{self.addresses[name]}/24"]))
 
-    def open(self, name, *, restore=False, knows=()):
+    def open(self, name, *, restore=False, knows=(), **keys):
         pki = self.directory / "keys" / name
         own = self.hosts[name]
         own.shared(f"members of {pki}").set({it: self.addresses[it] for it in knows})
         if restore:
             own.shared(f"restore of {pki}").set({"is_ordered": True})
         join = ip_address(f"127.0.0.7{name[1]}")
-        return RAFT.open(RaftConfig(join=join, port=self.port, pki=pki, role_file=pki / "role", timing=TIMING), own)
+        return RAFT.open(
+            RaftConfig(join=join, port=self.port, pki=pki, role_file=pki / "role", timing=TIMING, **keys), own
+        )
 
 
 @pytest.fixture
@@ -132,6 +134,13 @@ async def test_member_stops_when_its_address_changes(members):
             await until(lambda: False)
     async with members.open("n1") as n1:
         assert n1.status()["members"][0]["address"] == f"127.0.0.91:{members.port}"
+
+
+@pytest.mark.anyio
+async def test_configured_address_is_never_replaced(members):
+    async with members.open("n1", restore=True, address=ip_address("127.0.0.50")) as n1:
+        await wait_for_leader(n1)
+        assert n1.status()["members"][0]["address"] == f"127.0.0.50:{members.port}"
 
 
 @pytest.mark.anyio
