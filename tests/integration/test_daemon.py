@@ -176,6 +176,29 @@ def test_daemon_keeps_connections_when_its_file_changes(tmp_path: Path) -> None:
     }
 
 
+@pytest.mark.long
+def test_daemon_adds_a_new_address_before_it_removes_the_old(tmp_path: Path) -> None:
+
+    def body() -> list[list[str]]:
+        with lab_of(1, tmp_path, SINGLE + balancer("one", 80, 21)) as (lab, _):
+            eventually(lambda: get(lab.client, 80), "an answer")
+            file = tmp_path / "config.yaml"
+            file.write_text(file.read_text().replace(VIP, "10.77.0.101"))
+            node = lab.network.hosts["n1"]
+            seen: list[list[str]] = []
+            while not seen or seen[-1] != ["10.77.0.101"]:
+                now = [address for address in looking.addresses(node) if address.startswith("10.77.0.10")]
+                if not seen or seen[-1] != now:
+                    seen.append(now)
+                assert len(seen) < 10
+            eventually(lambda: get(lab.client, 80, "10.77.0.101"), "an answer from the new address")
+        return seen
+
+    seen = sandbox.call(body)
+    assert seen[0] == [VIP]
+    assert [] not in seen
+
+
 def test_daemon_leaves_only_its_state_when_it_stops(tmp_path: Path) -> None:
     """Promise 3."""
 
