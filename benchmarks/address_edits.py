@@ -74,7 +74,12 @@ def measure(network: str) -> dict[str, float]:
         adding = time_edit(nodes, many, watch, lambda: count_addresses(holder, network) == COUNT)
         before = nodes.counters()
         began = time.monotonic()
+        watch.pump(1.0)
         removing = time_edit(nodes, few, watch, lambda: count_addresses(holder, network) == 0)
+        ended = time.monotonic()
+        watch.pump(1.0)
+        if not watch.probers["icmp"].since(ended):
+            raise KubevipError("the untouched address is down after the edit")
         answered = {answer.number for answer in watch.probers["icmp"].since(began)}
         return {
             "add": adding,
