@@ -49,8 +49,9 @@ $(STAGES): test-%: setup
 	$(PYTEST) --stage=$* $(LONG) $(IN_PARALLEL) $(ARGS)
 
 transcripts: setup ## Write the files with which tests compare the output of commands, and the traces of raft
-	find tests -path '*/transcripts/*.txt' -delete
+	@mkdir -p build && touch build/transcripts.begun
 	KUBEVIP_REWRITE=1 $(PYTEST) --quiet -m transcript
+	find tests -path '*/transcripts/*.txt' ! -newer build/transcripts.begun -print -delete
 
 apiserver:       ## Make the Kubernetes programs that tests use, outside this checkout; needs Go, minutes the first time
 	@tools/apiserver

@@ -7,12 +7,22 @@ that the machine opens to it leaves by the device and fails after 3 s.
 
 from __future__ import annotations
 
+import socket
 from pathlib import Path
 
 from tests.waiting import wait_until
 
 NET = Path("/proc/thread-self/net")
 IFA_F_TENTATIVE, RTF_LOCAL = 0x40, 0x80000000
+
+
+def has_ipv6_loopback() -> bool:
+    """Return whether this namespace has ::1. Many containers lack it, although they can open IPv6 sockets."""
+    try:
+        with socket.create_server(("::1", 0), family=socket.AF_INET6):
+            return True
+    except OSError:
+        return False
 
 
 def wait_for_local_routes() -> None:

@@ -186,16 +186,15 @@ def test_check_warns_when_an_interface_is_missing_here(
 
 
 def test_check_reads_the_environment_when_there_is_no_file(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    transcript, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("vip_interface", "lo")
-    assert main(["check", "--plugins", "k8s,arp,tcp"]) == 0
-    assert capsys.readouterr().out.startswith("ok: environment: no groups")
-    assert main(["plan", "--plugins", "k8s,arp,tcp"]) == 0
-    printed = capsys.readouterr().out
-    assert printed.startswith("environment: ")
-    assert "sources     k8s  the entries of ConfigMap default/plndr\n" in printed
-    assert "held by Lease default/plunder-lock; announced by address; balanced by kubevip's listeners" in printed
+    outputs = {}
+    for command in ("check", "plan"):
+        assert main([command, "--plugins", "k8s,arp,tcp"]) == 0
+        outputs[command] = capsys.readouterr().out
+    assert all(name in outputs["plan"] for name in ("default/plndr", "default/plunder-lock"))
+    transcript(outputs["check"])
 
 
 def test_check_warns_once_when_a_file_has_no_election(

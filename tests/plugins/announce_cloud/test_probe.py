@@ -1,12 +1,12 @@
 """The announcer "probe"."""
 
 import os
-import socket
 
 import anyio
 import pytest
 from attrs import evolve
 from tests.event_loops import on_asyncio
+from tests.ipv6 import has_ipv6_loopback
 from tests.plugins.announce_cloud.nodes import make_vip, open_node, prepared, read_keys
 
 from kubevip.testing import Wire, check_announcer, free_port, make_host
@@ -65,7 +65,7 @@ async def test_probe_passes_only_during_the_tenure(tmp_path):
         assert await statuses() == [200, 200, 200]
         assert [await ask(port, "/", method) for method in ("HEAD", "OPTIONS", "POST")] == [200, 200, 405]
         assert await ask(port, "/healthz") == 404
-        if socket.has_dualstack_ipv6():
+        if has_ipv6_loopback():
             assert await ask(port, "/", "GET", "::1") == 200
         node.tenure.end()  # nobody has told the announcer, as after a freeze
         assert await statuses() == [503, 200, 503]

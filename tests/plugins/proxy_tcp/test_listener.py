@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import errno
-import os
 import socket
 from collections import Counter
 from collections.abc import Callable
 
 import pytest
+from tests.ipv6 import has_ipv6_loopback
 
 from kubevip_dataplane._worker import listener
 from kubevip_dataplane._worker.sockets import new_socket
@@ -387,7 +387,7 @@ def test_listener_lets_go_of_a_socket_that_was_shut_down(make_bench: Make, monke
 
 
 def test_ipv4_client_reaches_an_ipv6_backend(make_bench: Make) -> None:
-    if not os.path.exists("/proc/net/if_inet6") or not socket.has_ipv6:
+    if not has_ipv6_loopback():
         pytest.skip("no IPv6 here")
     server = Server(host="::1")
     bench = make_bench([server])

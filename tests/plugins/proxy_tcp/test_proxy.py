@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 from anyio import CancelScope, create_task_group, current_time, fail_after, sleep
 from anyio.lowlevel import checkpoint
+from tests.ipv6 import has_ipv6_loopback
 from tests.libs.dataplane.bench import PATIENCE_SECONDS, Server
 from tests.waiting import until
 
@@ -52,6 +53,8 @@ async def test_proxy_listens_on_an_address_that_is_not_there_yet(proxy: Proxy, s
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
 async def test_proxy_listens_on_both_families(proxy: Proxy, server: Server, host: str) -> None:
+    if host == "::1" and not has_ipv6_loopback():
+        pytest.skip("no IPv6 here")
     listener = _listener(server, address=None)
     async with proxy.serve(listener, Reports()):
         _is_served(listener, server, host)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
@@ -59,7 +60,8 @@ MISTAKES = {
 def test_check_finds_a_wrong_setting_of_the_source(transcript, tmp_path, capsys):
     outputs = {}
     for source, key in MISTAKES.items():
-        status, outputs[source] = check(tmp_path, capsys, f"sources: {{k8s: {source}}}\n")
+        status, output = check(tmp_path, capsys, f"sources: {{k8s: {source}}}\n")
+        outputs[source] = re.sub(r"[\w-]+(, [\w-]+)+\)", "INSTALLED)", output)
         assert status == 78
         assert f"config.yaml:2: sources.k8s.{key}: " in outputs[source]
     transcript(outputs)
