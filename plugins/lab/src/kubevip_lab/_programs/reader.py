@@ -24,7 +24,10 @@ def find_fault(url: str, word: str) -> str:
     try:
         with opener.open(url, timeout=ANSWER_SECONDS) as answer:
             text = answer.read().decode()
-    except (OSError, ValueError, urllib.error.URLError) as error:  # refused, cut short, not UTF-8, or another status
+    except urllib.error.HTTPError as error:  # another status; the error is also the open response
+        error.close()
+        return f"{url}: {error}"
+    except (OSError, ValueError) as error:  # refused, cut short, or not UTF-8
         return f"{url}: {error}"
     return "" if word in text else f"{url}: {word!r} is missing in {len(text)} characters"
 
