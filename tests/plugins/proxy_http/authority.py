@@ -60,7 +60,9 @@ class Authority:
 
     def client(self) -> ssl.SSLContext:
         """Return the TLS context of a client that trusts this authority."""
-        return ssl.create_default_context(cafile=str(self.file))
+        context = ssl.create_default_context(cafile=str(self.file))
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Python 3.13 demands key identifiers; browsers and curl do not
+        return context
 
     def server(self, name: str) -> ssl.SSLContext:
         """Return the TLS context of a server called `name`."""
