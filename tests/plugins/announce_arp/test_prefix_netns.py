@@ -49,6 +49,19 @@ async def test_address_gets_its_prefix_and_is_the_source(wire, shell, tmp_path) 
     assert (in_subnets(shell), await routes(shell)) == (set(), set())
 
 
+async def test_ipv6_address_is_the_source_only_for_its_subnet(wire, shell, tmp_path) -> None:
+    shell("ip -6 route add 2001:db8:6::/64 via fe80::9 dev e0")
+    own = source_for(shell, "2001:db8:6::9")
+    second, recorded = evolve(SIX, name="second", address=SIX.address + 1, group="other"), Recorded(tmp_path)
+    async with ADDRESS.open(QUIET, recorded.host) as announcer:
+        first = announcer.announce(SIX, make_tenure(group="api"), recorded.report)
+        await first.__aenter__()
+        async with announcer.announce(second, make_tenure(group="other"), recorded.report):
+            assert [source_for(shell, it) for it in ("2001:db8:6::9", "2001:db8:7::9")] == [own, "2001:db8:7::100"]
+            await first.__aexit__(None, None, None)
+            assert [source_for(shell, it) for it in ("2001:db8:6::9", "2001:db8:7::9")] == [own, "2001:db8:7::101"]
+
+
 async def test_address_is_a_host_address_beside_an_own_one(wire, shell, tmp_path) -> None:
     async with holding(Recorded(tmp_path), evolve(VIP4, prefix_length=24), evolve(VIP6, prefix_length=64)):
         found = await addresses(shell)

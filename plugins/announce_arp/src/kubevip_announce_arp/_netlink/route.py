@@ -57,14 +57,15 @@ def set_address(
 ) -> bytes:
     """Encode the message that puts an address on an interface, or renews its lifetime.
 
-    A host address is deprecated from the start (`preferred_lft` 0), so the machine never picks it as a source by
-    itself. An address with a prefix has to be the source for its subnet. The kernel adds no route for the prefix, and
-    for IPv6 it skips duplicate address detection, which would take a second.
+    The address is deprecated from the start (`preferred_lft` 0), so the machine picks it as a source only if a route
+    names it, or if there is no other (RFC 6724 5). An IPv4 address with a prefix needs no such flag, because IPv4 picks
+    the source by the subnet of the next hop. The kernel adds no route for the prefix, and for IPv6 it skips duplicate
+    address detection, which would take a second.
 
     :param is_new: refuse (EEXIST) when it is there already; otherwise replace it.
     """
     is_host_address = prefix_length == address.max_prefixlen
-    preferred_seconds = 0 if is_host_address else lifetime_seconds
+    preferred_seconds = 0 if is_host_address or address.version == 6 else lifetime_seconds
     flags = _IFA_F_NOPREFIXROUTE if address.version == 4 else _IFA_F_NOPREFIXROUTE | _IFA_F_NODAD
     body = _address(address, index, prefix_length)
     body += attribute(_IFA_CACHEINFO, struct.pack("=IIII", preferred_seconds, lifetime_seconds, 0, 0))
@@ -92,13 +93,14 @@ def set_route(
 ) -> bytes:
     """Encode the message that routes `subnet` to the interface `index` of `address`.
 
-    An IPv4 route names the address as its source, so the kernel removes both together (fib_sync_down_addr). An IPv6
-    route expires. If the route exists, the kernel answers EEXIST, and only renews the lifetime (fib6_add_rt2node).
+    The route names the address as its source. The kernel removes an IPv4 route together with its source
+    (fib_sync_down_addr), and answers EEXIST if the route exists. An IPv6 route only loses its source
+    (rt6_remove_prefsrc), so it expires, and replaces the route that exists.
     """
-    body = _route(subnet, index)
+    body = _route(subnet, index) + attribute(_RTA_PREFSRC, address.packed)
     if subnet.version == 4:
-        return message(NEWROUTE, REQUEST | CREATE | _NLM_F_APPEND, 0, body + attribute(_RTA_PREFSRC, address.packed))
-    return message(NEWROUTE, REQUEST | CREATE, 0, body + attribute(_RTA_EXPIRES, _word(lifetime_seconds)))
+        return message(NEWROUTE, REQUEST | CREATE | _NLM_F_APPEND, 0, body)
+    return message(NEWROUTE, REQUEST | CREATE | REPLACE, 0, body + attribute(_RTA_EXPIRES, _word(lifetime_seconds)))
 
 
 def set_local_route(address: IPv6Address, index: int, *, lifetime_seconds: int) -> bytes:
