@@ -92,13 +92,21 @@ class Segment:
 
     def __init__(self, folder, tasks=None) -> None:
         self.folder, self.tasks = folder, tasks
+        self.forwards = Latest(False)  # whether frames other than advertisements arrive
         self.links, self.sent, self.dropped, self.cut, self.nodes = [], [], set(), set(), {}
 
     def open(self, name: str, config: VrrpConfig, **of_host):
         async def read_machine() -> Machine:
             return machine_of(name)
 
-        network = Network(read_machine=read_machine, open_link=lambda site: Link(self, name, site))
+        async def wait_for_forwarding(site, asking) -> None:
+            await self.forwards.wait_until(bool)
+
+        network = Network(
+            read_machine=read_machine,
+            open_link=lambda site: Link(self, name, site),
+            wait_for_forwarding=wait_for_forwarding,
+        )
         return open_election(config, evolve(make_host(self.folder, node_name=name), **of_host), network)
 
     def start(self, name: str, config: VrrpConfig, *, handed_over=None, vips=(VIP,), **placement) -> Node:

@@ -399,6 +399,20 @@ async def test_lone_node_holds_again_after_its_link_has_returned(tmp_path, delay
         assert await segment.watch(1) == [[], ["n1"]]
 
 
+async def test_delay_after_a_bounce_ends_when_the_port_forwards(tmp_path, delayed_pair) -> None:
+    async with open_segment(tmp_path) as segment:
+        await start_pair(segment, delayed_pair)
+        for _ in range(2):
+            segment.forwards.set(False)
+            segment.cut |= {("n1", "e0"), ("n2", "e0")}
+            await sleep(2)
+            segment.cut.clear()
+            assert await segment.watch(5) == [[]]
+            segment.forwards.set(True)
+            assert await segment.watch(1.4) == [[]]
+            assert len((await segment.watch(1))[-1]) == 1
+
+
 async def test_holder_without_a_startup_delay_ignores_a_bounce(tmp_path) -> None:
     async with open_segment(tmp_path) as segment:
         await start_pair(segment)

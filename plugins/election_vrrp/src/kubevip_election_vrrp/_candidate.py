@@ -95,6 +95,7 @@ class Candidate:
                 async with create_task_group() as tg:
                     for port in self.ports:
                         tg.start_soon(port.run, self.step)
+                        tg.start_soon(port.shorten_delays)
                     tg.start_soon(self._announce_after_split_brain)
                     while True:
                         self.step()

@@ -167,7 +167,8 @@ class VrrpConfig:
     startup_delay: Duration = field(default=Duration(0.0))
     """How long the node only listens after kubevip starts, and after its link has returned, from `0s` to `1h`. Use this
     key for bonds and switch ports that lose packets for a while after the link comes up. After a link has returned, the
-    delay ends as soon as the node hears a peer. An edit of the configuration or an upgrade does not repeat the delay.
+    delay ends as soon as the node hears a peer, or three intervals (at least 1.5 seconds) after ARP or another packet
+    shows that the port forwards. An edit of the configuration or an upgrade does not repeat the delay.
     """
     cluster: str = ""
     """This key has no effect, because VRRP advertisements carry no cluster name. Only `id` keeps clusters apart. The

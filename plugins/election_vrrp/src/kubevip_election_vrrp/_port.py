@@ -11,13 +11,16 @@ import errno
 import logging
 import math
 from collections import Counter
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from anyio import CancelScope, current_time, sleep
-from attrs import evolve, frozen
+from anyio import CancelScope, Lock, current_time, sleep
+from attrs import evolve, field, frozen
 
+from kubevip import Latest
 from kubevip.errors import NotPermittedError
 from kubevip.status import ProblemDetail
+from kubevip_election_vrrp._network import forwarding
 from kubevip_election_vrrp._protocol.advertisement import Malformed, decode, encode
 from kubevip_election_vrrp._protocol.mismatch import find_mismatch, is_foreign
 from kubevip_election_vrrp._site import NoSite, find_site, list_addresses, make_advertisement
@@ -35,6 +38,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger("kubevip.vrrp")
 
 _RETRY_SECONDS = 1.0
+_MIN_LISTEN_SECONDS = 1.5  # a holder that sends by unicast asks for this node's MAC address only once a second
 _READ_PAUSE_SECONDS = 0.002  # the pause after each read, so that a flood cannot monopolize the CPU
 #: A mismatch stays in the status until both _SHOWN_INTERVALS and _SHOWN_SECONDS have passed without it. keepalived
 #: delays its next advertisement whenever it drops one, so it may send nothing for seconds.
@@ -51,6 +55,8 @@ class Network:
 
     read_machine: Callable[[], Awaitable[Machine]]
     open_link: Callable[[Site], Link]
+    wait_for_forwarding: Callable[[Site, Lock], Awaitable[None]] = forwarding.wait_for_forwarding
+    asking: Lock = field(factory=Lock)
 
 
 @frozen
@@ -82,6 +88,8 @@ class Port:
         self._machine: Machine | None = None
         self._vips: Collection[VirtualIP] = ()
         self._link_scope = CancelScope()
+        self._is_up = Latest(True)
+        self._forwarding_scope = CancelScope()
         self._problem = ""
         self._is_blocked_by_firewall = False
         self._mismatches: dict[str, _RecentMismatch] = {}  # by the configuration key that differs
@@ -120,6 +128,24 @@ class Port:
             await sleep(_RETRY_SECONDS)
             await self.open()
 
+    async def shorten_delays(self) -> None:
+        """Whenever the link returns, end `startupDelay` soon after the switch port forwards, until cancelled."""
+        while True:
+            await self._is_up.wait_until(
+                lambda is_up: is_up and current_time() < self.listens_until - self._quiet_seconds
+            )
+            with CancelScope(deadline=self.listens_until) as self._forwarding_scope, suppress(OSError):
+                if self.site is not None:
+                    await self._network.wait_for_forwarding(self.site, self._network.asking)
+                if self.site is not None and not self._forwarding_scope.cancel_called:
+                    self.listens_until = min(self.listens_until, current_time() + self._quiet_seconds)
+            await sleep(_RETRY_SECONDS)
+
+    @property
+    def _quiet_seconds(self) -> float:
+        """How long a holder needs to be heard on a port that forwards."""
+        return max(3 * self._config.interval_seconds, _MIN_LISTEN_SECONDS)
+
     def close(self) -> None:
         """Close the socket."""
         if self._link is not None:
@@ -152,6 +178,9 @@ class Port:
             is_up &= self._link is not None and not self._link.take_bounce()
             if not is_up:
                 self.listens_until = current_time() + self._config.listen_seconds
+                self._forwarding_scope.cancel()  # earlier frames prove nothing
+        if is_up != self._is_up.value:
+            self._is_up.set(is_up)
         return is_up
 
     def _has_link(self) -> bool:
@@ -228,6 +257,7 @@ class Port:
                     self.ignored[mismatch.key] += 1
                     continue
             self.listens_until = -math.inf  # the switch port forwards
+            self._forwarding_scope.cancel()
             yield packet.source, advertisement
 
     @property

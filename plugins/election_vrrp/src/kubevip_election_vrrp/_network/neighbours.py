@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from kubevip import IPAddress, Machine
 
-_AF_PACKET = 17  # the socket module names it on Linux only
+AF_PACKET = 17  # the socket module names it on Linux only
 _MAX_MISSES = 5  # 3 s after the last request that the gateway has answered
 
 
@@ -71,7 +71,7 @@ async def announce(held: Iterable[tuple[str, IPAddress]], may_send: Callable[[],
 
     :raises OSError: when an interface cannot send.
     """
-    sender = socket.socket(_AF_PACKET, socket.SOCK_RAW)
+    sender = socket.socket(AF_PACKET, socket.SOCK_RAW)
     try:
         sender.setblocking(False)
         async for device, address in in_turns(held):
@@ -81,9 +81,10 @@ async def announce(held: Iterable[tuple[str, IPAddress]], may_send: Callable[[],
                     return
                 sender.send(frame)
     finally:
-        await _close(sender)
+        await close_socket(sender)
 
 
-async def _close(opened: socket.socket) -> None:
+async def close_socket(opened: socket.socket) -> None:
+    """Close a packet socket, also when cancelled."""
     with CancelScope(shield=True):  # the kernel needs about 12 ms, which must not delay an advertisement
         await to_thread.run_sync(opened.close)
