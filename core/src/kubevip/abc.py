@@ -491,6 +491,18 @@ class SupportsMarks(Protocol):
 
 
 @runtime_checkable
+class SupportsMembers(Protocol):
+    """An election that knows its members, so that announcers can skip checks whose only purpose is a failover."""
+
+    def is_alone(self, group: str) -> bool:
+        """Return whether this node is the only member that could ever hold `group`.
+
+        A member that is down still counts. Return False while the members are not known. The method must be cheap.
+        """
+        ...
+
+
+@runtime_checkable
 class SupportsReasons(Protocol):
     """An election that can explain why this node knows of no holder for a group."""
 

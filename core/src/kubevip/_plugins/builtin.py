@@ -71,6 +71,10 @@ class SingleElection:
     def __init__(self) -> None:
         self._lease_seconds = LEASE_SECONDS
 
+    def is_alone(self, group: str) -> bool:
+        """Return True; see `kubevip.abc.SupportsMembers`."""
+        return True
+
     async def campaign(self, candidacy: Candidacy) -> None:
         """Lead until cancelled."""
         term = next(_terms)

@@ -24,7 +24,7 @@ from kubevip._plugins.abilities import supports
 from kubevip._runtime.leadership.rating import DRAIN
 from kubevip._runtime.plan import find_regrouped, find_renamed, item_of, plan, start_stage, stop_stage, type_of
 from kubevip._runtime.unit_tasks import SharedState, make_task
-from kubevip.abc import SupportsMarks, SupportsReasons, SupportsRelief
+from kubevip.abc import SupportsMarks, SupportsMembers, SupportsReasons, SupportsRelief
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -304,6 +304,12 @@ class Reconciler:
         name = self._shared.units.election_of(group)
         election = self.opened(Kind.ELECTION, name) if name is not None else None
         return election.marks(group) if supports(election, SupportsMarks) else ()
+
+    def is_alone(self, group: str) -> bool:
+        """Return whether the election of `group` has no other member; see `SupportsMembers`."""
+        name = self._shared.units.election_of(group)
+        election = self.opened(Kind.ELECTION, name) if name is not None else None
+        return supports(election, SupportsMembers) and election.is_alone(group)
 
     def why_nobody_leads(self, name: str, group: str) -> str:
         """Return the reason that the election `name` gives for a group without a holder; see `SupportsReasons`."""

@@ -80,6 +80,9 @@ class Core:
         def marks(group: str) -> Sequence[str]:
             return self.reconciler.marks(group)
 
+        def is_alone(group: str) -> bool:
+            return self.reconciler.is_alone(group)
+
         def why_nobody_leads(election: str, group: str) -> str:
             return self.reconciler.why_nobody_leads(election, group)
 
@@ -87,6 +90,7 @@ class Core:
             host,
             config_digest=lambda: self.store.config_digest,
             marks=marks,
+            is_alone=is_alone,
             why_nobody_leads=why_nobody_leads,
             history=self.observers.history,
             record=self.observers.record,

@@ -155,6 +155,11 @@ class RaftElection:
             self._marks = tuple(f"{disk_id:x}" for disk_id in (self._process.disk_id, *others))
         return self._marks
 
+    def is_alone(self, group: str) -> bool:
+        """Return whether the cluster has no other member; see `kubevip.abc.SupportsMembers`."""
+        state = self._state.value
+        return [record.name for record in state.members] == [self._process.name] and not state.non_voters
+
     def why_nobody_leads(self, group: str) -> str:
         """Return why `group` has no holder: too few members respond, or no member requests the group."""
         is_candidate = group in self._candidates.by_group

@@ -114,6 +114,11 @@ class Host:
 
     The result is empty if the election lacks the protocol `kubevip.abc.SupportsMarks`.
     """
+    is_alone: Callable[[str], bool] = lambda group: False
+    """`is_alone(group)` returns whether a group's election has no other member, so that the group cannot move.
+
+    The result is False if the election lacks the protocol `kubevip.abc.SupportsMembers`.
+    """
     why_nobody_leads: Callable[[str, str], str] = lambda election, group: ""
     """`why_nobody_leads(election, group)` asks the election of that name why the group has no known holder.
 
