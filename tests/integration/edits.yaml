@@ -368,7 +368,7 @@ announcers:
     routes.1.type & routes.1.to: [blackhole, 203.0.113.0/24]
 - of: announcer address
   at: announcers.address
-  edits: {lifetime: 20s, renew: 4s, probes: 2, probeInterval: 30ms, tellClients: false, fence: "off"}
+  edits: {lifetime: 20s, renew: 4s, probes: 2, probeInterval: 30ms, linkCheck: false, tellClients: false, fence: "off"}
 - of: announcer bgp
   at: announcers.bgp
   edits:

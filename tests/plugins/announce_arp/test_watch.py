@@ -1,19 +1,24 @@
 """Nodes on a simulated switch check their links and each other's addresses, on virtual time."""
 
+import json
+from bisect import bisect_left
 from collections import deque
 from contextlib import ExitStack, asynccontextmanager
-from ipaddress import ip_address, ip_interface
+from contextvars import ContextVar
+from ipaddress import IPv4Interface, ip_address, ip_interface
 from random import Random
 from types import SimpleNamespace
 
 import pytest
 from anyio import create_task_group, current_time, sleep
 from attrs import evolve
+from tests.stages import long_except
 
 from kubevip import Health, Interface, Latest, Level, Machine, VirtualIP
 from kubevip.testing import make_host
-from kubevip_announce_arp._address.watch import network_watch
+from kubevip_announce_arp._address.watch import network_watch, schedule
 from kubevip_announce_arp._address.watch.network_watch import NetworkWatch
+from kubevip_announce_arp._arp.marks import HERE
 from kubevip_netfilter import frames
 from kubevip_netfilter.devices import Device
 from kubevip_netfilter.neighbours import NeighbourSockets
@@ -24,6 +29,16 @@ VIP = ip_address("10.0.0.100")
 GATEWAY = ip_address("10.0.0.254")
 #: Within this time the fitness has to follow a fault, which leaves the election half a second.
 MOVE_SECONDS = 4.5
+CLOCK_ERROR = ContextVar("CLOCK_ERROR")
+
+
+def max_peak(nodes):
+    """A node cannot refuse a reply, and the retries of many peers may come in the same second."""
+    return 10 if nodes < 5 else 11
+
+
+def vip_in(vlan):
+    return ip_address(f"10.{vlan}.0.100")
 
 
 @pytest.fixture
@@ -34,14 +49,19 @@ def anyio_backend(virtual_time):
 class Neighbour:
     """A machine whose kernel answers ARP and NDP for its addresses. It is its own packet socket."""
 
-    def __init__(self, switch, number):
+    def __init__(self, switch, number, vlan=0):
         self.switch = switch
-        self.mac = bytes((2, 0, 0, 0, 0, number))
-        self.address = ip_address(f"10.0.0.{number}")
+        self.vlan = vlan
+        self.mac = bytes((2, 0, 0, 0, vlan, number))
+        self.address = ip_address(f"10.{vlan}.0.{number}")
         self.addresses = {self.address}
         self.received = deque(maxlen=256)
-        self.sent = 0
+        self.frames = []  # those that it has sent, each with its time
         switch.machines.append(self)
+
+    @property
+    def sent(self):
+        return len(self.frames)
 
     def getsockname(self):
         return "", 0, 0, 0, self.mac
@@ -52,41 +72,69 @@ class Neighbour:
         return self.received.popleft()
 
     def send(self, frame):
-        self.sent += 1
+        self.frames.append((current_time(), frame))
         for other in self.switch.machines:
-            is_addressed = frame[0] & 1 or frame[:6] == other.mac
+            is_addressed = other.vlan == self.vlan and (frame[0] & 1 or frame[:6] == other.mac)
             if other is not self and is_addressed and self.switch.passes(self, other):
                 other.receive(frame)
 
     def receive(self, frame):
         self.received.append(frame)
-        question = frames.read_question(frame)
+        question = frames.read_question(frame.removesuffix(HERE))
         if question is not None and question.address in self.addresses:
             self.send(frames.answer(question, self.mac, is_router=False))
 
 
 class Node(Neighbour):
-    def __init__(self, switch, number, vips):
-        super().__init__(switch, number)
-        self.vips = vips
+    """A machine with kubevip. Each of its further `ports` is in another VLAN, and has one more virtual IP."""
+
+    def __init__(self, switch, number, vips, vlans=(0,)):
+        super().__init__(switch, number, vlans[0])
+        self.ports = [self, *(Neighbour(switch, number, vlan) for vlan in vlans[1:])]
+        self.vips = dict.fromkeys(vips, self) | {vip_in(port.vlan): port for port in self.ports[1:]}
+        self.link_local = ip_interface(f"fe80::{number}/64")
+        self.addresses.add(self.link_local.ip)
         self.directory = switch.directory / str(number)
         self.directory.mkdir()
+        self.is_alone = False
         self.unfit_at = None  # when a holder would have lowered its fitness
 
+    def read_machine(self):
+        def list_own(port):
+            return (self.link_local, *[IPv4Interface((int(port.address), 16))] * self.switch.has_ipv4)
+
+        return Machine(interfaces=tuple(Interface(name=it.mac.hex(), addresses=list_own(it)) for it in self.ports))
+
+    def holds(self, address):
+        return address in self.vips and address in self.vips[address].addresses
+
+    serves = holds
+
     async def run(self, marks):
-        device = Device(1, self.mac.hex(), hardware_address=self.mac)
-        own = (ip_interface(f"{self.address}/16"), ip_interface(f"fe80::{self.mac[-1]}/64"))
-        machine = Machine(interfaces=(Interface(name=device.name, addresses=own),))
-        devices = SimpleNamespace(device=lambda _: device, device_named=lambda _: device, machine=lambda: machine)
-        host = evolve(make_host(self.directory), marks=lambda group: marks)
+        by_index = {port.vlan: Device(port.vlan, port.mac.hex(), hardware_address=port.mac) for port in self.ports}
+        by_name = {device.name: device for device in by_index.values()}
+        devices = SimpleNamespace(device=by_index.get, device_named=by_name.get, machine=self.read_machine)
+        host = evolve(make_host(self.directory), marks=lambda group: marks, is_alone=lambda group: self.is_alone)
+        CLOCK_ERROR.set(Random(self.mac).uniform(0, self.switch.max_clock_error))
         async with create_task_group() as tg:
             self.stop = tg.cancel_scope.cancel
-            self.watch = NetworkWatch(host, devices, tg, self.addresses.__contains__)
+            self.watch = NetworkWatch(host, devices, tg, self)
             with ExitStack() as stack:
-                vips = [VirtualIP(name=str(address), address=address, group="web") for address in self.vips]
-                self.healths = [stack.enter_context(self.watch.watching(it, device, Latest(Health()))) for it in vips]
+                self.healths = []
+                for address, port in self.vips.items():
+                    vip = VirtualIP(name=str(address), address=address, group="web")
+                    watching = self.watch.watching(vip, by_index[port.vlan], Latest(Health()))
+                    self.healths.append(stack.enter_context(watching))
                 self.healths[0].follow(self._note_health)
                 await sleep(10**6)
+
+    def count_peak(self, since=0):
+        """Return the largest number of frames that the node has sent within one second, in all VLANs together."""
+        times = sorted(at for port in self.ports for at, _ in port.frames if at >= since)
+        return max((bisect_left(times, at + 1) - index for index, at in enumerate(times)), default=0)
+
+    def read_peers(self):
+        return sorted(json.loads((self.directory / "peers.json").read_text())[self.mac.hex()].values())
 
     def _note_health(self, health):
         self.unfit_at = current_time() + health.settle_seconds if health.shortfall else None
@@ -106,27 +154,29 @@ class Switch:
         self.tasks = tasks
         self.machines = []
         self.gateway = None
+        self.has_ipv4 = True  # whether the nodes have IPv4 addresses of their own
+        self.max_clock_error = 0.01
         self.passes = lambda sender, receiver: True
 
-    async def start(self, nodes, vips=(VIP,), marks=("n",), seed=0):
+    async def start(self, nodes, vips=(VIP,), marks=("n",), seed=0, vlans=1):
         """Start nodes at random moments. The first node holds the addresses."""
-        started = [Node(self, number, vips) for number in range(1, nodes + 1)]
+        started = [Node(self, number, vips, range(vlans)) for number in range(1, nodes + 1)]
         random = Random(seed)
         for node in started:
             self.tasks.start_soon(node.run, marks)
             await sleep(random.uniform(0.01, 1))
-        self.hold(started[0], vips)
-        await sleep(10 + random.random())
+        self.hold(started[0], started[0].vips)
+        await sleep(7 + 3 * vlans + random.random())
         return started
 
     def hold(self, holder, addresses):
-        holder.addresses.update(addresses)
         for address in addresses:
+            holder.vips[address].addresses.add(address)
             holder.watch.end_outage(address, None)
         for node in self.machines:
             if isinstance(node, Node) and node is not holder and self.passes(holder, node):
                 for address in addresses:
-                    node.watch.note_announcement(address, holder.mac)
+                    node.watch.note_announcement(address, holder.vips[address].mac)
 
     def add_gateway(self):
         self.gateway = Neighbour(self, 254)
@@ -149,10 +199,11 @@ def open_switch(tmp_path, monkeypatch):
             yield NeighbourSockets({frames.ETHERTYPE_ARP: machine, frames.ETHERTYPE_IPV6: machine})
 
         def read_gateways():
-            return {machine.mac.hex(): GATEWAY for machine in switch.machines if switch.gateway}
+            return {machine.mac.hex(): GATEWAY for machine in switch.machines if switch.gateway and not machine.vlan}
 
         monkeypatch.setattr(network_watch, "open_neighbour_sockets", open_sockets)
         monkeypatch.setattr(network_watch, "read_default_gateways", read_gateways)
+        monkeypatch.setattr(schedule, "time", SimpleNamespace(time=lambda: current_time() + CLOCK_ERROR.get()))
         monkeypatch.setattr("anyio.to_thread.run_sync", run_at_once)
         async with create_task_group() as tg:
             switch = Switch(tmp_path, tg)
@@ -170,7 +221,7 @@ async def assert_stays(seconds, is_true):
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("fault", ["both ways", "outgoing", "incoming", "island"])
-@pytest.mark.parametrize(("nodes", "has_gateway"), [(3, False), (2, True), (9, False)])
+@pytest.mark.parametrize(("nodes", "has_gateway"), [(3, False), (2, True), (5, False), (9, False)])
 async def test_holder_on_a_dead_link_becomes_unfit_alone(open_switch, nodes, has_gateway, fault, seed):
     async with open_switch() as switch:
         if has_gateway:
@@ -190,8 +241,11 @@ async def test_holder_on_a_dead_link_becomes_unfit_alone(open_switch, nodes, has
         assert (
             "no other node" if fault == "island" and nodes + has_gateway > 2 else "no neighbour replies"
         ) in holder.health.reason
+        await sleep(nodes / 2)  # the standby nodes take turns
         assert all(node.health.down_reason for node in others)
-        assert others[0].watch.end_outage(VIP, current_time()) == pytest.approx(began, abs=0.55)
+        for node in others:
+            assert node.watch.end_outage(VIP, current_time()) == pytest.approx(began, abs=0.6)
+        assert max(node.count_peak() for node in (holder, *others)) <= max_peak(nodes)
 
         switch.cut()
         await sleep(2)
@@ -237,18 +291,21 @@ async def test_nodes_that_reach_only_a_client_stay_equally_fit(open_switch):
         assert [node.health.shortfall for node in nodes] == [0.5] * 3
 
 
-@pytest.mark.parametrize("seed", range(6))
-async def test_holder_is_never_less_fit_after_a_fault_of_all(open_switch, seed):
+@pytest.mark.computing
+@pytest.mark.parametrize("seed", long_except(range(3), 0))
+@pytest.mark.parametrize(("vlans", "clock_error"), [(1, 0.01), (1, 100), (2, 0.01), (2, 100), (6, 100)])
+async def test_holder_is_never_less_fit_after_a_fault_of_all(open_switch, vlans, clock_error, seed):
     """An outage of any length: the holder must not count it while a standby does not, or has counted 3 s without it."""
     async with open_switch() as switch:
-        holder, *others = await switch.start(3, seed=seed)
+        switch.max_clock_error = clock_error
+        holder, *others = await switch.start(3, seed=seed, vlans=vlans)
         healthy_since = dict.fromkeys(others, 0.0)
 
         def is_holder_safe():
             healthy_since.update({node: current_time() for node in others if node.health.shortfall})
             return not holder.is_unfit or all(current_time() < since + 3 for since in healthy_since.values())
 
-        for tenths in (*range(15, 45, 2), 200):
+        for tenths in (*range(15, 45, 2), 60, 100, 140, 200):
             switch.passes = lambda sender, receiver: False
             await assert_stays(tenths / 10, is_holder_safe)
             switch.cut()
@@ -276,6 +333,18 @@ async def test_lost_frames_and_absent_machines_move_nothing(open_switch):
         for absent in ([gateway], others, [gateway, others[0]], [gateway, others[1]]):
             switch.passes = lambda sender, receiver, absent=absent: sender not in absent
             await assert_stays(10, lambda: not holder.is_unfit)
+
+
+async def test_holder_on_a_lossy_link_waits_longer(open_switch):
+    async with open_switch() as switch:
+        holder, *_ = await switch.start(3, vlans=2)
+        random = Random(1)
+        switch.passes = lambda sender, receiver: random.random() > 0.3
+        await sleep(40)
+        switch.cut(holder)
+        await assert_stays(6, lambda: not holder.is_unfit)
+        await sleep(9)
+        assert holder.is_unfit
 
 
 async def test_node_that_restarts_on_a_dead_link_is_unfit(open_switch):
@@ -402,6 +471,139 @@ async def test_replies_correct_an_early_estimate_of_an_outage(open_switch):
         await sleep(0.3)
         assert standby.watch.end_outage(VIP, last_renewal) == pytest.approx(began, abs=0.6)
         assert third.watch.end_outage(VIP, began) == began
+
+
+@pytest.mark.computing
+@pytest.mark.parametrize(("nodes", "vlans"), [(2, 1), (3, 2), (2, 6), (16, 1), (5, 7), (2, 20)])
+async def test_frames_stay_within_the_budget(open_switch, nodes, vlans):
+    async with open_switch() as switch:
+        switch.add_gateway()
+        *running, last = await switch.start(nodes, vlans=vlans)
+
+        async def assert_rests():
+            since = current_time()
+            await sleep(12)
+            assert 0 < max(node.count_peak(since) for node in running) <= 5
+
+        await assert_rests()
+        for passes in (lambda sender, receiver: False, lambda sender, receiver: receiver not in last.ports):
+            switch.passes = passes
+            await sleep(8)
+            switch.cut()
+            await sleep(8)
+        switch.cut(*last.ports)
+        await sleep(nodes * vlans + 3 * vlans)
+        await assert_rests()
+        assert max(node.count_peak() for node in (*running, last)) <= max_peak(nodes)
+
+
+@pytest.mark.computing
+async def test_node_with_many_links_is_asked_less_often(open_switch):
+    async with open_switch() as switch:
+        (router,) = await switch.start(1, vlans=8)
+        for vlan in range(8):
+            switch.tasks.start_soon(Node(switch, 10 + vlan, [vip_in(vlan)], [vlan]).run, ())
+        await sleep(30)
+        since = current_time()
+        await sleep(20)
+        assert router.count_peak(since) <= 5
+
+
+@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("clock_error", [0.01, 100])
+async def test_one_of_two_links_is_found_dead_in_time(open_switch, clock_error, seed):
+    async with open_switch() as switch:
+        switch.max_clock_error = clock_error
+        holder, *others = await switch.start(3, seed=seed, vlans=2)
+        switch.cut(holder)
+        await sleep(MOVE_SECONDS if clock_error < 1 else 4.9)  # the peers' requests may come together
+        assert [node.is_unfit for node in (holder, *others)] == [True, False, False]
+        assert holder.healths[1].value == Health()
+
+
+@pytest.mark.parametrize("has_gateway", [False, True])
+async def test_pair_without_addresses_probes_only_its_own(open_switch, has_gateway):
+    async with open_switch() as switch:
+        switch.has_ipv4 = False
+        client = switch.add_gateway() if has_gateway else Neighbour(switch, 50)
+        holder, standby = await switch.start(2)
+        client.send(frames.arp_request(VIP, client.mac, client.address))
+        switch.cut(standby)
+        await assert_stays(20, lambda: holder.health == Health())
+        switch.cut()
+        await sleep(10)
+        switch.cut(holder)
+        await sleep(MOVE_SECONDS)
+        assert (holder.is_unfit, standby.is_unfit) == (True, False)
+        claims = filter(None, (frames.read_claim(frame) for _, frame in holder.frames + standby.frames))
+        assert {claim.address for claim in claims if claim.is_probe} == {VIP}
+
+
+async def test_client_is_not_asked_while_peers_can_decide(open_switch):
+    async with open_switch() as switch:
+        client = Neighbour(switch, 50)
+        *_, last = await switch.start(3)
+        client.send(frames.arp_request(VIP, client.mac, client.address))
+        switch.cut(last)
+        await sleep(60)
+        assert client.sent == 1
+
+
+async def test_peers_are_forgotten_only_on_a_working_link(open_switch):
+    async with open_switch() as switch:
+        holder, _, retired = await switch.start(3)
+        switch.cut(holder)
+        retired.stop()  # its kernel still replies
+        await sleep(60)
+        assert (holder.is_unfit, holder.read_peers()) == (True, ["10.0.0.2", "10.0.0.3"])
+        switch.cut()
+        await sleep(60)
+        assert (holder.is_unfit, holder.read_peers()) == (False, ["10.0.0.2"])
+
+
+@pytest.mark.parametrize("has_moved", [False, True])
+async def test_last_holder_stops_missing_its_peers(open_switch, has_moved):
+    async with open_switch() as switch:
+        client = Neighbour(switch, 50)
+        holder, *_ = await switch.start(3)
+        client.send(frames.arp_request(VIP, client.mac, client.address))
+        switch.cut(holder, client)
+        await sleep(MOVE_SECONDS)
+        if has_moved:
+            holder.addresses.remove(VIP)
+        await sleep(60)
+        assert holder.is_unfit == has_moved
+
+
+async def test_only_member_sends_and_reports_nothing(open_switch):
+    async with open_switch() as switch:
+        switch.add_gateway()
+        holder, *_ = await switch.start(3)
+        switch.cut(holder)
+        await sleep(MOVE_SECONDS)
+        holder.is_alone = True
+        sent = holder.sent
+        await sleep(20)
+        assert (holder.health, holder.sent, holder.read_peers()) == (Health(), sent, [])
+
+
+async def test_peer_with_a_new_mac_address_replaces_itself(open_switch):
+    async with open_switch() as switch:
+        holder, standby = await switch.start(2)
+        standby.stop()
+        standby.mac = bytes((6, 0, 0, 0, 0, 2))
+        switch.tasks.start_soon(standby.run, ())
+        await assert_stays(10, lambda: not holder.is_unfit)
+        assert holder.read_peers() == ["10.0.0.2"]
+
+
+async def test_greetings_of_any_content_break_nothing(open_switch):
+    async with open_switch() as switch:
+        nodes = await switch.start(3)
+        other = Neighbour(switch, 50)
+        for content in (bytes(12), b"\xff" * 12, b"\0\0\xff\xff" + nodes[0].mac + b"\xff\xff"):
+            other.send(frames.arp_request(GATEWAY, other.mac, other.address) + HERE + frames.MARK_BEGIN + content)
+            await assert_stays(3, lambda: all(node.health == Health() for node in nodes))
 
 
 @pytest.mark.parametrize("content", ["", "[]", '{"020000000001": {"xy": 1}}', '{"020000000001": {"02": "z"}}'])

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import socket
 import struct
+from collections import Counter
 from contextlib import ExitStack, asynccontextmanager, suppress
 from ipaddress import IPv4Address
 from pathlib import Path
@@ -61,6 +62,8 @@ class Received(NamedTuple):
 
     replies: list[frames.Claim]
     others: list[frames.Claim]
+    questions: tuple[frames.Claim, ...] = ()
+    """The requests and probes among `others`, with repetitions, each with the address that it asks for."""
 
 
 class NeighbourSockets:
@@ -79,30 +82,34 @@ class NeighbourSockets:
         address: bytes = self._sockets[frames.ETHERTYPE_ARP].getsockname()[4]
         return address
 
-    async def ask(self, requests: Iterable[bytes]) -> Received:
-        """Send frames, and return what has arrived `REPLY_SECONDS` later. A frame that cannot be sent is lost."""
+    async def ask(self, requests: Iterable[bytes], seconds: float = REPLY_SECONDS) -> Received:
+        """Send frames, and return what has arrived `seconds` later. A frame that cannot be sent is lost."""
         earlier = self._read()
         for request in requests:
             with suppress(OSError):
                 self._sockets[int.from_bytes(request[12:14], "big")].send(request)
-        await sleep(REPLY_SECONDS)
+        await sleep(seconds)
         later = self._read()
-        return Received(later.replies, [*earlier.replies, *earlier.others, *later.others])
+        others = [*earlier.replies, *earlier.others, *later.others]
+        return Received(later.replies, others, earlier.questions + later.questions)
 
     def _read(self) -> Received:
-        waiting: dict[bytes, None] = {}  # many frames are repetitions
+        waiting = Counter[bytes]()  # many frames are repetitions
         for opened in self._sockets.values():
             with suppress(OSError):  # the socket is empty, or the interface is down
                 for _ in range(_MAX_READS):
-                    waiting[opened.recv(256)] = None
+                    waiting[opened.recv(256)] += 1
         own = self.hardware_address
         received = Received([], [])
-        for frame in waiting:
+        questions: list[frames.Claim] = []
+        for frame, count in waiting.items():
             if reply := frames.read_reply(frame, own):
                 received.replies.append(reply)
             elif (claim := frames.read_claim(frame)) and claim.hardware_address != own:
                 received.others.append(claim)
-        return received
+                question = claim if claim.is_probe else frames.read_question(frame)
+                questions += [question] * count if question else []
+        return received._replace(questions=tuple(questions))
 
 
 @asynccontextmanager

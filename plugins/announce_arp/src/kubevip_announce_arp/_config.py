@@ -68,11 +68,15 @@ class AddressConfig:
     """How many times the node asks the network whether another machine already uses an address, before it assigns the
     address. The range is 0 to 10, and 0 turns this duplicate address detection off. The node skips the probes if a node
     of the same group has already announced the address. If another machine answers, kubevip refuses only that virtual
-    IP, and probes for it again later. With 0, the node also stops checking that its link passes frames, and that other
-    holders answer.
+    IP, and probes for it again later. 0 also turns `linkCheck` off.
     """
     probe_interval: Duration = field(default=Duration(0.2))
     """How long the node waits for an answer to each of the `probes`, from `20ms` to `2s`."""
+    link_check: bool = True
+    """If true, the node asks its neighbours whether its links pass frames, and whether other holders answer for their
+    virtual IPs. Groups then leave a node whose link has carrier but is dead. These checks cost a node at most 5 ARP
+    frames a second, and 10 while it suspects a fault. Give all nodes the same value.
+    """
     tell_clients: bool = True
     """If true, a new holder tells the clients of a failed node that their TCP connections are gone, so that they
     reconnect without waiting for a timeout. To make this possible, each holder keeps sending the list of its open

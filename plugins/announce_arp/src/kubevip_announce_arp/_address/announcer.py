@@ -76,7 +76,7 @@ class AddressAnnouncer:
 
     :param reconciler: adds, renews and removes the addresses; `run` runs it.
     :param conflict_probe: asks the network whether another machine has a new address; None: there are no probes.
-    :param watch: checks the links and the other holders; None: there are no probes.
+    :param watch: checks the links and the other holders; None: these checks are off.
     :param find_instances: as in `LocalConflicts`.
     :param silenced: addresses that the previous process fenced, and that another program keeps on this machine
         (see `parked.py`).

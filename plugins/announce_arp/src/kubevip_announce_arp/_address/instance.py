@@ -110,8 +110,8 @@ async def open_instance(config: AddressConfig, host: Host) -> AsyncGenerator[Add
                         renew_seconds=renew,
                     )
                     watch = None
-                    if conflict_probe is not None:
-                        watch = NetworkWatch(host, devices, tg, reconciler.holds)
+                    if conflict_probe is not None and config.link_check:
+                        watch = NetworkWatch(host, devices, tg, reconciler)
                         conflict_probe.on_announcement = watch.note_announcement
                         conflict_probe.on_other_announcement = watch.note_other_announcement
                     announcer = AddressAnnouncer(

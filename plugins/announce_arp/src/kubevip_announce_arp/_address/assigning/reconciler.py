@@ -169,6 +169,11 @@ class AddressReconciler:
         """Return whether an address is ADDING, UP or MISSING."""
         return address in self._held
 
+    def serves(self, address: IPAddress) -> bool:
+        """Return whether this node may claim an address now. The fence does not stop the frames of a packet socket."""
+        held = self._held.get(address)
+        return held is not None and held.state is State.UP and held.tenure.remaining_seconds > 0
+
     def list_held(self, tenures: Container[Tenure] | None = None) -> list[IPAddress]:
         """Return the addresses that are ADDING, UP or MISSING; in some tenures, or in any."""
         return [address for address, held in self._held.items() if tenures is None or held.tenure in tenures]

@@ -1,4 +1,4 @@
-"""Runs the rounds of `link_check.py` and `holder_check.py` on each interface, and reports the results as health.
+"""Runs `link_check.py` and `holder_check.py` on each interface, and reports the results as health.
 
 A failed link lowers this node's fitness, so every election moves the groups to a node whose link works. If the links of
 all nodes fail together, all nodes lower their fitness alike, and nothing moves. An address that its holder does not
@@ -10,35 +10,44 @@ from __future__ import annotations
 import logging
 from contextlib import contextmanager
 from functools import partial
+from ipaddress import IPv4Address
 from typing import TYPE_CHECKING
 
 from anyio import current_time, sleep
 from attrs import define
 
 from kubevip import Health, Latest, Level, in_turns
-from kubevip_announce_arp._address.watch.holder_check import HolderCheck, Observed
-from kubevip_announce_arp._address.watch.link_check import LinkCheck
+from kubevip_announce_arp._address.watch.holder_check import Answer, HolderCheck, Observed
+from kubevip_announce_arp._address.watch.link import Link
+from kubevip_announce_arp._address.watch.link_check import Event, State
+from kubevip_announce_arp._address.watch.neighbours import Neighbours
 from kubevip_announce_arp._address.watch.peer_record import PeerRecord
 from kubevip_announce_arp._address.watch.requests import Requests
+from kubevip_announce_arp._address.watch.schedule import Need, Schedule, Turn, find_next_slot
 from kubevip_announce_arp._arp.packet_socket import attach, replies_filter
 from kubevip_announce_arp._sizes import CHUNK_SIZE
+from kubevip_netfilter.devices import is_ipv6_router
 from kubevip_netfilter.frames import show
-from kubevip_netfilter.neighbours import INTERVAL_SECONDS, REPLY_SECONDS, open_neighbour_sockets, read_default_gateways
+from kubevip_netfilter.neighbours import INTERVAL_SECONDS, open_neighbour_sockets, read_default_gateways
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator
+    from collections.abc import Generator, Iterator
 
     from anyio.abc import TaskGroup
 
     from kubevip import Host, IPAddress, VirtualIP
+    from kubevip_announce_arp._address.assigning.reconciler import AddressReconciler
     from kubevip_announce_arp._netlink.devices import Devices
     from kubevip_netfilter.devices import Device
     from kubevip_netfilter.neighbours import NeighbourSockets
 
 _logger = logging.getLogger("kubevip.address")
 
-#: Other nodes notice a common fault up to one interval later, and then have to tell their election.
-_SETTLE_SECONDS = INTERVAL_SECONDS + 0.3
+_REPLY_SECONDS = 0.3  # leaves a busy process time until the next slot
+_ELECTION_SECONDS = 0.3  # for a node to tell its election of a fault
+#: On a link that loses more requests than this, a short silence may be chance. The holder then waits longer.
+_MAX_LOSS = 0.2
+_LOSS_SECONDS = 6.0
 _HEALTHY = Health()
 #: The share of clients that a node is presumed to miss if only machines other than its peers and its gateway reply.
 _PARTIAL_SHORTFALL = 0.5
@@ -49,39 +58,34 @@ class _Watched:
     """A prepared address. `local` is its health apart from the network, and `health` is the result for the core."""
 
     vip: VirtualIP
-    link: _Link
+    link: Link
     local: Latest[Health]
     health: Latest[Health]
 
     @property
+    def observed(self) -> Observed:
+        """What the holder check knows about the address."""
+        return self.link.holders.observed[self.vip.address]
+
+    @property
     def is_checked(self) -> bool:
         """Whether this node would notice that the address is down."""
-        return self.link.check.has_begun and self.link.health == _HEALTHY and self.local.value == _HEALTHY
-
-
-@define(eq=False)
-class _Link:
-    """The checks on one interface. The name identifies the interface, because it may be created again."""
-
-    name: str
-    check: LinkCheck
-    holders: HolderCheck
-    health: Health = _HEALTHY
+        return self.link.check.state in (State.WORKING, State.SUSPECT) and self.local.value == _HEALTHY
 
 
 class NetworkWatch:
     """Watches the interfaces of the addresses that `arp` announces. In the event-loop thread only.
 
     :param tasks: the announcer's task group, which gets a task for each interface.
-    :param is_held: returns whether this node has assigned an address.
     """
 
-    def __init__(self, host: Host, devices: Devices, tasks: TaskGroup, is_held: Callable[[IPAddress], bool]) -> None:
+    def __init__(self, host: Host, devices: Devices, tasks: TaskGroup, reconciler: AddressReconciler) -> None:
         self._host = host
         self._devices = devices
         self._tasks = tasks
-        self._is_held = is_held
-        self._links: dict[str, _Link] = {}
+        self._reconciler = reconciler
+        self._links: dict[str, Link] = {}  # by name, because an interface may be created again
+        self._schedule = Schedule()
         self._watched: dict[IPAddress, _Watched] = {}
         self._record = PeerRecord(host.state_dir, tasks)
 
@@ -93,10 +97,11 @@ class NetworkWatch:
             return
         link = self._links.get(device.name)
         if link is None:
-            link = self._links[device.name] = _Link(device.name, LinkCheck(self._watched), HolderCheck(self._publish))
+            link = Link(device.name, Neighbours(self._watched), HolderCheck(self._publish), self._may_ask)
+            self._links[device.name] = link
             self._tasks.start_soon(self._watch_link, link)
         watched = self._watched[vip.address] = _Watched(vip, link, local, Latest(local.value))
-        link.holders.reset(vip.address, Observed())
+        link.holders.observed[vip.address] = Observed(vip.address)
         self._publish(vip.address)
         stop_following = local.follow(lambda _: self._publish(vip.address))
         try:
@@ -107,19 +112,19 @@ class NetworkWatch:
             if current is watched:
                 del self._watched[vip.address]
             if current is watched or current is None or current.link is not link:
-                link.holders.reset(vip.address, None)
+                link.holders.observed.pop(vip.address, None)
 
     def note_announcement(self, address: IPAddress, hardware_address: bytes) -> None:
         """Note that another member has announced an address."""
         watched = self._watched.get(address)
         if watched is not None:
-            watched.link.holders.note_answer(address, hardware_address, current_time(), is_member=True)
+            watched.link.holders.note_answer(watched.observed, hardware_address, current_time(), is_member=True)
 
     def note_other_announcement(self, address: IPAddress, hardware_address: bytes) -> None:
         """Note that a machine has announced an address, but not as a member of its group's election."""
         watched = self._watched.get(address)
-        if watched is not None and (observed := watched.link.holders.observed[address]).replier == hardware_address:
-            observed.is_member = False
+        if watched is not None and watched.observed.holder == hardware_address:
+            watched.observed.is_member = False
 
     def list_answers(self, group: str, since: float | None) -> dict[str, bool]:
         """Return, by name, whether the holder that was elected at `since` answers for each address of a group.
@@ -127,11 +132,10 @@ class NetworkWatch:
         Without `since`, any holder counts. An address is left out if this node cannot tell.
         """
         answers: dict[str, bool] = {}
-        for address, watched in self._watched.items():
+        for watched in self._watched.values():
             if watched.vip.group == group:
-                holders = watched.link.holders
-                is_new = since is None or holders.has_new_holder(address, since)
-                is_answered = is_new and holders.observed[address].is_answered
+                is_new = since is None or watched.observed.has_new_holder(since)
+                is_answered = is_new and watched.observed.state is Answer.ANSWERED
                 if is_answered or watched.is_checked:  # an announcement is heard even without the check
                     answers[watched.vip.name] = is_answered
         return answers
@@ -141,19 +145,20 @@ class NetworkWatch:
         watched = self._watched.get(address)
         if watched is None or not watched.is_checked:
             return None
-        return watched.link.holders.has_new_holder(address, since)
+        return watched.observed.has_new_holder(since)
 
     def end_outage(self, address: IPAddress, presumed: float | None) -> float | None:
         """Note that this node has an address now; return when it had stopped answering, as `SupportsOutages` does."""
         watched = self._watched.get(address)
         if watched is None:
             return presumed
-        began = watched.link.holders.estimate_outage_start(address, presumed, current_time())
-        watched.link.holders.reset(address, Observed())
+        began = watched.link.holders.estimate_outage_start(watched.observed, presumed, current_time())
+        watched.link.holders.observed[address] = Observed(address)
+        self._publish(address)
         return began
 
-    async def _watch_link(self, link: _Link) -> None:
-        """Run the rounds of an interface whenever it has carrier, until cancelled."""
+    async def _watch_link(self, link: Link) -> None:
+        """Check an interface whenever it exists, until cancelled."""
         link.check.restore(await self._record.read(link.name))
         filter_ipv6 = partial(attach, program=replies_filter())
         while True:
@@ -161,49 +166,79 @@ class NetworkWatch:
             try:
                 if device is not None:
                     async with open_neighbour_sockets(link.name, self._host.keep_open, filter_ipv6) as sockets:
-                        await self._run_rounds(link, device.ifindex, sockets)
+                        await self._run_slots(link, device.ifindex, sockets)
             except OSError as error:  # the announcer `arp` reports that it has no raw socket
                 _logger.debug("device=%s is not watched: %s", link.name, error)
             await sleep(INTERVAL_SECONDS)
 
-    async def _run_rounds(self, link: _Link, index: int, sockets: NeighbourSockets) -> None:
-        """Run rounds until the interface with this index is gone."""
-        while (device := self._devices.device(index)) is not None:
-            if device.trouble or not link.holders.observed:  # `local` reports a link without carrier
-                link.check.rounds.misses = 0
-                await sleep(REPLY_SECONDS)
+    async def _run_slots(self, link: Link, index: int, sockets: NeighbourSockets) -> None:
+        """Check a link until the interface with this index is gone."""
+        while True:
+            slot, seconds = find_next_slot()
+            await sleep(seconds)
+            device = self._devices.device(index)
+            if device is None:
+                return
+            if slot != self._schedule.slot:
+                needs = {name: self._find_need(it, slot) for name, it in self._links.items() if self._can_move(it)}
+                self._schedule.begin(slot, needs)
+            turn = self._schedule.turns.get(link.name)
+            if turn is None and link.holders.observed and link.check.state is not State.SEARCHING:
+                link.check.restore({})  # the elections have dropped all peers
+                self._record.save(link.name, {})
+            elif turn is None or device.trouble:
+                link.check.handle(Event.NO_CARRIER)
             else:
-                await self._run_round(link, device, sockets)
+                await self._run_slot(link, device, sockets, turn)
             await self._update_health(link)
-            await sleep(0.0 if link.holders.has_suspects else link.check.rounds.pause_seconds)
 
-    async def _run_round(self, link: _Link, device: Device, sockets: NeighbourSockets) -> None:
-        interface = self._devices.machine().interface(device.name)
-        requests = Requests(device.hardware_address, interface.addresses if interface is not None else ())
-        link.check.gateway = read_default_gateways().get(device.name)
-        frames = [*link.check.make_requests(requests)]
-        asked: list[tuple[IPAddress, Observed]] = []
-        is_asking = link.check.has_begun and not link.check.rounds.has_failed
-        for address, observed in link.holders.choose() if is_asking else ():
-            frame = requests.ask_for(address, b"" if observed.misses else observed.replier)
-            if self._is_held(address):
-                link.holders.dismiss(address)
-            elif frame and self._watched[address].local.value == _HEALTHY:  # otherwise it may be on another network
-                asked.append((address, observed))
-                frames.append(frame)
-            else:
-                link.holders.reset(address, Observed())
-
+    async def _run_slot(self, link: Link, device: Device, sockets: NeighbourSockets, turn: Turn) -> None:
+        slot = self._schedule.slot
+        extras = self._schedule.extras[link.name]
+        is_turn = turn.count_slots_since(slot) == 0
+        if is_turn or extras:
+            self._read_interface(link, device)
         asked_at = current_time()
-        received = await sockets.ask(filter(None, frames))
-        link.check.record(received)
-        if link.check.has_begun:
-            link.holders.record([pair for pair in asked if not self._is_held(pair[0])], received, asked_at)
-            self._record.save(link.name, link.check.peers)
+        received = await sockets.ask(link.make_frames(slot, turn, extras, asked_at), _REPLY_SECONDS)
+        link.record(received, asked_at)
+        own = {address.ip for address in link.requests.addresses}
+        asked_for = (it.address for it in received.questions if it.hardware_address in link.neighbours.peers)
+        self._schedule.replies += sum(address in own or self._reconciler.holds(address) for address in asked_for)
+        # If this node still serves long after it has lost its peers, then the election has no other node either.
+        if is_turn and (link.check.state is State.WORKING or (link.check.reaches_others and any(self._served(link)))):
+            link.neighbours.age_peers()
+            self._record.save(link.name, {mac: peer.address for mac, peer in link.neighbours.peers.items()})
 
-    async def _update_health(self, link: _Link) -> None:
+    def _read_interface(self, link: Link, device: Device) -> None:
+        """Tell a link its current addresses and its gateway."""
+        interface = self._devices.machine().interface(device.name)
+        own = interface.addresses if interface is not None else ()
+        link.requests = Requests(device.hardware_address, own)
+        if not any(address.version == 4 for address in own):
+            held = next((address for address in self._served(link) if isinstance(address, IPv4Address)), None)
+            link.requests = Requests(device.hardware_address, own, is_ipv6_router(device.name), held)
+        gateway = read_default_gateways().get(device.name)
+        link.neighbours.gateway = gateway if link.requests.ask_for(gateway) and gateway not in self._watched else None
+
+    def _find_need(self, link: Link, slot: int) -> Need:
+        device = self._devices.device_named(link.name)
+        return Need.NOTHING if device is None or device.trouble else link.find_need(slot)
+
+    def _can_move(self, link: Link) -> bool:
+        """Return whether another node could take any address of a link."""
+        return any(not self._host.is_alone(it.vip.group) for it in self._watched.values() if it.link is link)
+
+    def _served(self, link: Link) -> Iterator[IPAddress]:
+        return filter(self._reconciler.serves, link.holders.observed)
+
+    def _may_ask(self, address: IPAddress) -> bool:
+        """Return whether this node stands by for an address. With a bad local health, it may be on another network."""
+        watched = None if self._reconciler.holds(address) else self._watched.get(address)
+        return watched is not None and watched.local.value == _HEALTHY
+
+    async def _update_health(self, link: Link) -> None:
         """Log and publish the result of the link's check, if it has changed."""
-        health = _evaluate_link(link)
+        health = _evaluate_link(link, self._schedule.skew_seconds + _ELECTION_SECONDS)
         if health == link.health:
             return
         link.health = health
@@ -221,12 +256,12 @@ class NetworkWatch:
 
     def _evaluate(self, watched: _Watched) -> Health:
         link = watched.link
-        observed = link.holders.observed[watched.vip.address]
+        observed = watched.observed
         if watched.local.value != _HEALTHY:
             return watched.local.value
         if link.health != _HEALTHY:
             return link.health
-        if not observed.is_down:
+        if observed.state is not Answer.DOWN:
             return _HEALTHY
         if not observed.stranger:
             return Health(down_reason=f"no machine answers on {link.name}")
@@ -238,12 +273,14 @@ class NetworkWatch:
         return Health(level=Level.FAILED, reason=reason, down_reason=reason, is_in_use=True)
 
 
-def _evaluate_link(link: _Link) -> Health:
+def _evaluate_link(link: Link, settle_seconds: float) -> Health:
     """Return the health of the addresses on a link, as far as the link's check decides it."""
-    if not link.check.rounds.has_failed:
+    if link.check.state not in (State.FAILING, State.DEAD):
         return _HEALTHY
-    failure = partial(Health, level=Level.DEGRADED, settle_seconds=_SETTLE_SECONDS)
-    if link.check.rounds_of_anybody.has_failed:
+    if link.check.loss > _MAX_LOSS:
+        settle_seconds += _LOSS_SECONDS
+    failure = partial(Health, level=Level.DEGRADED, settle_seconds=settle_seconds)
+    if not link.check.reaches_others:
         reason = f"link {link.name} has carrier, but no neighbour replies; check its VLAN and its switch port"
         return failure(reason=reason, shortfall=1.0)
     reason = f"link {link.name} reaches some machines, but no other node; check the VLANs and the switch ports"

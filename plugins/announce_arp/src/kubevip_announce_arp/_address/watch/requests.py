@@ -1,13 +1,19 @@
-"""Builds the frames with which this node asks its neighbours on one interface. No I/O."""
+"""Builds the frames with which this node asks and greets its neighbours on one interface. No I/O.
+
+A request without a sender address is an address probe (RFC 5227). A machine that is starting takes a probe for its own
+address as a conflict, and gives the address up. So only `Requests.ask_for_vip` ever makes a probe.
+"""
 
 from __future__ import annotations
 
+import struct
 from ipaddress import IPv4Address, IPv6Address
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
-from attrs import frozen
+from attrs import field, frozen
 
-from kubevip_announce_arp._arp.marks import HERE
+from kubevip_announce_arp._address.watch.schedule import Turn
+from kubevip_announce_arp._arp.marks import HELLO, HERE
 from kubevip_netfilter import frames
 
 if TYPE_CHECKING:
@@ -17,41 +23,72 @@ if TYPE_CHECKING:
     from kubevip import IPAddress
 
 _NOBODY = IPv4Address("192.0.0.8")  # the dummy address of RFC 7600, which no machine has
-_UNSPECIFIED = IPv4Address(0)
+_SECOND_MARK = struct.Struct("!4sHH6se")  # the prefix of all marks, and the fields of a `Greeting`
+
+
+class Greeting(NamedTuple):
+    """What a node tells its peers: its turn on the link, and a holder that has stopped replying to it."""
+
+    turn: Turn = Turn()
+    silent_holder: bytes = b""
+    silent_seconds: float = 0.0
+
+
+def read_greeting(claim: frames.Claim) -> Greeting | None:
+    """Return the greeting in a frame, if it has one. Version 0.4.0 sends only the first mark."""
+    if not claim.marks or claim.marks[0] not in (HELLO, HERE):
+        return None
+    if len(claim.marks) == 1:
+        return Greeting()
+    _, offset, period, holder, seconds = _SECOND_MARK.unpack(claim.marks[1])
+    return Greeting(Turn(offset, period), holder, seconds) if offset < period else None
 
 
 @frozen
 class Requests:
-    """The requests of an interface with these addresses of its own. An empty frame means that it cannot send one.
+    """The frames of an interface with these addresses of its own. An empty frame means that it cannot send one.
 
     A request goes to the MAC address `to`, or to all neighbours if `to` is empty.
     """
 
     hardware_address: bytes
     addresses: Sequence[IPv4Interface | IPv6Interface]
+    is_router: bool = False
+    held: IPv4Address | None = field(default=None, eq=False)
+    """A virtual IP that the node answers for now. It is the sender if the interface has no IPv4 address."""
 
-    def greet(self, mark: bytes) -> bytes:
-        """Return the broadcast that tells other kubevip nodes an address of this node."""
-        return frames.arp_request(_NOBODY, self.hardware_address, self._source4(_NOBODY)) + mark
+    def greet(self, mark: bytes, greeting: Greeting) -> bytes:
+        """Return the broadcast that tells other kubevip nodes an address of this node. No kernel replies to it."""
+        turn, holder, seconds = greeting
+        marks = mark + _SECOND_MARK.pack(frames.MARK_BEGIN, *turn, holder, seconds)
+        if sender := self._source4(_NOBODY):
+            return frames.arp_request(_NOBODY, self.hardware_address, sender) + marks
+        if source := self._source6():
+            return frames.announcement(source, self.hardware_address, is_router=self.is_router, marks=[marks])[-1]
+        return b""
 
-    def ask_for(self, address: IPAddress, to: bytes = b"") -> bytes:
+    def ask_for(self, address: IPAddress | None, to: bytes = b"") -> bytes:
         """Return the ARP request or the neighbour solicitation for an address."""
-        if isinstance(address, IPv6Address):
-            source = self._source6()
-            return _redirect(frames.solicitation(address, self.hardware_address, source), to) if source else b""
-        sender = self._source4(address)
-        request = frames.arp_request(address, self.hardware_address, sender)
-        # Without a sender address the request is a probe. The mark says that this node does not want the address.
-        return _redirect(request + HERE if sender.is_unspecified else request, to)
+        if isinstance(address, IPv6Address) and (source := self._source6()):
+            return _redirect(frames.solicitation(address, self.hardware_address, source), to)
+        if isinstance(address, IPv4Address) and (sender := self._source4(address) or self.held):
+            return _redirect(frames.arp_request(address, self.hardware_address, sender), to)
+        return b""
+
+    def ask_for_vip(self, address: IPAddress, to: bytes = b"") -> bytes:
+        """Return the request for a virtual IP. The mark on a probe says that this node does not want the address."""
+        if isinstance(address, IPv4Address) and not self._source4(address):
+            return _redirect(frames.probe(address, self.hardware_address, mark=HERE), to)
+        return self.ask_for(address, to)
 
     def ping(self, to: bytes) -> bytes:
-        """Return an ICMPv6 echo request, which reaches a neighbour whose addresses are not known."""
+        """Return an ICMPv6 echo request, which reaches a neighbour without naming any of its addresses."""
         source = self._source6()
-        return _redirect(frames.echo_request(self.hardware_address, source), to) if source else b""
+        return _redirect(frames.echo_request(self.hardware_address, source), to) if source and to else b""
 
-    def _source4(self, target: IPv4Address) -> IPv4Address:
+    def _source4(self, target: IPv4Address) -> IPv4Address | None:
         own = sorted(self.addresses, key=lambda address: target not in address.network)
-        return next((address.ip for address in own if isinstance(address.ip, IPv4Address)), _UNSPECIFIED)
+        return next((address.ip for address in own if isinstance(address.ip, IPv4Address)), None)
 
     def _source6(self) -> IPv6Address | None:
         own = sorted(self.addresses, key=lambda address: not address.is_link_local)

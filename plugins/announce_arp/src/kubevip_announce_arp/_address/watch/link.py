@@ -1,0 +1,154 @@
+"""Spends the frames that one link gets in a slot, and passes what arrives to its two checks. No I/O.
+
+At rest one request serves both checks, because the node asks a peer for a virtual IP that this peer holds. Spare frames
+go to greetings, and to the addresses that no peer answers for.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING
+
+from kubevip import Health
+from kubevip_announce_arp._address.watch.holder_check import SUSPECTED, Answer
+from kubevip_announce_arp._address.watch.link_check import LinkCheck, State
+from kubevip_announce_arp._address.watch.requests import Greeting, Requests, read_greeting
+from kubevip_announce_arp._address.watch.schedule import Need
+from kubevip_announce_arp._arp.marks import HELLO, HERE
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from kubevip import IPAddress
+    from kubevip_announce_arp._address.watch.holder_check import HolderCheck, Observed
+    from kubevip_announce_arp._address.watch.neighbours import Neighbour, Neighbours
+    from kubevip_announce_arp._address.watch.schedule import Turn
+    from kubevip_netfilter.neighbours import Received
+
+_GREETING_TURNS = 8
+_MAX_ASKERS = 2  # the nodes that may ask for an address by broadcast in the same second
+_MAX_NEWS_SECONDS = 60.0
+
+
+class Link:
+    """The checks on one interface. `may_ask` returns whether this node stands by for an address."""
+
+    def __init__(
+        self, name: str, neighbours: Neighbours, holders: HolderCheck, may_ask: Callable[[IPAddress], bool]
+    ) -> None:
+        self.name = name
+        self.neighbours = neighbours
+        self.check = LinkCheck(neighbours)
+        self.holders = holders
+        self.health = Health()
+        self.requests = Requests(b"", ())
+        self._may_ask = may_ask
+        self._due_greeting: bytes | None = HELLO
+        self._greeted_as: tuple[Requests, Turn] | None = None
+        self._turns_since_greeting = 0
+        self._missed: Observed | None = None  # for the next greeting
+        self._asked: list[Neighbour] = []
+        self._asked_for: list[Observed] = []
+
+    def find_need(self, slot: int) -> Need:
+        """Return which extra frames the link could use."""
+        if self.check.state in (State.SUSPECT, State.FAILING):
+            return Need.CONFIRM_LINK
+        unanswered = self._find_unanswered(slot)
+        if unanswered and unanswered.state in SUSPECTED:
+            return Need.CONFIRM_ADDRESS
+        return Need.SPARE_FRAME if unanswered or self._due_greeting else Need.NOTHING
+
+    def make_frames(self, slot: int, turn: Turn, extras: int, now: float) -> list[bytes]:
+        """Return the frames of a slot: at most `extras`, and one more in the link's turn."""
+        self._asked = []
+        self._asked_for = []
+        is_turn = turn.count_slots_since(slot) == 0
+        self._turns_since_greeting += is_turn
+        has_changed = self._greeted_as != (self.requests, turn)
+        if has_changed or self._turns_since_greeting >= _GREETING_TURNS:
+            self._due_greeting = self._due_greeting or HELLO
+
+        frames: list[bytes] = []
+        # Nodes that start together greet before they ask. Otherwise they would all ask the first that has greeted.
+        has_room = extras or (is_turn and self.check.state is State.SEARCHING)
+        if has_room and self._due_greeting and (has_changed or self.check.state not in (State.SUSPECT, State.FAILING)):
+            frames.append(self._greet(self._due_greeting, turn, now))
+        if len(frames) < extras and (unanswered := self._find_unanswered(slot)):
+            frames.append(self._ask_for(unanswered, unanswered.holder if unanswered.state is Answer.ANSWERED else None))
+        count = extras + is_turn - len(frames)
+        if count and any(it.state in SUSPECTED for it in self._asked_for):
+            frames.append(self._ask(self.neighbours.last_replier))  # its reply shows that the fault is the holder's
+        elif count:
+            frames += map(self._ask, self.check.choose(count, self.requests.hardware_address, turn, slot))
+        return [frame for frame in frames if frame]
+
+    def record(self, received: Received, asked_at: float) -> None:
+        """Record what has arrived since the previous slot."""
+        for claim in (*received.others, *received.replies):
+            self.neighbours.learn(claim)
+            greeting = read_greeting(claim)
+            if greeting and 0 < greeting.silent_seconds < _MAX_NEWS_SECONDS:
+                self.holders.note_silence(greeting.silent_holder, asked_at - greeting.silent_seconds)
+            if HELLO in claim.marks:
+                self._due_greeting = self._due_greeting or HERE
+            if claim.is_probe and not claim.marks:
+                self.holders.note_probe(claim, asked_at)
+
+        has_failed = self.check.state in (State.FAILING, State.DEAD)
+        self.check.record(self._asked, received, self.requests)
+        if has_failed and self.check.state is State.WORKING:  # after a common fault, the peers should ask again at once
+            self._due_greeting = HERE
+            self._missed = None
+        for observed in self._asked_for:
+            before = observed.state
+            if self._may_ask(observed.address):
+                self.holders.record(observed, received.replies, asked_at)
+            if observed.holder and (before, observed.state) == (Answer.MISSED_ONCE, Answer.MISSED_TWICE):
+                self._due_greeting = HERE
+                self._missed = observed
+
+    def _greet(self, mark: bytes, turn: Turn, now: float) -> bytes:
+        greeting = Greeting(turn)
+        if self._missed and self._missed.holder and 0 < now - self._missed.missed_at < _MAX_NEWS_SECONDS:
+            greeting = Greeting(turn, self._missed.holder, now - self._missed.missed_at)
+        self._due_greeting = None
+        self._greeted_as = self.requests, turn
+        self._turns_since_greeting = 0
+        self._missed = None
+        return self.requests.greet(mark, greeting)
+
+    def _ask(self, neighbour: Neighbour) -> bytes:
+        """Return a request to a neighbour; if possible, for the next of its virtual IPs."""
+        if neighbour in self._asked and neighbour.mac in self.neighbours.peers:
+            self._asked.append(neighbour)  # the first request counts twice, because the peer's frames are limited too
+            return b""
+        held = self._find(lambda it: it.holder == neighbour.mac and it.state is Answer.ANSWERED)
+        if not self._asked_for and (observed := next(held, None)):
+            frame = self._ask_for(observed, neighbour.mac)
+        else:
+            frame = self.requests.ask_for(neighbour.address, neighbour.mac) or self.requests.ping(neighbour.mac)
+        if frame:
+            self._asked.append(neighbour)
+        return frame
+
+    def _ask_for(self, observed: Observed, holder: bytes | None) -> bytes:
+        self._asked_for.append(observed)
+        return self.requests.ask_for_vip(observed.address, holder or b"")
+
+    def _find_unanswered(self, slot: int) -> Observed | None:
+        """Return the next address that no peer answers for, a suspected one first."""
+        if missed := next(self._find(lambda it: it.state in SUSPECTED and it.missed_at < math.inf), None):
+            return missed
+        alive = {peer.mac for peer in self.neighbours.peers.values() if not peer.is_silent}
+        place = sum(mac < self.requests.hardware_address for mac in alive)
+        if (slot // 2 + place) % math.ceil((len(alive) + 1) / _MAX_ASKERS):
+            return None  # all nodes would ask the same machine, so they take turns
+        unanswered = self._find(lambda it: it.holder not in alive or it.state is not Answer.ANSWERED)
+        return next(self._find(lambda it: it.state in SUSPECTED), None) or next(unanswered, None)
+
+    def _find(self, matches: Callable[[Observed], bool]) -> Iterator[Observed]:
+        """Yield the matching addresses that this node can ask for now."""
+        for observed in self.holders.observed.values() if self.check.state is State.WORKING else ():
+            if matches(observed) and self._may_ask(observed.address) and self.requests.ask_for_vip(observed.address):
+                yield observed

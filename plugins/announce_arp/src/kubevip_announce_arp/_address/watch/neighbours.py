@@ -1,0 +1,119 @@
+"""Remembers the machines on one link, and chooses which of them to ask. No I/O.
+
+The replies that decide are those of the gateway and of the *peers*, the other machines that run kubevip. Any other
+machine may be cut off together with this node, on the same hypervisor. But if there is only one peer and no gateway,
+its silence may just mean that it is switched off. Other machines then decide.
+
+The nodes form a ring in the order of their MAC addresses. In each turn, all nodes ask the peer that is the same number
+of places ahead of them. So each node replies once, however many nodes there are.
+"""
+
+from __future__ import annotations
+
+from itertools import cycle, islice
+from typing import TYPE_CHECKING
+
+from attrs import define, field
+
+from kubevip_announce_arp._address.watch.requests import read_greeting
+from kubevip_announce_arp._address.watch.schedule import Turn
+
+if TYPE_CHECKING:
+    from collections.abc import Container, Iterable
+
+    from kubevip import IPAddress
+    from kubevip_netfilter.frames import Claim
+
+_MAX_PEERS = 1000
+_MAX_OTHERS = 3
+_MAX_ABSENT_TURNS = 40  # in which a peer greets five times
+_RETRIES = 6  # before a machine is asked that does not decide
+
+
+@define(eq=False)
+class Neighbour:
+    """A machine on the link. The gateway is asked by broadcast, because its MAC address may change."""
+
+    address: IPAddress | None = None
+    mac: bytes = b""
+    turn: Turn = field(factory=Turn)
+    is_silent: bool = False
+    """Whether it has sent nothing since it was asked in its turn."""
+    absent_turns: int = 0
+    """For how long it has not shown that it runs kubevip."""
+
+
+class Neighbours:
+    """The machines on one link, by MAC address. `vips` move, and so identify no machine."""
+
+    def __init__(self, vips: Container[IPAddress]) -> None:
+        self.gateway: IPAddress | None = None
+        self.peers: dict[bytes, Neighbour] = {}
+        self.others: dict[bytes, Neighbour] = {}  # the most recently heard last
+        self.last_replier = Neighbour()
+        self._vips = vips
+
+    @property
+    def needs_others(self) -> bool:
+        """Whether the failure of a single machine would silence the peers and the gateway."""
+        return len({self.gateway, *(peer.address for peer in self.peers.values())} - {None}) < 2
+
+    def find_decider(self, reply: Claim) -> Neighbour | None:
+        """Return the sender of a reply, if that proves that the link works."""
+        if reply.address == self.gateway:
+            return Neighbour(self.gateway)
+        sender = reply.hardware_address
+        return self.peers.get(sender) or (self.others.get(sender) if self.needs_others else None)
+
+    def learn(self, claim: Claim) -> None:
+        """Remember the sender of a frame."""
+        mac = claim.hardware_address
+        sender = self.peers.get(mac) or self.others.pop(mac, None) or Neighbour(mac=mac)
+        sender.is_silent = False
+        greeting = read_greeting(claim)
+        address = None if claim.is_probe or claim.address in self._vips else claim.address
+        if greeting and address and address != sender.address:  # the peer may have had another MAC address
+            self.peers = {key: peer for key, peer in self.peers.items() if peer.address != address}
+        if greeting:
+            sender.turn = greeting.turn
+        if greeting or not (claim.marks or (mac in self.peers and sender.address)):
+            sender.address = address or sender.address
+        if claim.marks and len(self.peers) < _MAX_PEERS:
+            sender.absent_turns = 0
+            self.peers[mac] = sender
+        elif mac not in self.peers:
+            self.others = dict([*self.others.items(), (mac, sender)][-_MAX_OTHERS:])
+
+    def age_peers(self) -> None:
+        """Count a turn, and forget the peers that no longer greet. The last stays, as it may return to a dead link."""
+        for peer in tuple(self.peers.values()):
+            peer.absent_turns += 1
+            if peer.absent_turns > _MAX_ABSENT_TURNS and len(self.peers) > 1:
+                del self.peers[peer.mac]
+
+    def choose(self, own_mac: bytes, turn: Turn, slot: int) -> list[Neighbour]:
+        """Return the one neighbour to ask at rest, if any. A peer with more links is asked only as often as it asks."""
+        alive = [peer for peer in self.peers.values() if not peer.is_silent]
+        if not alive:
+            return [self.last_replier]
+        due = [peer for peer in alive if peer.turn.count_slots_since(slot) < turn.period]
+        period = max([turn.period, *(peer.turn.period for peer in due)])
+        chosen = _rotate(due, own_mac, slot // period)[:1]
+        for peer in chosen:
+            peer.is_silent = True
+        return chosen
+
+    def list_retries(self, own_mac: bytes, slot: int) -> list[Neighbour]:
+        """Return the neighbours to ask after a missed reply, in order."""
+        gateways = [Neighbour(self.gateway)] if self.gateway else []
+        peers = _rotate(self.peers.values(), own_mac, slot)
+        others = sorted(reversed(self.others.values()), key=lambda other: other.is_silent)
+        deciders = [*gateways, *(others if self.needs_others else ()), *peers[:: 1 + len(peers) // _RETRIES]]
+        return [self.last_replier, *islice(cycle(deciders), _RETRIES - 1), *others[:1]]
+
+
+def _rotate(peers: Iterable[Neighbour], own_mac: bytes, places: int) -> list[Neighbour]:
+    """Return the ring of peers, beginning some places after the one that follows this node."""
+    ring = sorted(peers, key=lambda peer: (peer.mac < own_mac, peer.mac))
+    start = places % max(len(ring), 1)
+    return ring[start:] + ring[:start]
