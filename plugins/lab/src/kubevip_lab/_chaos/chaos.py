@@ -18,6 +18,7 @@ from attrs import define, evolve, field
 from kubevip.control import Client
 from kubevip.errors import KubevipError
 from kubevip_lab._chaos.actions import ACTIONS, promises_no_refusal
+from kubevip_lab._chaos.arp_inspection import ArpInspection, open_tap, read_tap
 from kubevip_lab._chaos.checks import plan_balancers
 from kubevip_lab._chaos.cluster import Cluster
 from kubevip_lab._chaos.joined_actions import JOINED_ACTIONS
@@ -57,6 +58,7 @@ def open_chaos(
     client = Prober(interval=interval * _CLIENT_EVERY)
     with (
         (directory / "rounds.log").open("w", buffering=1) as log,
+        open_tap(lab) as tap,
         open_arp_monitor(lab, vips, second_vips=second_vips, interval=interval) as monitor,
         monitor.watch.running("probes", (client.interval, f"http:{VIP_PORT}:1:{VIP}"), {"http": client}),
     ):
@@ -66,13 +68,15 @@ def open_chaos(
             log.write(f"{datetime.now(UTC).isoformat(timespec='milliseconds')} {text}\n")
 
         cluster = Cluster(lab, plan, monitor, plan_balancers(plan), timeout, lambda text: report_line(f"  {text}"))
+        inspection = ArpInspection({*vips, *second_vips})
+        monitor.on_collect = lambda: read_tap(tap, lab.nodes, inspection)
         report_line("waiting until every address is held and all nodes are ready")
         try:
             cluster.wait_until_ready()
         except KubevipError as error:
             raise KubevipError(f"the nodes were not ready: {error}") from None
         monitor.begin()
-        yield Chaos(cluster, client, directory, cluster.members, report_line)
+        yield Chaos(cluster, client, inspection, directory, cluster.members, report_line)
 
 
 @define
@@ -81,6 +85,7 @@ class Chaos:
 
     cluster: Cluster
     client: Prober
+    inspection: ArpInspection
     directory: Path
     first_members: tuple[str, ...]
     report_line: Callable[[str], None]
@@ -128,7 +133,11 @@ class Chaos:
         self.report_line(str(planned))
         start = monotonic()
         self.client.forget(start)
+        was_current = self._runs_this_version()
         failure = self._carry_out(planned)
+        if not failure and was_current and self._runs_this_version():
+            failure = self._find_harm()
+        self.inspection.violations.clear()
         end = monotonic()
         refused = sum(it.sent >= start for it in self.client.since(start, REFUSED))
         if not failure and refused and promises_no_refusal(self.cluster, planned.action):
@@ -182,6 +191,19 @@ class Chaos:
         except KubevipError as error:
             return str(error)
         return ""
+
+    def _runs_this_version(self) -> bool:
+        """Return whether all members run this version. The nodes have to reply to another version at its rate."""
+        return set(self.cluster.members) <= set(self.cluster.list_audited())
+
+    def _find_harm(self) -> str:
+        """Return how the nodes' ARP has broken its limits in this round, or does not come to rest after it; or ""."""
+        try:
+            if not self.inspection.violations:
+                self.cluster.wait_for(self.inspection.find_restless)
+        except KubevipError as error:
+            return str(error)
+        return "; ".join(self.inspection.violations.values())
 
     def _inject_faults(self, planned: Round) -> None:
         """Run the random faults of a round, and record them with times relative to the start of the whole run."""

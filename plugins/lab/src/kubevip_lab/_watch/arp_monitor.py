@@ -53,6 +53,7 @@ class ArpMonitor:
     own: Tracker = field(factory=Tracker)
     wire: Tracker = field(factory=Tracker)
     late_seconds: float = 0.0
+    on_collect: Callable[[], None] = field(default=lambda: None)  # called several times a second
     # The time of the latest reply on the switch, by (address, host).
     _latest: dict[tuple[str, str], float] = field(factory=dict[tuple[str, str], float])
     _collected_at: float = 0.0
@@ -112,6 +113,7 @@ class ArpMonitor:
     def _collect(self) -> None:
         """Move the probers' new records into the trackers."""
         self._collected_at = monotonic()
+        self.on_collect()
         trackers = {"spy": self.held, "own": self.own, "wire": self.wire}
         for name, (kind, node, address) in self.senders.items():
             prober = self.watch.probers[name]
