@@ -72,7 +72,11 @@ class Placement:
     def describe(self) -> dict[str, object]:
         """Return the placement in a JSON-compatible form, which `described` reads."""
         subnet = None if self.subnet is None else str(self.subnet)
-        fields = {**asdict(self, filter=lambda it, _: it.init), "address": str(self.address), "subnet": subnet}
+        fields: dict[str, object] = {
+            **asdict(self, filter=lambda it, _: it.init),
+            "address": str(self.address),
+            "subnet": subnet,
+        }
         if not self.has_prefix:
             del fields["has_prefix"]  # releases up to 0.3 refuse the key
         return fields
