@@ -176,11 +176,11 @@ def _interrupt(cluster: Cluster, planned: Round) -> None:
     other = cluster.list_others([node])[0]
     random = Random(str(planned))
 
-    def kill_halfway(*words: str) -> None:
+    def kill_halfway(*words: str, latest: float = 1.3) -> None:
         """A command begins to change things at about the time at which its dry run ends."""
         began = monotonic()
         cluster.run(node, *words, "--dry-run")
-        cluster.kill_command(node, words, (monotonic() - began) * random.uniform(0.8, 1.3))
+        cluster.kill_command(node, words, (monotonic() - began) * random.uniform(latest - 0.4, latest))
 
     balancers = _edit(cluster, planned, 0)
     draft = str(_write_draft(cluster, node, balancers))
@@ -198,7 +198,7 @@ def _interrupt(cluster: Cluster, planned: Round) -> None:
     cluster.wait_until_served(without=[node])
 
     cluster.lab.network.restore(node)
-    kill_halfway(*_write_join(cluster, node))
+    kill_halfway(*_write_join(cluster, node), latest=1.0)  # it only writes a few files more than its dry run
     _join(cluster, node)
     cluster.wait_until_ready()
 
