@@ -3,6 +3,7 @@
 from contextlib import AsyncExitStack
 from ipaddress import ip_address
 from random import Random
+from shutil import copytree
 
 import pytest
 from attrs import evolve
@@ -50,12 +51,13 @@ def test_member_chooses_its_most_stable_address(own, before, expected):
         ("eth0", {"br0": ["192.168.0.92/24"]}, "192.168.0.92"),
         ("eth0", {"eth0": ["192.168.0.92/24", f"{OLD}/24"]}, "None"),
         ("eth0", {"eth0": ["169.254.3.4/16"]}, "None"),
+        ("eth0", {"eth0": ["10.9.9.3/24"]}, "None"),
         ("eth1", {"eth0": ["10.0.0.1/24"], "eth1": []}, "None"),
     ],
 )
-def test_member_moves_only_when_its_address_was_replaced(monkeypatch, interface, devices, expected):
-    monkeypatch.setattr(own_address, "find_route", lambda _: None)
-    assert str(own_address.find_new_address(lambda: machine(**devices), VIP, ip_address(OLD), interface)) == expected
+def test_member_moves_only_when_its_address_was_replaced(interface, devices, expected):
+    before = machine(**{interface: [f"{OLD}/24", "10.9.9.3/24"]})
+    assert str(own_address.find_new_address(before, machine(**devices), VIP, ip_address(OLD))) == expected
 
 
 def test_replacement_reports_its_own_address():
@@ -134,6 +136,19 @@ async def test_member_stops_when_its_address_changes(members):
             await until(lambda: False)
     async with members.open("n1") as n1:
         assert n1.status()["members"][0]["address"] == f"127.0.0.91:{members.port}"
+
+
+@pytest.mark.anyio
+async def test_refused_first_machine_does_not_bootstrap(members, tmp_path):
+    KeyStore(tmp_path / "backup").create(["n2"])
+    copytree(tmp_path / "backup/n2", tmp_path / "keys/n2", dirs_exist_ok=True)
+    (tmp_path / "keys/n2/role").write_text("first")
+    async with members.open("n1", restore=True):
+        with pytest.raises(search.NoClusterError):
+            async with members.open("n2", knows=["n1"]):
+                pass
+    async with members.open("n2", knows=["n1"]) as n2:
+        await until(lambda: n2.status()["leader"] == "n2")
 
 
 @pytest.mark.anyio

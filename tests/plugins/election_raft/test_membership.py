@@ -194,7 +194,7 @@ async def test_member_tells_whoever_proves_its_name_of_the_group(tmp_path: Path,
     (tmp_path / "other").mkdir()
     stranger = peer("n3", port, tmp_path / "other", shared(tmp_path / "other"))
     at = one.endpoints["n1"]
-    assert await look_up(at, two.identity, two.transport._keyring) == NoCluster("refused")
+    assert await look_up(at, two.identity, two.transport._keyring) == NoCluster("refused", is_silent=True)
     async with one.running():
         found = await look_up(at, two.identity, two.transport._keyring)
         assert isinstance(found, FoundCluster)

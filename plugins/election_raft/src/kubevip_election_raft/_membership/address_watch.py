@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from anyio import CapacityLimiter, sleep, to_thread
+from anyio import CapacityLimiter, sleep
 
-from kubevip import IPAddress, Machine
+from kubevip import IPAddress, Machine, in_background
 from kubevip.errors import Awaited, ElectionError
-from kubevip_election_raft._membership.own_address import find_new_address
+from kubevip_election_raft._membership.own_address import find_new_address, has_address
 
 POLL_SECONDS = 1.0
 
@@ -27,11 +27,13 @@ async def watch_address(read_machine: Callable[[], Machine], near: IPAddress, ow
     :raises MovedError: then.
     """
     thread = CapacityLimiter(1)
-    interface = await to_thread.run_sync(lambda: read_machine().device_of(own), limiter=thread)
+    before = await in_background(read_machine, thread)
     while True:
         await sleep(POLL_SECONDS)
+        if has_address(own):
+            continue
         try:
-            new = await to_thread.run_sync(find_new_address, read_machine, near, own, interface, limiter=thread)
+            new = await in_background(lambda: find_new_address(before, read_machine(), near, own), thread)
         except OSError:  # out of descriptors, which must not end the member
             continue
         if new is not None:

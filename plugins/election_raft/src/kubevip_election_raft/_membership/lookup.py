@@ -41,6 +41,8 @@ class NoCluster:
     """A member of another cluster answered, and one side refused the other's keys."""
     is_other_cluster: bool = False
     """A member accepted the keys, but its cluster has another name."""
+    is_silent: bool = False
+    """Nothing accepted the connection."""
 
 
 async def look_up(at: Endpoint, identity: Identity, keyring: Keyring) -> FoundCluster | NoCluster:
@@ -49,11 +51,13 @@ async def look_up(at: Endpoint, identity: Identity, keyring: Keyring) -> FoundCl
     :param identity: this machine's identity. Both sides prove their names with their certificates.
     """
     why = "no answer"
+    is_silent = True
     with move_on_after(ANSWER_SECONDS):
         try:
             with new_connection(identity.own) as plain:
                 connection = Connection(plain, keyring.channel(is_server=False))
                 await connect(plain, at)
+                is_silent = False
                 await connection.handshake()
                 connection.write(identity.encode(Hello(to=ANYBODY, software=identity.software)))
                 frames = await read_first_frames(connection, Decoder(LARGEST_FRAME_BYTES, versions=identity.versions))
@@ -64,7 +68,7 @@ async def look_up(at: Endpoint, identity: Identity, keyring: Keyring) -> FoundCl
             why = str(error.strerror or "no answer").lower()
         except (ChannelError, FrameError) as error:
             return NoCluster(str(error), has_other_keys=isinstance(error, WrongCaError))
-    return NoCluster(why)
+    return NoCluster(why, is_silent=is_silent)
 
 
 def _cluster_of(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 
 from kubevip import IPAddress, Machine
 from kubevip_netfilter.devices import AddressEvent, find_route, read_devices
@@ -16,7 +16,8 @@ def own_address(
 
     :param before: the address that was chosen before. It stays for as long as the machine has it, unless it is a
         privacy address, which no reboot keeps.
-    :param details: the kernel's records of the addresses. A static address is preferred to a leased one.
+    :param details: the kernel's records of the addresses. In IPv6, a static address is preferred to a leased one. In
+        IPv4 the primary address wins, because a static one beside it is often another program's floating address.
     """
     interface = machine.interface(machine.device_for(near))
     # A /32 or /128 is skipped, because virtual IPs are assigned in that form. A link-local address is skipped, because
@@ -28,7 +29,7 @@ def own_address(
         if near.is_link_local or not each.is_link_local or str(each.ip) == before
     ]
     transient = {it.address for it in details if it.is_transient}
-    leased = {it.address for it in details if not it.is_permanent}
+    leased = {it.address for it in details if it.address.version == 6 and not it.is_permanent}
     found.sort(key=lambda it: (it.ip in transient, str(it.ip) != before, near not in it.network, it.ip in leased))
     return found[0].ip if found else None
 
@@ -38,17 +39,19 @@ def read_own_address(machine: Machine, near: IPAddress, before: str = "") -> IPA
     return own_address(machine, near, before, read_devices()[1] if sys.platform == "linux" else ())
 
 
-def find_new_address(
-    read_machine: Callable[[], Machine], near: IPAddress, old: IPAddress, interface: str
-) -> IPAddress | None:
-    """Return the address that has replaced `old`, which was on `interface`; None if there is none. Blocks."""
-    route = find_route(old.packed)  # far cheaper than reading the machine, which may have thousands of addresses
-    if route is not None and route.is_local:
+def has_address(address: IPAddress) -> bool:
+    """Return whether this machine has `address`. This takes microseconds, also with thousands of addresses."""
+    route = find_route(address.packed)
+    return route is not None and route.is_local
+
+
+def find_new_address(before: Machine, now: Machine, near: IPAddress, old: IPAddress) -> IPAddress | None:
+    """Return the address that has replaced `old` since `before`; None if there is none. Blocks."""
+    new = read_own_address(now, near)
+    if new is None or now.device_of(old):
         return None
-    machine = read_machine()
-    new = read_own_address(machine, near)
-    if new is None or machine.device_of(old):
-        return None
-    # While a cable is out, the choice falls on another network. The member waits for its own network instead.
-    new_interface = machine.device_of(new)
-    return new if new_interface == interface or machine.has_subnet_for(near, new_interface) else None
+    # While a cable is out or a lease is missing, the choice falls on another network that the machine has always had.
+    # The member waits for its own network instead.
+    interface = now.device_of(new)
+    is_renumbered = interface == before.device_of(old) and not before.device_of(new)
+    return new if is_renumbered or now.has_subnet_for(near, interface) else None

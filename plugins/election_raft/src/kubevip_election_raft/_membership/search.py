@@ -57,6 +57,7 @@ async def search_cluster(
     is_first: bool,
     clock: Callable[[], float],
     group_file: GroupFile | None = None,
+    needs_silence: bool = False,
     remedy: str = "",
 ) -> FoundCluster:
     """Return the cluster to join. Its `members` include this machine only if it bootstraps the cluster.
@@ -66,6 +67,8 @@ async def search_cluster(
     :param group_file: given in Kubernetes. There the first machine may be starting at the same time, so the other
         machines wait for it. It bootstraps when the promises of the last epoch have ended. It also waits a while for
         machines with another key, which may still hold an address. After that, only probes protect against them.
+    :param needs_silence: a machine that refuses this one prevents the bootstrap. It may be a member of a cluster that
+        has removed this machine, or has a new key.
     :param remedy: ends the message of the error.
     :raises NoClusterError: when no member answers, and this machine may not bootstrap the cluster.
     """
@@ -89,6 +92,11 @@ async def search_cluster(
         else:
             why = "this machine was the only voter, and has lost its disk"
             remedy = f". `kubevip status` on {found.answered_by} says how to recover the cluster"
+        if needs_silence and isinstance(found, NoCluster) and not found.is_silent:
+            raise NoClusterError(
+                f"a machine at {where} does not accept this one ({why}). If the cluster has removed this machine or "
+                f"has a new key, run `kubevip leave --force` and `kubevip join` here{remedy}"
+            )
         waited_seconds = clock() - began
         has_other_keys = group_file is not None and isinstance(found, NoCluster) and found.has_other_keys
         if not is_first and waited_seconds >= wait_seconds:
@@ -122,7 +130,7 @@ async def look_up_all(
 
     :param min_epoch: members of earlier epochs do not count.
     """
-    answers: list[FoundCluster | NoCluster] = [NoCluster("no other member is known")]
+    answers: list[FoundCluster | NoCluster] = [NoCluster("no other member is known", is_silent=True)]
 
     async def ask(endpoint: Endpoint) -> None:
         answer = await look_up(endpoint, identity, keyring)
@@ -141,7 +149,8 @@ async def look_up_all(
         found = next((answer for answer in answers if isinstance(answer, FoundCluster)), None)
         if found:
             return found
-    return next((it for it in answers if isinstance(it, NoCluster) and it.has_other_keys), answers[-1])
+    failures = [it for it in reversed(answers) if isinstance(it, NoCluster)]
+    return max(failures, key=lambda it: (it.has_other_keys, not it.is_silent))
 
 
 def _show(at: Sequence[Endpoint]) -> str:

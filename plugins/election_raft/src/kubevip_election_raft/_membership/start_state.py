@@ -120,7 +120,8 @@ async def begin(
     if discovery is None:
         return StartState(identity=identity, own=own, saved=saved, listed=config.records)
     hints = Hints(config, host, discovery)
-    is_first = hints.take_restore_order() or discovery.is_first
+    is_restore = hints.take_restore_order()
+    is_first = is_restore or discovery.is_first
     known = members_of(saved)
     if known:
         others = tuple(record for record in known if record.name != own.name)
@@ -133,6 +134,7 @@ async def begin(
         is_first=is_first and (group_file is None or group_file.epoch == identity.epoch),
         clock=clock,
         group_file=group_file,
+        needs_silence=config.is_from_init and not is_restore,
         remedy=_RESTORE if config.is_from_init else "",
     )
     if found.epoch != identity.epoch:
