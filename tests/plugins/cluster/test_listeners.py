@@ -1,8 +1,10 @@
 """On which addresses the channel listens."""
 
+import errno
 import socket
 from contextlib import closing
 from ipaddress import ip_address
+from unittest.mock import patch
 
 import pytest
 
@@ -30,11 +32,24 @@ def test_only_containerds_socket_stays_free(entries):
     assert (list_addresses(10010), list_addresses(10011)) == ([LOCAL_ADDRESS], [LOCAL_ADDRESS, LOOPBACK])
 
 
-def test_own_address_comes_before_a_thousand_virtual_ones(entries):
+@pytest.mark.anyio
+async def test_own_address_comes_before_a_thousand_virtual_ones(entries):
     entries += [entry(LOOPBACK + 10 + number, 32) for number in range(1000)]
     entries.append(entry(LOOPBACK + 5000, 8))
-    assert len(list_addresses(10010)) == MAX_SOCKETS
-    assert LOOPBACK + 5000 in list_addresses(10010)
+    with closing(Listeners(free_port(), lambda: [str(LOOPBACK + 900)])) as opened:
+        await opened.update()
+        assert len(opened._sockets) == MAX_SOCKETS
+        assert opened._sockets.keys() >= {LOOPBACK + 5000, LOOPBACK + 900}
+
+
+@pytest.mark.anyio
+async def test_lack_of_descriptors_only_delays_a_socket(entries):
+    port = free_port()
+    with closing(Listeners(port)) as opened:
+        with patch.object(socket, "create_server", side_effect=OSError(errno.EMFILE, "")):
+            await opened.update()
+        await opened.update()
+        socket.create_connection((str(LOOPBACK), port)).close()
 
 
 @pytest.mark.anyio

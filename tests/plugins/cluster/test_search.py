@@ -54,3 +54,12 @@ async def test_holder_of_a_pair_learns_of_its_partner(member, tmp_path):
 
 async def test_running_election_gets_no_order_to_restore(member):
     assert (await search(*member("n2", elections=[RAFT])))[1] == {}
+
+
+async def test_partner_moves_only_if_its_old_address_is_silent(member):
+    peers = Peers(*member("n2"), {"n1": "127.0.0.2"})
+    async with open_member(*member("n1")):
+        await peers.identify(["n1"], "127.0.0.99")
+        assert peers.addresses == {"n1": "127.0.0.2"}
+    await peers.identify(["n1"], "127.0.0.99")
+    assert peers.addresses == {"n1": "127.0.0.99"}

@@ -11,7 +11,7 @@ import selectors
 import socket
 import time
 from contextlib import suppress
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, ip_address
 from typing import TYPE_CHECKING, cast
 
 import anyio.lowlevel
@@ -22,6 +22,8 @@ from kubevip_cluster._channel.connection import ChannelError, explain
 from kubevip_netfilter.devices import address_family, read_devices
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Collection
+
     from kubevip import IPAddress
 
 #: Where commands reach the daemon of their own machine.
@@ -37,17 +39,21 @@ PAUSE_FACTOR = 200
 
 
 def list_addresses(port: int) -> list[IPAddress]:
-    """Return the addresses on which to listen: the machine's own, and then its lowest virtual IPs. Blocks."""
+    """Return the addresses on which the channel may listen, the machine's own first. Blocks."""
     _, entries = read_devices()
-    ordered = sorted(entries, key=lambda it: (not it.has_own_subnet, it.is_marked, it.address.packed))
+    ordered = sorted(entries, key=lambda it: (not it.has_own_subnet, it.is_marked))
     routable = [it.address for it in ordered if it.address.version == 4 or not it.address.is_link_local]
-    return [address for address in (LOCAL_ADDRESS, *routable) if (address, port) != _CONTAINERD][:MAX_SOCKETS]
+    return [address for address in (LOCAL_ADDRESS, *routable) if (address, port) != _CONTAINERD]
 
 
 class Listeners:
-    """The listening sockets of one port. There are none before the first `update`."""
+    """The listening sockets of one port. There are none before the first `update`.
 
-    def __init__(self, port: int) -> None:
+    :param list_preferred: returns the virtual IPs at which other machines ask.
+    """
+
+    def __init__(self, port: int, list_preferred: Callable[[], Collection[str]] = tuple) -> None:
+        self._list_preferred = list_preferred
         self._port = port
         self._sockets: dict[IPAddress, socket.socket] = {}
         self._selector = selectors.DefaultSelector()  # so that one task can wait for all sockets
@@ -88,15 +94,17 @@ class Listeners:
 
     def _read_addresses(self) -> set[IPAddress]:
         began = time.thread_time()
-        addresses = set(list_addresses(self._port))
+        preferred = set(map(ip_address, self._list_preferred()))
+        addresses = sorted(list_addresses(self._port), key=lambda address: address not in preferred)
         self._pause_seconds = max(POLL_SECONDS, (time.thread_time() - began) * PAUSE_FACTOR)
-        return addresses
+        return set(addresses[:MAX_SOCKETS])
 
     def _open(self, address: IPAddress) -> None:
         try:
             listener = socket.create_server((str(address), self._port), family=address_family(address))
         except OSError as error:
-            if error.errno == errno.EADDRNOTAVAIL:  # it is gone again, or IPv6 still checks it for duplicates
+            # The next `update` tries again. An IPv6 address is not available while it is checked for duplicates.
+            if error.errno in (errno.EADDRNOTAVAIL, errno.EMFILE, errno.ENFILE):
                 return
             raise ChannelError(
                 f"cannot listen on port {self._port}: {explain(error)}; free it, or change `port`"

@@ -19,7 +19,7 @@ from anyio import CapacityLimiter, Lock, create_task_group, current_time, to_thr
 from kubevip import save_file
 from kubevip.errors import KubevipError
 from kubevip.status import ElectionRow, read_row, rows, text
-from kubevip_cluster._channel.client import ANSWER_SECONDS, Endpoint, ask
+from kubevip_cluster._channel.client import ANSWER_SECONDS, CONNECT_SECONDS, Endpoint, ask
 from kubevip_cluster._channel.connection import ChannelError, decode, encode, explain
 from kubevip_cluster._channel.tls import load_member_context
 from kubevip_cluster._versions.store import STATE_NAME
@@ -53,7 +53,8 @@ class Peers:
         self._recorded = recorded
         self._listed = {member.name: str(member.address) for member in config.members}
         self._elections: Sequence[ElectionRow] = ()
-        self.virtual_ips: Sequence[str] = ()  # some that another member may hold, as of the last `refresh`
+        self.virtual_ips: Sequence[str] = ()  # the first few, as of the last `refresh`
+        self._probed: set[str] = set()
         self.removed = frozenset[str]()  # no members, even if a record or an election still has them
         self._fresh_until = 0.0
         self._refreshing = Lock()
@@ -103,9 +104,22 @@ class Peers:
         if self._config.ca_key is None:  # the CA may be a company's, which also signs for other machines
             return name
         name = name or names[0]
-        if not self.elections and name not in self.removed:
+        if not self.elections and name not in self.removed and not await self._runs_elsewhere(name, address):
             await self._record({**self._recorded, name: address})
         return name
+
+    async def _runs_elsewhere(self, name: str, address: str) -> bool:
+        """Return whether a caller's recorded address still answers. It may be a clone, or have several addresses."""
+        if name not in self.endpoints or self.endpoints[name].address == address:
+            return False
+        if name in self._probed:  # two members must not probe each other in turns
+            return True
+        self._probed.add(name)
+        try:
+            answers = await self.ask([name], "members", seconds=CONNECT_SECONDS)
+        finally:
+            self._probed.discard(name)
+        return not isinstance(answers[name], ChannelError)
 
     async def forget(self, name: str) -> None:
         """Remove a member that has left from the record."""
@@ -172,8 +186,7 @@ def _list_addresses(elections: Iterable[ElectionRow]) -> Iterator[tuple[str, str
 
 
 def _list_virtual_ips(status: Message) -> Iterator[str]:
-    """Yield the first virtual IPs, except those that this node holds, and those that still wait for DHCP."""
+    """Yield the first virtual IPs, except those that still wait for DHCP."""
     for vip in islice(rows(status, "vips"), MAX_VIRTUAL_IPS):
         with suppress(ValueError):
-            if not vip.get("is_held"):
-                yield str(ip_address(text(vip, "address")))
+            yield str(ip_address(text(vip, "address")))

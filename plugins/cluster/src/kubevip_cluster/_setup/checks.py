@@ -10,7 +10,7 @@ import anyio
 from kubevip.cli import read_machine, survey
 from kubevip.errors import NoDaemonError, NotPermittedError
 from kubevip.status import read_status
-from kubevip_cluster._channel.listeners import list_addresses
+from kubevip_cluster._channel.listeners import MAX_SOCKETS, list_addresses
 from kubevip_cluster._setup.installation import SetupError
 from kubevip_dataplane.examination import find_holder
 from kubevip_netfilter import frames
@@ -116,4 +116,4 @@ def check_configuration(staged: Installation, real: Installation, port_remedy: s
 
 def _find_port_owner(port: int) -> str:
     """Describe the program that has `port` on an address that kubevip needs; "" if there is none."""
-    return next(filter(None, (find_holder(address, port) for address in list_addresses(port))), "")
+    return next(filter(None, (find_holder(address, port) for address in list_addresses(port)[:MAX_SOCKETS])), "")

@@ -7,6 +7,7 @@ not part of this node's identity. A file from elsewhere gets a place below `COPI
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -59,6 +60,32 @@ def collect(document: Document, named: Iterable[ConfiguredFile], directory: Path
         if len(document.text) + sum(map(len, files.values())) > MAX_BYTES:
             raise VersionError(f"with {path}, the files are larger than {MAX_BYTES >> 20} MiB")
     return Version(text=make_portable(document.replace(values), directory), named=tuple(names), files=files)
+
+
+def collect_installed(document: Document, directory: Path) -> Version:
+    """Return version 0: the installed file of a member that has no record.
+
+    A member of a cluster from `kubevip init` lacks its record only after a restore. The certificates and copies that
+    its load balancers name have come from `kubevip apply`, so they belong to the version, and are no local edits.
+    """
+    root = document.root
+    is_restored = any(observer.get("caKey").value for observer in root.get("observers").children.values())
+    private = [*_list_paths(root.get("elections"), directory), *_list_paths(root.get("observers"), directory)]
+    found: dict[str, Mapping[str, bytes]] = {}
+    for path in _list_paths(root.get("loadBalancers"), directory) if is_restored else ():
+        is_data = path.suffix in SUFFIXES or os.path.isdir(path) or path.is_relative_to(directory / COPIES)
+        if is_data and not any(path.is_relative_to(own) for own in private):
+            name = str(path.relative_to(directory))
+            with suppress(OSError):  # the daemon reports a file that it cannot read
+                found[name] = _read_all(path, name)
+    files = {name: content for contents in found.values() for name, content in contents.items()}
+    return Version(text=make_portable(document.text, directory), named=tuple(found), files=files)
+
+
+def _list_paths(section: Node, directory: Path) -> list[Path]:
+    """Return the values of a section that are paths below `directory`."""
+    paths = (Path(node.value) for node in section.walk() if node.value and node.value.startswith(f"{directory}/"))
+    return [path for path in paths if path != directory and ".." not in path.parts]
 
 
 def read_newest(name: str, directory: Path) -> tuple[Path, Mapping[str, bytes]]:

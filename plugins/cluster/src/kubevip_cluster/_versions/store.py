@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING
 
 from kubevip import save_file
 from kubevip_cluster._channel.connection import decode, encode
-from kubevip_cluster._versions.document import decode_text, encode_text
-from kubevip_cluster._versions.version import COPIES, Version, VersionError, make_portable
+from kubevip_cluster._versions.collection import collect_installed
+from kubevip_cluster._versions.document import Document, decode_text, encode_text
+from kubevip_cluster._versions.version import COPIES, Version, VersionError
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -39,7 +40,7 @@ class Store:
         """Return the installed version. Without a record, the present file becomes version 0."""
         current = self._load("current")
         if current is None:
-            current = Version(text=make_portable(decode_text(self.config_file.read_bytes()), self.directory))
+            current = collect_installed(Document(decode_text(self.config_file.read_bytes())), self.directory)
             self._save("current", current)
         return current
 

@@ -1,0 +1,23 @@
+"""The version of a member that was restored without its state directory."""
+
+import pytest
+from attrs import evolve
+
+from kubevip_cluster._versions.store import Store
+from kubevip_cluster._versions.version import HOME, Version
+
+SHARED = {"files/srv/errors.html": b"page", "site.pem": b"site", "certs/a.pem": b"a"}
+OWN = {"pki/tls.key": b"own", "check.sh": b"script"}
+
+
+@pytest.mark.parametrize(("ca_key", "expected"), [(f"caKey: {HOME}/cluster.key", SHARED), ("", {})])
+def test_restored_member_knows_the_applied_files(tmp_path, ca_key, expected):
+    paths = ", ".join(f"{HOME}/{it}" for it in ("files/srv/errors.html", "site.pem", "certs", "missing.pem", *OWN))
+    text = f"observers: {{cluster: {{pki: {HOME}/pki, {ca_key}}}}}\nloadBalancers: [{paths}]\n"
+    version = Version(number=7, text=text, files=SHARED | OWN)
+    Store(tmp_path / "etc/config.yaml", tmp_path / "lost").install(version)
+
+    restored = Store(tmp_path / "etc/config.yaml", tmp_path / "state")
+    assert restored.load_current().files == expected
+    renewed = evolve(version, files=dict.fromkeys(SHARED, b"renewed"))
+    assert len(restored.find_edits(renewed)) == len(SHARED) - len(expected)
