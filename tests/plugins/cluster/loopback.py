@@ -49,7 +49,7 @@ SITE = (
 
 @cache
 def load_registry():
-    return load_plugins(options_from({}, {"KUBEVIP_PLUGINS": "raft,arp,tcp,cluster"}))
+    return load_plugins(options_from({}, {"KUBEVIP_PLUGINS": "raft,arp,tcp,exec,cluster"}))
 
 
 class Machine:

@@ -3,6 +3,7 @@
 import os
 from contextlib import nullcontext
 
+import anyio
 import pytest
 import yaml
 from attrs import evolve
@@ -13,7 +14,10 @@ from kubevip import Severity
 from kubevip.cli import survey
 from kubevip.errors import ConfigError, ControlError
 from kubevip_cluster._channel.client import RefusedError
+from kubevip_cluster._commands import apply
 from kubevip_cluster._commands.sessions import IncompleteError, UnchangedError
+from kubevip_cluster._member.updates import Updates
+from kubevip_cluster._versions.store import Store
 from kubevip_daemon._config.loading import load
 from kubevip_daemon._config.survey import ChangeValidator
 
@@ -108,6 +112,7 @@ def test_dry_run_and_equal_file_change_nothing(machines):
     machines[0].apply(SITE, "--dry-run")
     machines[0].run("apply")
     assert list_versions(machines) == [1, 1, 1]
+    assert not machines[1].store.stage.exists()
 
 
 def test_minority_changes_nothing(machines):
@@ -116,20 +121,26 @@ def test_minority_changes_nothing(machines):
     refuse(machines, SITE, "--force")
 
 
-def test_second_command_changes_nothing(machines):
-    with machines[1].connect(machines[2]) as ask:
+def test_second_command_stops_at_the_first_name(machines, monkeypatch):
+    asked = []
+    lock = Updates.lock
+    with machines[1].connect(machines[0]) as ask:
         ask("lock")
-        refuse(machines, SITE)
+        monkeypatch.setattr(Updates, "lock", lambda self, caller: asked.append(self) or lock(self, caller))
+        with pytest.raises(UnchangedError):
+            machines[2].apply(SITE)
+    assert len(asked) == 1  # so it holds no lock that the first command needs
 
 
 def test_members_with_different_first_files_need_force(machines):
-    machines[1].store.install(evolve(machines[1].store.load_current(), text=SITE))
     for machine in machines:
+        machine.file.write_text(f"{machine.file.read_text()}# {machine.name}")
         (machine.home / "cluster/current.json").unlink()
     for machine in machines:
         machine.compare()
-    assert machines[1].file.read_text() == SITE != machines[0].file.read_text()
-    refuse(machines, machines[0].file.read_text())
+        assert machine.file.read_text().endswith(machine.name)
+    refuse(machines, SITE)
+    machines[0].apply(SITE, "--force")
 
 
 def test_only_force_takes_an_address_down(machines):
@@ -169,6 +180,30 @@ def test_apply_fails_when_a_member_does_not_reload(machines):
         machines[0].apply(SITE)
 
 
+def test_apply_fails_when_a_member_cannot_install(machines, monkeypatch):
+    install = Store.install
+
+    def fail_on_n2(store, version):
+        if store.directory == machines[1].etc:
+            raise OSError("the disk is full")
+        install(store, version)
+
+    monkeypatch.setattr(Store, "install", fail_on_n2)
+    with pytest.raises(IncompleteError):
+        machines[0].apply(SITE)
+    assert list_versions(machines) == [2, 1, 2]
+
+
+def test_apply_waits_until_a_health_check_can_have_failed(machines, monkeypatch):
+    waits = []
+    sleep = anyio.sleep
+    monkeypatch.setattr(apply, "UP_SECONDS", 15)
+    monkeypatch.setattr(anyio, "sleep", lambda seconds: waits.append(seconds) or sleep(0))
+    group = "{whenUnfit: withdraw, healthCheck: {type: exec, command: ['false'], interval: 2s, timeout: 1s, fall: 3}}"
+    machines[0].apply(f"{SITE}virtualIPs: [{{name: web, address: {VIP}, group: g}}]\ngroups: {{g: {group}}}")
+    assert sum(waits) >= 6
+
+
 @pytest.fixture
 def outdated(machines):
     """n1, which was off during an apply."""
@@ -191,6 +226,13 @@ def test_member_fetches_no_older_version(machines, outdated):
     machines[2].stop()
     machines[1].compare()
     assert machines[1].version == 2
+
+
+def test_member_without_opt_in_fetches_nothing(outdated):
+    outdated.stop()
+    outdated.start(accept_apply=False)
+    outdated.compare()
+    assert outdated.version == 1
 
 
 def test_locked_member_fetches_nothing(machines, outdated):

@@ -36,7 +36,7 @@ def shake_hands(server, client):
         serving.shake(asking.outgoing())
 
 
-def test_leave_removes_all_that_apply_has_brought(machines, capsys):
+def test_leave_removes_all_that_apply_has_brought(machines):
     n1, _, n3 = machines
     original = Authority(n1.etc).issue(VIP)
     for text in with_tls(original), SITE, SITE + "# the file is in neither version now":
@@ -92,6 +92,18 @@ def test_dry_run_removes_nobody(machines):
     assert_untouched(machines[0])
 
 
+def test_machine_that_was_set_up_by_hand_keeps_its_files(machines):
+    (machines[1].etc / "role").unlink()
+    machines[1].run("leave", "--force")
+    assert_untouched(machines[1])
+
+
+def test_nobody_joins_under_the_name_of_a_running_member(machines):
+    n1, _, n3 = machines
+    with pytest.raises(RefusedError):
+        n3.ask(n1, "join", {"name": "n2", "token": make_token(survey(n1.options)).write()})
+
+
 def test_copy_leaves_without_removing_the_original(machines):
     copy = Machine(machines[1].cluster, "n2", "127.0.0.22")
     copy.start()
@@ -139,6 +151,7 @@ def test_removed_machine_is_refused_even_after_a_restart(machines, removed):
             with pytest.raises(ChannelError):
                 shake_hands(keyring, removed.keyring)
     removed.compare()
+    removed.ask(removed, "rejoin", {"name": "n3", "token": make_token(survey(removed.options)).write()})
     assert removed.problems == ["cluster-removed"]
 
 

@@ -1,8 +1,12 @@
 """Replacing the cluster's key on three members."""
 
+import argparse
 import itertools
+import os
+import sys
 from pathlib import Path
 
+import anyio
 import pytest
 from tests.plugins.cluster.loopback import SITE, Machine
 from tests.plugins.cluster.members import make_keys
@@ -11,15 +15,18 @@ from tests.stages import long_except
 
 from kubevip import save_file
 from kubevip.cli import survey
-from kubevip_cluster._channel import server
+from kubevip.control import Client
+from kubevip_cluster._channel import client, server
 from kubevip_cluster._channel.client import RefusedError
 from kubevip_cluster._channel.connection import ChannelError
+from kubevip_cluster._channel.tls import make_joining_context
 from kubevip_cluster._commands import new_key
 from kubevip_cluster._commands.sessions import IncompleteError, UnchangedError
 from kubevip_cluster._commands.token import make_token
 from kubevip_cluster._member import rotation
 from kubevip_cluster._setup.installation import Installation, SetupError
 from kubevip_election_raft._tls.keyring import Keyring
+from kubevip_election_raft.plugin import COMMAND
 
 
 @pytest.fixture(autouse=True)
@@ -81,9 +88,31 @@ def test_rotation_survives_an_interruption_at_any_write(machines, monkeypatch, w
     assert [machine.problems for machine in machines] == [[], [], []]
 
 
+def test_raft_keys_renew_prefers_a_directory_of_keys(machines, monkeypatch):
+    n1 = machines[0]
+    parser = argparse.ArgumentParser()
+    COMMAND.configure(parser)
+    parsed = parser.parse_args(["keys", "renew", "--ca"])
+    monkeypatch.setattr(os, "execv", lambda program, words: sys.exit(words))
+    monkeypatch.chdir(n1.cluster.keys.parent)
+    COMMAND.run(parsed, Client(n1.home))
+    assert (n1.cluster.keys / "_ca/next.key").exists()
+    monkeypatch.chdir(n1.home)
+    with pytest.raises(SystemExit) as replaced:
+        COMMAND.run(parsed, Client(n1.home))
+    assert replaced.value.code[-4:] == ["token", "--new-key", "--state-dir", str(n1.home)]
+
+
+def test_joining_machine_talks_to_no_member_of_another_key(machines, tmp_path):
+    context = make_joining_context((make_keys(tmp_path / "new", "n1") / "n1/ca.crt").read_text())
+    anybody = client.Endpoint(address=machines[0].address, port=machines[0].cluster.port)
+    with pytest.raises(ChannelError):
+        anyio.run(client.ask, anybody, context, "ca")
+
+
 def test_absent_member_prevents_a_new_key(machines):
     machines[2].stop()
-    with pytest.raises(UnchangedError):
+    with pytest.raises(UnchangedError, match="kubevip leave --lost"):
         machines[0].run("token", "--new-key")
 
 

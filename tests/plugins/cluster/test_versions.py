@@ -152,6 +152,13 @@ def test_local_edit_is_found_unless_it_is_the_source(store, name):
     assert store.find_edits(SECOND, sha256(b"edited").hexdigest()) == []
 
 
+def test_install_drops_no_file_that_the_user_may_want(store):
+    edited = write(store.directory / "certs/b.pem", "edited")
+    store.install(SECOND)
+    store.install(Version(number=3, text="names no file"))
+    assert set(edited.parent.iterdir()) == {edited, edited.with_name("a.pem")}
+
+
 def test_interrupted_install_is_no_local_edit(store):
     write(store.directory / "certs/a.pem", "renewed")
     assert store.find_edits(SECOND) == []

@@ -206,7 +206,8 @@ async def _report_effects(client: Client, before: Statuses, undo: str) -> None:
         if len(down) < fewest:  # thousands of addresses take their time
             fewest = len(down)
             deadline = anyio.current_time() + UP_SECONDS
-        if not down or anyio.current_time() >= deadline:
+        is_complete = not down and after.keys() >= before.keys()  # an edit of the observer restarts it
+        if is_complete or anyio.current_time() >= deadline:
             break
         await anyio.sleep(POLL_SECONDS)
     silent = {name: ["it no longer answers: see `kubevip status` there"] for name in before if name not in after}

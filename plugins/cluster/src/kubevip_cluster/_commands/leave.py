@@ -63,9 +63,9 @@ def run(parsed: argparse.Namespace, client: Client) -> None:
     node = installation.node if members is None else members.status.node
     if original:
         print(f"This is a copy of {node}, which runs at {original} and stays a member.")
-        node = "The copy"
+    subject = "The copy" if original else node
     if parsed.dry_run:
-        print(f"{node} would stop kubevip, leave the cluster, and remove its keys. Nothing was changed.")
+        print(f"{subject} would stop kubevip, leave the cluster, and remove its keys. Nothing was changed.")
         return
 
     service.stop(installation, client)
@@ -73,7 +73,7 @@ def run(parsed: argparse.Namespace, client: Client) -> None:
     if members is not None and not original:
         _, failure = anyio.run(_ask_for_removal, members, members.peers, {"name": node})
     kept = installation.uninstall(has_other_members=members is not None and bool(members.peers))
-    print(f"{node} has left the cluster. kubevip is stopped, its keys are removed, and its configuration is {kept}.")
+    print(f"{subject} has left the cluster. kubevip is stopped, its keys are removed, and its configuration is {kept}.")
     remaining = sorted(str(path) for path in installation.directory.rglob("*") if path.is_file() and path != kept)
     if remaining:
         print(f"These files stay; delete those that are secret: {list_some(remaining, MAX_FILES)}")
