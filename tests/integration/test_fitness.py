@@ -337,7 +337,8 @@ def test_table_has_a_fault_for_every_kind_of_problem():
     providers = [provider for kind in Kind for provider in registry.providers(kind).values()]
     declared = {kind for provider in providers for kind in provider.problem_kinds}
     shown = set().union(*UNFIT.values(), *(kinds for kinds, _ in OF_THE_HOLDER.values()))
-    shown.add("cluster-outdated")  # it needs a cluster that accepts `apply`; see test_init_and_join.py
+    # These need a cluster from `init`; see tests/plugins/cluster.
+    shown |= {"cluster-outdated", "cluster-file-changed", "cluster-key-rotation", "cluster-removed"}
     assert shown == {*ProblemKind, *declared}
 
 

@@ -24,7 +24,7 @@ from kubevip.testing import free_port, make_host
 from kubevip_cluster import plugin
 from kubevip_cluster._channel import client, listeners, server
 from kubevip_cluster._channel.tls import load_member_context
-from kubevip_cluster._commands import apply, leave, members, new_key
+from kubevip_cluster._commands import apply, leave, members, new_key, sessions
 from kubevip_cluster._config import ClusterConfig
 from kubevip_cluster._member import peers
 from kubevip_cluster._member.observer import open_member
@@ -72,6 +72,7 @@ class Machine:
         self.endpoint = client.Endpoint(name=name, address=address, port=cluster.port)
         self.keyring = Keyring.load(self.pki, name)
         self.loads_keys = True
+        self.is_drained = False
         self.refused = set()
         self.shown = {}
         self.member = None
@@ -145,6 +146,9 @@ class Machine:
                 return await Process(validator, NoKeeper()).validate(request.args["file"], Desired())
             case "reload":
                 return ""
+            case "drain":
+                self.is_drained = not request.args["undo"]
+                return ""
             case "remove":
                 return self.cluster.voters.pop(request.args["name"]).name
         return await self.member.request(request.verb, request.args)
@@ -201,6 +205,7 @@ def open_machines(directory, monkeypatch):
     for module, *names in (
         (server, "ACCEPT_SECONDS", "RELOAD_SECONDS"),
         (apply, "SETTLE_SECONDS", "UP_SECONDS"),
+        (sessions, "NOTICE_SECONDS"),
         (new_key, "POLL_SECONDS"),
         (peers, "CACHE_FACTOR"),
     ):

@@ -1,6 +1,7 @@
 """`kubevip apply` against three members."""
 
 import os
+import socket
 from contextlib import nullcontext
 
 import anyio
@@ -21,6 +22,7 @@ from kubevip_cluster._versions.store import Store
 from kubevip_daemon._config.loading import load
 from kubevip_daemon._config.survey import ChangeValidator
 
+HEARS_N3 = {"elections": [{"members": [{"name": "n3", "address": "127.0.0.13:1", "state": "leader", "heard_ms": 5}]}]}
 NO_INTERFACE = f"{SITE}virtualIPs: [{{name: web, address: {VIP}, interface: missing0}}]\n"
 
 
@@ -115,10 +117,31 @@ def test_dry_run_and_equal_file_change_nothing(machines):
     assert not machines[1].store.stage.exists()
 
 
+def test_apply_promises_nothing_to_a_running_member(machines):
+    machines[2].stop()
+    machines[0].shown = {1: HEARS_N3}
+    refuse(machines, SITE)
+
+
+def test_channel_does_not_move_to_a_taken_port(machines):
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        refuse(machines, machines[0].file.read_text().replace("caKey", f"port: {taken.getsockname()[1]}\n    caKey"))
+
+
+def test_holder_of_a_pair_knows_better_than_its_backup(machines):
+    vip = {"address": VIP, "group": "web"}
+    machines[0].shown = {2: {"groups": [{"name": "web", "is_leading": True}], "vips": [vip]}}
+    machines[1].shown = {2: {"vips": [{**vip, "holder": machines[0].address}]}}
+    with pytest.raises(IncompleteError):
+        machines[0].apply(SITE)
+
+
 def test_minority_changes_nothing(machines):
     machines[1].stop()
     machines[2].stop()
     refuse(machines, SITE, "--force")
+    with pytest.raises(ConfigError):
+        machines[0].apply(machines[0].file.read_text() + "mistake: 1")
 
 
 def test_second_command_stops_at_the_first_name(machines, monkeypatch):
@@ -323,4 +346,6 @@ def test_renewal_on_every_member_is_no_problem(machines):
     for machine in machines:
         (machine.etc / certificate.name).write_text(renewed)
         machine.compare()
+    machines[0].stop()
+    machines[2].compare()
     assert machines[2].problems == []

@@ -272,6 +272,9 @@ def test_removed_name_returns_only_by_a_real_join(site):
         return [name for name, entry in entries.items() if entry["is_removed"]]
 
     assert list_removed() == ["n2", "n3"]
+    assert (site.join(), site.join(node="n3")) == (1, 1)
+    assert site.run("n1", "token") == 0
+    site.token = site.output.strip()
     assert (site.join("--dry-run"), site.join("--dry-run", node="n3")) == (0, 0)
     assert site.join("--token", site.token.replace("kv1.", "kv1.1")) == 1
     assert list_removed() == ["n2", "n3"]

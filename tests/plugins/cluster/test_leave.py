@@ -4,7 +4,7 @@ from contextlib import suppress
 
 import pytest
 from tests.plugins.cluster.loopback import SITE, VIP, Machine
-from tests.plugins.cluster.test_apply import with_tls
+from tests.plugins.cluster.test_apply import HEARS_N3, with_tls
 from tests.plugins.proxy_http.authority import Authority
 
 from kubevip.cli import survey
@@ -153,12 +153,41 @@ def test_removed_machine_is_refused_even_after_a_restart(machines, removed):
     removed.compare()
     removed.ask(removed, "rejoin", {"name": "n3", "token": make_token(survey(removed.options)).write()})
     assert removed.problems == ["cluster-removed"]
+    assert removed.is_drained
 
 
 def test_removed_machine_gets_no_version_if_still_listed(machines, removed):
     removed.cluster.voters["n3"] = removed  # a leader of an earlier release has admitted it
     machines[0].apply(SITE)
     assert removed.version == 1
+
+
+def test_member_that_the_election_hears_is_not_lost(machines):
+    machines[2].stop()
+    machines[0].shown = {1: HEARS_N3}
+    refuse(machines[0], "--lost", "n3")
+
+
+def test_token_from_before_a_removal_admits_only_others(machines):
+    n1, n2, n3 = machines
+    token = make_token(survey(n1.options)).write()
+    n3.stop()
+    n1.run("leave", "--lost", "n3")
+    assert n3.ask(n2, "join", {"name": "n4", "token": token})
+    assert n3.ask(n2, "rejoin", {"name": "n3", "token": token})["refusal"]
+    with pytest.raises(RefusedError):
+        n3.ask(n2, "join", {"name": "n3", "token": token})
+
+
+def test_last_running_member_keeps_files_of_unknown_origin(machines):
+    n1, n2, n3 = machines
+    original = Authority(n1.etc).issue(VIP)
+    n1.apply(with_tls(original))
+    (n1.home / "cluster/written.json").unlink()
+    n2.stop()
+    n3.stop()
+    n1.run("leave", "--force")
+    assert original.exists()
 
 
 def test_force_shuts_out_a_name_that_is_not_listed(machines):
@@ -177,7 +206,7 @@ def test_only_a_valid_token_lets_the_name_in_again(machines, removed, verb):
     with suppress(RefusedError):
         removed.ask(n1, verb, {"name": "n3", "token": make_token(found, -10).write()})
     request = {"name": "n3", "token": make_token(found).write()}
-    removed.ask(n1, "join", {**request, "dry_run": True})
+    removed.ask(n1, "join", {**request, "sends_rejoin": True})
     with pytest.raises(RefusedError):
         removed.ask(n1, "fetch")
 
@@ -185,6 +214,7 @@ def test_only_a_valid_token_lets_the_name_in_again(machines, removed, verb):
     assert removed.ask(n2, "fetch")
     removed.compare()  # it sends its older list
     assert removed.problems == []
+    assert not removed.is_drained
     shake_hands(Keyring.load(n2.pki, "n2"), removed.keyring)
 
 

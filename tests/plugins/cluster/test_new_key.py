@@ -110,6 +110,12 @@ def test_joining_machine_talks_to_no_member_of_another_key(machines, tmp_path):
         anyio.run(client.ask, anybody, context, "ca")
 
 
+def test_member_that_may_not_write_prevents_a_new_key(machines, monkeypatch):
+    monkeypatch.setattr(os, "access", lambda path, mode: path != machines[2].pki)
+    with pytest.raises(UnchangedError):
+        machines[0].run("token", "--new-key")
+
+
 def test_absent_member_prevents_a_new_key(machines):
     machines[2].stop()
     with pytest.raises(UnchangedError, match="kubevip leave --lost"):

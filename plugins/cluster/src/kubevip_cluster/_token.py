@@ -3,6 +3,9 @@
 As in kubeadm, the token has two parts. The hash of the CA lets the new machine verify the cluster before it sends
 anything. The secret part proves to the cluster that a member has invited the machine. That part is an HMAC (RFC 2104)
 of the expiry, so every member can verify a token that another member has made, and no member stores tokens.
+
+The HMAC also covers how many machines the cluster has removed so far. That tells whether a token is older than a
+removal.
 """
 
 from __future__ import annotations
@@ -32,9 +35,9 @@ class Token:
     ca_hash: str
 
     @classmethod
-    def issue(cls, ca_key: bytes, ca_certificate: str, expires_at: int) -> Token:
+    def issue(cls, ca_key: bytes, ca_certificate: str, expires_at: int, removals: int = 0) -> Token:
         """Return a token for the cluster of this CA."""
-        return cls(expires_at=expires_at, signature=_sign(ca_key, expires_at), ca_hash=_hash(ca_certificate))
+        return cls(expires_at=expires_at, signature=_sign(ca_key, expires_at, removals), ca_hash=_hash(ca_certificate))
 
     @classmethod
     def parse(cls, text: str) -> Token:
@@ -55,19 +58,24 @@ class Token:
         """Return whether the token was made for the cluster of this CA."""
         return self.ca_hash == _hash(ca_certificate)
 
-    def verify(self, ca_key: bytes, now: float) -> None:
-        """Check that a member has made the token, and that it is still valid.
+    def verify(self, ca_key: bytes, now: float, removals: int = 0) -> int:
+        """Check that a member has made the token, and that it is still valid. Return the removals before it.
 
+        :param removals: how many there have been until now.
         :raises TokenError: otherwise.
         """
-        if not hmac.compare_digest(self.signature, _sign(ca_key, self.expires_at)):
+        signatures = (_sign(ca_key, self.expires_at, count) for count in range(removals + 1))
+        matches = [hmac.compare_digest(self.signature, signature) for signature in signatures]
+        if not any(matches):
             raise TokenError("the token is wrong: run `kubevip token` on a member")
         if now >= self.expires_at:
             raise TokenError("the token has expired: run `kubevip token` on a member")
+        return matches.index(True)
 
 
-def _sign(ca_key: bytes, expires_at: int) -> str:
-    return hmac.new(ca_key, f"kubevip join token 1 {expires_at}".encode(), sha256).hexdigest()[:_DIGITS]
+def _sign(ca_key: bytes, expires_at: int, removals: int) -> str:
+    suffix = f" {removals}" if removals else ""  # earlier releases know only the form without it
+    return hmac.new(ca_key, f"kubevip join token 1 {expires_at}{suffix}".encode(), sha256).hexdigest()[:_DIGITS]
 
 
 def _hash(ca_certificate: str) -> str:

@@ -18,11 +18,12 @@ from kubevip.errors import ControlError
 from kubevip.status import items, list_some, read_status, text
 from kubevip_cluster._channel.client import RefusedError
 from kubevip_cluster._commands.members import list_members
-from kubevip_cluster._commands.proposal import Proposal, propose
+from kubevip_cluster._commands.proposal import Proposal, propose, read_file
 from kubevip_cluster._commands.sessions import (
     IncompleteError,
     ask_all,
     connect_all,
+    find_running,
     list_names,
     lock_all,
     merge_errors,
@@ -41,7 +42,7 @@ if TYPE_CHECKING:
     import argparse
     from collections.abc import Mapping, Sequence
 
-    from kubevip.cli import Options
+    from kubevip.cli import Survey
     from kubevip.control import Client
     from kubevip_cluster._channel.client import Session
     from kubevip_cluster._commands.members import Members
@@ -57,9 +58,9 @@ POLL_SECONDS = 0.5
 
 @frozen(kw_only=True)
 class Request:
-    """What to apply. `options` name the file, and None stands for the previous version."""
+    """What to apply. `file` None stands for the previous version."""
 
-    options: Options | None
+    file: Survey | None
     is_forced: bool = False
     is_dry_run: bool = False
 
@@ -69,7 +70,9 @@ def run(parsed: argparse.Namespace, client: Client) -> None:
     members = list_members(client)
     file = Path(parsed.file or members.config_file)
     options = options_from({**vars(parsed), "config": file, "node": members.own.name}, os.environ)
-    request = Request(options=None if parsed.previous else options, is_forced=parsed.force, is_dry_run=parsed.dry_run)
+    request = Request(
+        file=None if parsed.previous else read_file(options), is_forced=parsed.force, is_dry_run=parsed.dry_run
+    )
     anyio.run(apply, members, request, client)
 
 
@@ -84,6 +87,10 @@ async def apply(members: Members, request: Request, client: Client) -> None:
         # Half is enough, so that one machine of a pair can be changed while the other is off.
         if len(sessions) < len(absent):
             raise refuse(merge_errors(absent), "fewer than half of the members answer")
+        running = await find_running(client, absent) if absent else []
+        if running and not request.is_forced:
+            remedy = "Check the firewall and `observers.cluster` there, or add --force."
+            raise refuse([*merge_errors(absent), remedy], f"{list_names(running)} runs, but would not get the version")
         ranks = await lock_all(sessions)
         if not request.is_forced:
             _check_up_to_date(members.own.name, ranks)
@@ -91,33 +98,37 @@ async def apply(members: Members, request: Request, client: Client) -> None:
         current = Version.from_json(await sessions[newest].ask("fetch"))
         proposal = await _propose(members, request, sessions, current)
         channel = read_channel(_parse(proposal.version, members))
-        if absent and channel != read_channel(_parse(current, members)):
+        old_channel = read_channel(_parse(current, members))
+        if absent and channel != old_channel:
             remedy = "Start each of them first, or remove it with `kubevip leave --lost NAME`."
             raise refuse([*merge_errors(absent), remedy], "absent members could not fetch this `observers.cluster`")
         before = await read_statuses({name: it.endpoint for name, it in sessions.items()}, members.pki)
-        await _prepare(sessions, proposal, request, before)
+        is_moved = channel.port != old_channel.port and channel.port.isdecimal()
+        await _prepare(sessions, proposal, request, before, int(channel.port) if is_moved else None)
         changes = list_changes(current, proposal.version, members.config_file.parent)
         if not changes and current.number and len(set(ranks.values())) == 1 and not request.is_forced:
             print(f"Nothing to change: {list_names(sessions)} already run version {current.number}.")
+            if down := effects.list_down(before):
+                print(f"Still down: {list_names(sorted(down))}. See `kubevip status`.")
             return
         _print_plan(sessions, proposal, current, changes)
         if request.is_dry_run:
             print("This was a dry run: nothing was changed.")
             return
         undo = " To undo it: kubevip apply --previous" if channel.accepts_apply else ""
-        await _commit(sessions, proposal.version, absent, undo)
+        await _commit(sessions, proposal.version, absent, running, undo)
     await anyio.sleep(SETTLE_SECONDS + min(proposal.check_seconds, UP_SECONDS))
     await _report_effects(client, before, undo)
 
 
 async def _propose(members: Members, request: Request, sessions: Mapping[str, Session], current: Version) -> Proposal:
     """Return the version that follows `current`."""
-    if request.options is None:
+    if request.file is None:
         proposal = Proposal(version=await _fetch_previous(sessions))
         if has_other_keys(_parse(proposal.version, members), _parse(current, members)):
             raise refuse(["the previous version names other keys of the cluster, which may have been replaced since"])
     else:
-        proposal = propose(request.options, members, _parse(current, members), is_forced=request.is_forced)
+        proposal = propose(request.file, members, _parse(current, members), is_forced=request.is_forced)
     version = evolve(
         proposal.version,
         number=current.number + 1,
@@ -148,9 +159,11 @@ async def _fetch_previous(sessions: Mapping[str, Session]) -> Version:
     return max(map(Version.from_json, answers.values()), key=Version.compute_rank)
 
 
-async def _prepare(sessions: Mapping[str, Session], proposal: Proposal, request: Request, before: Statuses) -> None:
+async def _prepare(
+    sessions: Mapping[str, Session], proposal: Proposal, request: Request, before: Statuses, new_port: int | None
+) -> None:
     args = {"version": proposal.version.to_json(), "source_hash": proposal.source_hash, "force": request.is_forced}
-    answers, errors = await ask_all(sessions, "prepare", args)
+    answers, errors = await ask_all(sessions, "prepare", {**args, "new_port": new_port})
     if errors:
         raise refuse(merge_errors(errors))
     warnings = merge_lines({name: map(str, items(answer, "warnings")) for name, answer in answers.items()})
@@ -158,6 +171,8 @@ async def _prepare(sessions: Mapping[str, Session], proposal: Proposal, request:
     if unholdable and not request.is_forced:
         remedy = "Check that its interface is up. To take the address down, remove it from the file, or add --force."
         raise refuse([*warnings[:MAX_LINES], remedy], f"no running member could hold {list_names(unholdable)}")
+    if unholdable:
+        print(f"With --force, no running member can hold {list_names(unholdable)}.")
     if request.is_dry_run:  # otherwise the reload reports the warnings
         for line in warnings:
             print(line)
@@ -167,6 +182,8 @@ async def _prepare(sessions: Mapping[str, Session], proposal: Proposal, request:
 
 
 def _print_plan(sessions: Mapping[str, Session], proposal: Proposal, current: Version, changes: Sequence[str]) -> None:
+    for loss in proposal.losses:
+        print(f"With --force, this ends {loss.effect} ({loss.key}).")
     if proposal.kept:
         print(f"Keeping the cluster's {', '.join(proposal.kept)}.")
     lines = list_some(changes or ["change nothing"], MAX_LINES, separator="\n    ")
@@ -177,7 +194,9 @@ def _print_plan(sessions: Mapping[str, Session], proposal: Proposal, current: Ve
         print(f"The members serve a copy of {list_some(originals)}. After each renewal, run `kubevip apply` again.")
 
 
-async def _commit(sessions: Mapping[str, Session], version: Version, absent: Mapping[str, str], undo: str) -> None:
+async def _commit(
+    sessions: Mapping[str, Session], version: Version, absent: Mapping[str, str], running: Sequence[str], undo: str
+) -> None:
     installed, failures = await ask_all(sessions, "commit", {})
     args = {"everywhere": not absent and not failures}
     reports, errors = await ask_all({name: sessions[name] for name in installed}, "reload", args)
@@ -187,7 +206,8 @@ async def _commit(sessions: Mapping[str, Session], version: Version, absent: Map
     if installed:
         print(f"Applied version {version.number} on {list_names(installed)}.{undo}", flush=True)
         for name, why in absent.items():
-            print(f"{name} gets it when it returns: {why}")
+            result = "keeps its old configuration" if name in running else "gets it when it returns"
+            print(f"{name} {result}: {why}")
     # A reload that restarts the observer closes the connection, which is no failure.
     refusals = {name: error for name, error in errors.items() if isinstance(error, RefusedError)}
     if failures or refusals:

@@ -40,13 +40,13 @@ def run(parsed: argparse.Namespace, client: Client) -> None:
         installation = installation.with_certified_name()
         _check_same_cluster(installation, token, is_witness=parsed.witness)
         print(f"{installation.node} is set up for this cluster already.")
-        if not parsed.dry_run:
-            anyio.run(_ask_to_return, Endpoint(address=str(parsed.address), port=parsed.port), token, installation)
     else:
         _set_up(installation, token, parsed, client)
     if parsed.dry_run:
         print("This was a dry run: nothing was changed.")
-    elif service.start(installation, client, is_wanted=not parsed.no_start):
+        return
+    anyio.run(_ask_to_return, Endpoint(address=str(parsed.address), port=parsed.port), token, installation)
+    if service.start(installation, client, is_wanted=not parsed.no_start):
         status = service.wait_until_settled(client)
         cluster = Cluster(status, list_members(client).peers)
         resilience = cluster.describe(cluster.choose_address(str(parsed.address)))
@@ -65,7 +65,7 @@ def _read_token(parsed: argparse.Namespace) -> str:
 def _set_up(installation: Installation, token: Token, parsed: argparse.Namespace, client: Client) -> None:
     checks.check_new_machine(installation, client)
     checks.find_interface(parsed.address)
-    request = {"token": token.write(), "name": installation.node, "dry_run": parsed.dry_run}
+    request = {"token": token.write(), "name": installation.node, "sends_rejoin": True}
     if not parsed.ignore_version:
         request["release"] = __version__
     endpoint = Endpoint(address=str(parsed.address), port=parsed.port)

@@ -20,10 +20,10 @@ from kubevip_cluster._channel.client import ask
 from kubevip_cluster._channel.connection import ChannelError
 from kubevip_cluster._channel.tls import load_member_context
 from kubevip_cluster._commands.members import list_members
-from kubevip_cluster._commands.sessions import list_names, read_statuses
+from kubevip_cluster._commands.sessions import find_running, list_names, read_statuses
 from kubevip_cluster._config import RENEW_COMMAND
 from kubevip_cluster._setup import service
-from kubevip_cluster._setup.installation import Installation, SetupError
+from kubevip_cluster._setup.installation import CA_KEY_NAME, PKI_NAME, ROLE_NAME, Installation, SetupError
 from kubevip_cluster._setup.resilience import FEWEST_VOTERS, Cluster
 from kubevip_cluster._versions.effects import find_stranded
 
@@ -43,13 +43,14 @@ MAX_FILES = 50
 def run(parsed: argparse.Namespace, client: Client) -> None:
     """Stop the daemon, remove the node from its cluster, and remove its keys."""
     if parsed.lost is not None:
-        anyio.run(_remove_lost, list_members(client), parsed.lost, parsed.force, parsed.dry_run)
+        anyio.run(_remove_lost, client, parsed.lost, parsed.force, parsed.dry_run)
         return
     installation = Installation.of(parsed)
     if not installation.is_member():
         print(f"{installation.node} is not in a cluster that `kubevip init` has made: nothing was changed.")
         return
     members = None
+    others: Statuses = {}
     original = ""
     try:
         members = list_members(client)
@@ -72,9 +73,13 @@ def run(parsed: argparse.Namespace, client: Client) -> None:
     failure = "no daemon ran here" if members is None else ""
     if members is not None and not original:
         _, failure = anyio.run(_ask_for_removal, members, members.peers, {"name": node})
-    kept = installation.uninstall(has_other_members=members is not None and bool(members.peers))
+    files = _list_files(installation)
+    kept = installation.uninstall(has_other_members=bool(others))
     print(f"{subject} has left the cluster. kubevip is stopped, its keys are removed, and its configuration is {kept}.")
-    remaining = sorted(str(path) for path in installation.directory.rglob("*") if path.is_file() and path != kept)
+    remaining = sorted(_list_files(installation) - {str(kept)})
+    deleted = sorted(files - {*remaining, str(kept)})
+    if deleted:
+        print(f"Deleted the files of `kubevip apply`: {list_some(deleted, MAX_FILES)}")
     if remaining:
         print(f"These files stay; delete those that are secret: {list_some(remaining, MAX_FILES)}")
     if failure:
@@ -84,6 +89,13 @@ def run(parsed: argparse.Namespace, client: Client) -> None:
         is_fragile = count < (2 if Cluster(members.status).is_pair else FEWEST_VOTERS)
         warning = " That is too few to survive the loss of any one machine." if is_fragile else ""
         print(f"The cluster now has {list_some(list(members.peers), 5)}.{warning}")
+
+
+def _list_files(installation: Installation) -> set[str]:
+    """Return the files in the configuration's directory that `init` and `join` do not write."""
+    directory = installation.directory
+    own = (installation.config_file.name, PKI_NAME, CA_KEY_NAME, ROLE_NAME)
+    return {str(it) for it in directory.rglob("*") if it.is_file() and it.relative_to(directory).parts[0] not in own}
 
 
 async def _find_original(members: Members, others: Statuses) -> str:
@@ -110,11 +122,14 @@ def _check_others(members: Members, others: Statuses) -> None:
         raise SetupError(f"{list_some(cluster.silent)} does not answer, so the other members would lose their quorum")
 
 
-async def _remove_lost(members: Members, lost: str, is_forced: bool, is_dry_run: bool) -> None:
+async def _remove_lost(client: Client, lost: str, is_forced: bool, is_dry_run: bool) -> None:
+    members = list_members(client)
     if lost in members.peers:
         with suppress(ChannelError):
             await ask(members.peers[lost], load_member_context(members.pki), "status")
             raise SetupError(f"{lost} still runs: run `kubevip leave` there")
+        if await find_running(client, [lost]):
+            raise SetupError(f"{lost} still takes part in the election: switch it off, or run `kubevip leave` there")
     elif lost == members.own.name or not lost or not is_forced:
         names = ", ".join(members.peers) or "none"
         raise SetupError(f"there is no other member {lost!r} (others: {names}); to shut a former one out, add --force")

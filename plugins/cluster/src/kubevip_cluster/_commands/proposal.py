@@ -33,23 +33,33 @@ class Proposal:
     """A version without a number. `source_hash` is the SHA-256 of the user's file.
 
     `kept` are the sections that came from the cluster's file. `check_seconds` is the time after which an edited health
-    check may take an address down.
+    check may take an address down. `losses` says what `--force` ends.
     """
 
     version: Version
     source_hash: str = ""
     kept: Sequence[str] = ()
     check_seconds: float = 0.0
+    losses: Sequence[sections.Loss] = ()
 
 
-def propose(options: Options, members: Members, current: Document, *, is_forced: bool) -> Proposal:
-    """Return the version for the file `options.config`. Blocks.
+def read_file(options: Options) -> Survey:
+    """Read the file `options.config`, and raise the errors that the cluster's sections cannot fix. Blocks."""
+    found = survey(options, is_about_file=True)
+    if found.is_refused and find_observer(found):
+        document = Document(decode_text(Path(found.file).read_bytes()))
+        if not document.root.get("elections").is_null:
+            raise ConfigError(found.errors)
+    return found
+
+
+def propose(found: Survey, members: Members, current: Document, *, is_forced: bool) -> Proposal:
+    """Return the version for a result of `read_file`. Blocks.
 
     :param current: the file that the cluster runs.
     :raises ConfigError: when the file is invalid.
     :raises UnchangedError: when it replaces the cluster's own sections, unless `is_forced`.
     """
-    found = survey(options, is_about_file=True)  # first, because it refuses what is too large or not YAML
     file = Path(found.file)
     content = file.read_bytes()
     directory = members.config_file.parent
@@ -61,7 +71,7 @@ def propose(options: Options, members: Members, current: Document, *, is_forced:
         new, kept = sections.keep_sections(original, current)
     try:
         if kept:
-            found = _survey_text(new.text, options)
+            found = _survey_text(new.text, found.options)
         if found.is_refused:
             raise ConfigError(found.errors)
         observer = find_observer(found)
@@ -80,7 +90,9 @@ def propose(options: Options, members: Members, current: Document, *, is_forced:
         )
     is_edited = new.root.get("groups").write_flow() != current.root.get("groups").write_flow()
     check_seconds = _find_check_seconds(found) if is_edited else 0.0
-    return Proposal(version=version, source_hash=sha256(content).hexdigest(), kept=kept, check_seconds=check_seconds)
+    return Proposal(
+        version=version, source_hash=sha256(content).hexdigest(), kept=kept, check_seconds=check_seconds, losses=losses
+    )
 
 
 def _survey_text(text: str, options: Options) -> Survey:

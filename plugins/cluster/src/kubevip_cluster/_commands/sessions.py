@@ -14,10 +14,11 @@ from kubevip_cluster._channel.tls import load_member_context
 from kubevip_cluster._versions.version import Rank
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable, Mapping
+    from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
     from contextlib import AsyncExitStack
     from pathlib import Path
 
+    from kubevip.control import Client
     from kubevip.status import Status
     from kubevip_cluster._channel.client import Endpoint, Session
     from kubevip_cluster._channel.connection import Message
@@ -28,6 +29,8 @@ if TYPE_CHECKING:
 
 #: The time for validating or installing a version. It is shorter than the time after which a lock expires.
 STEP_SECONDS = 75.0
+#: An election has noticed within this time that a member is off.
+NOTICE_SECONDS = 6.0
 
 
 class UnchangedError(KubevipError):
@@ -49,6 +52,17 @@ async def connect_all(members: Members, stack: AsyncExitStack) -> tuple[Mapping[
         except ChannelError as error:
             absent[name] = str(error)
     return dict(sorted(sessions.items())), absent
+
+
+async def find_running(client: Client, names: Collection[str]) -> list[str]:
+    """Return those of these members that the election keeps hearing, although their channel does not answer."""
+    deadline = anyio.current_time() + NOTICE_SECONDS
+    while True:
+        rows = (row for election in read_status(client.request("status")).elections for row in election.members)
+        heard = [row.name for row in rows if row.name in names and row.is_heard and row.heard_ms is not None]
+        if not heard or anyio.current_time() >= deadline:
+            return heard
+        await anyio.sleep(NOTICE_SECONDS / 10)
 
 
 async def lock_all(sessions: Mapping[str, Session]) -> Mapping[str, Rank]:

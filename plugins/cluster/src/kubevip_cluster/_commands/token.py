@@ -16,6 +16,7 @@ from kubevip_cluster._channel.tls import CA_FILE, has_several_cas
 from kubevip_cluster._commands.members import advise_on_observer, list_members
 from kubevip_cluster._commands.new_key import replace_key
 from kubevip_cluster._config import DEFAULT_PORT, DEFAULT_RAFT_PORT, ClusterConfig
+from kubevip_cluster._member.removals import count_removals, load_entries
 from kubevip_cluster._member.rotation import UNFINISHED
 from kubevip_cluster._setup.installation import Installation, SetupError
 from kubevip_cluster._token import Token
@@ -55,7 +56,7 @@ def make_token(found: Survey, seconds: float = DEFAULT_HOURS * 3600) -> Token:
     if has_several_cas(certificate):
         raise SetupError(UNFINISHED)
     expires_at = round(time.time() + seconds)  # noqa: TID251 -- another machine verifies it
-    return Token.issue(config.ca_key.read_bytes(), certificate, expires_at)
+    return Token.issue(config.ca_key.read_bytes(), certificate, expires_at, count_removals(load_entries(config.pki)))
 
 
 def find_raft_port(found: Survey) -> int | None:

@@ -86,7 +86,7 @@ class Admission:
         The machine becomes a member only when its daemon starts, so a join that fails later leaves nothing behind.
         """
         ca_key = await _read(self._find_ca_key())
-        self._verify_token(text(args, "token"), ca_key, address)
+        self._verify_token(args, ca_key, address)
         await self._read_ca()
         name = printable(text(args, "name"))
         release = text(args, "release", __version__)
@@ -96,7 +96,7 @@ class Admission:
                 "install the same version, or add --ignore-version"
             )
         await self._check_name(name)
-        if name in self._peers.removed and args.get("dry_run") is not True:
+        if name in self._peers.removed and args.get("sends_rejoin") is not True:  # an earlier release does not
             await self._removals.change(name, is_removed=False)
         message = f"gave the cluster's key to {name} at {address}, which had a valid token"
         logger.info("%s", message)
@@ -111,7 +111,7 @@ class Admission:
         }
 
     async def readmit(self, address: str, args: Message) -> Message:
-        """Let a removed machine in again that still has its files, if it has a valid token.
+        """Let a removed machine in again once it has its files, if it has a new token.
 
         A refusal is an answer and no error, because the machine has to ignore the errors of earlier releases.
         """
@@ -121,7 +121,7 @@ class Admission:
         if name == self._host.node_name:
             return {"refusal": "this machine has that address itself: give the address of a member"}
         try:
-            self._verify_token(text(args, "token"), await _read(self._find_ca_key()), address)
+            self._verify_token(args, await _read(self._find_ca_key()), address)
         except KubevipError as error:
             return {"refusal": str(error)}
         await self._removals.change(name, is_removed=False)
@@ -139,14 +139,17 @@ class Admission:
             raise JoinError("this cluster accepts no tokens, because its file lacks `observers.cluster.caKey`")
         return self._config.ca_key
 
-    def _verify_token(self, token: str, ca_key: bytes, address: str) -> None:
+    def _verify_token(self, args: Message, ca_key: bytes, address: str) -> None:
         self._failures.check(address, current_time())
         try:
-            Token.parse(token).verify(ca_key, time.time())  # noqa: TID251 -- another machine has set the expiry
+            now = time.time()  # noqa: TID251 -- another machine has set the expiry
+            removals = Token.parse(text(args, "token")).verify(ca_key, now, self._removals.count)
         except TokenError as error:
             self._failures.count(address, current_time())
             logger.warning("refused a machine that wants to join from=%s: %s", address, error)
             raise
+        if text(args, "name") in self._peers.removed and removals < self._removals.count:
+            raise JoinError("this name was removed, and needs a new token: run `kubevip token` on a member")
 
     async def _check_name(self, name: str) -> None:
         """Refuse the name of a running member. A member that is down may come back reinstalled."""

@@ -73,6 +73,7 @@ class Member:
         self.search = Search(config, host, peers)
         self._updates = updates
         self.removals = Removals(config.pki, host, peers)
+        self._is_drained = False  # because this node is removed
         self._renewals = Renewals(host.node_name, peers, updates)
         self._rotation = Rotation(config, host, peers, updates)
         self._admission = Admission(config, host, peers, updates, self.removals)
@@ -82,10 +83,18 @@ class Member:
         await self._peers.refresh()
         if self._config.ca_key is not None:
             await self.removals.exchange()  # first, so that no version goes to a removed machine, or comes from one
+            await self._drain_if_removed()
             await self._rotation.update_problem()
         if self._config.accept_apply:
             await self._updates.catch_up()
             await self._renewals.compare()
+
+    async def _drain_if_removed(self) -> None:
+        """Leave the addresses to the members, because VRRP cannot refuse a removed machine."""
+        is_removed = self._host.node_name in self._peers.removed
+        if is_removed != self._is_drained:
+            await self._daemon.request("drain", {"undo": not is_removed})
+            self._is_drained = is_removed
 
     def notify(self, event: Event) -> None:
         """Ignore the event. The observer only answers requests."""

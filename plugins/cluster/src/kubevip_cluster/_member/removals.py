@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from anyio import Lock, to_thread
 
 from kubevip import save_file
-from kubevip.errors import ControlError, KubevipError
+from kubevip.errors import KubevipError
 from kubevip.status import HistoryRow, ProblemDetail, number, part, printable
 from kubevip_cluster._channel.connection import decode, encode
 
@@ -30,6 +30,8 @@ logger = logging.getLogger("kubevip.cluster")
 
 REMOVED_FILE = "removed.json"
 EXCHANGE_SECONDS = 2.5
+#: Limits the work of verifying a token, whatever a damaged list says.
+MAX_REMOVALS = 1000
 
 
 class Entry(NamedTuple):
@@ -67,10 +69,14 @@ class Removals:
             consequence="the members refuse this machine",
         )
 
+    @property
+    def count(self) -> int:
+        """How many removals there have been."""
+        return count_removals(self._entries)
+
     async def load(self) -> None:
         """Read the file."""
-        with suppress(OSError, ValueError):  # the other members have what a damaged file had
-            self._use(self._add(decode(await to_thread.run_sync(self._file.read_bytes))))
+        self._use(await to_thread.run_sync(load_entries, self._file.parent))
 
     def to_json(self) -> Message:
         """Return the list as it is sent and stored."""
@@ -100,7 +106,9 @@ class Removals:
             try:
                 await to_thread.run_sync(save_file, self._file, encode(_to_json(entries)))
             except OSError as error:
-                raise ControlError(f"cannot save the removed members: {error.filename}: {error.strerror}") from None
+                logger.warning(
+                    "cannot save the removed members, so raft admits them: %s: %s", error.filename, error.strerror
+                )
             before = self._peers.removed
             self._use(entries)
             for name in sorted(before ^ self._peers.removed):
@@ -116,6 +124,19 @@ class Removals:
     def _use(self, entries: Mapping[str, Entry]) -> None:
         self._entries = entries
         self._peers.removed = frozenset(name for name, entry in entries.items() if entry.is_removed)
+
+
+def load_entries(pki: Path) -> Mapping[str, Entry]:
+    """Return the saved list. Blocks."""
+    with suppress(OSError, ValueError):  # the other members have what a damaged file had
+        saved = decode((pki / REMOVED_FILE).read_bytes())
+        return {name: Entry.from_json(part(saved, name)) for name in saved}
+    return {}
+
+
+def count_removals(entries: Mapping[str, Entry]) -> int:
+    """Return how many removals there have been. Every other change of an entry is one."""
+    return min(sum((max(entry.changes, 0) + 1) // 2 for entry in entries.values()), MAX_REMOVALS)
 
 
 def explain_removal(name: str) -> str:

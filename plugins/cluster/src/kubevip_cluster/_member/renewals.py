@@ -61,7 +61,7 @@ class Renewals:
             str(source)
             for name, (source, digest) in found.items()
             if source != store.directory / name
-            or any(isinstance(it, KubevipError) or it.get(name) != digest for it in answers.values())
+            or any(it.get(name) != digest for it in answers.values() if not isinstance(it, KubevipError))
         ]
         problem = self._describe(unserved) if unserved else None
         if problem is not None and problem != self._problem:

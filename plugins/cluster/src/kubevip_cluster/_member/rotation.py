@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import logging
 import math
+import os
 from functools import partial
 from hashlib import sha256
 from typing import TYPE_CHECKING
@@ -70,7 +71,9 @@ class Rotation:
 
     async def confirm(self, args: Message) -> Message:
         """Check that this member can take part. Return whether the channel and the election use the present files."""
-        self._find_ca_key()
+        for directory in (self._config.pki, self._find_ca_key().parent):
+            if not await self._updates.run(partial(os.access, directory, os.W_OK)):
+                raise ControlError(f"the daemon may not write to {directory}: check its owner, and ReadWritePaths")
         await self._peers.refresh()
         others = sorted(self._peers.endpoints.keys() - set(map(str, items(args, "members"))))
         if others:

@@ -11,6 +11,7 @@ highest. That also completes a command that died between two commits.
 from __future__ import annotations
 
 import logging
+import socket
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
@@ -19,8 +20,11 @@ from anyio import CancelScope, CapacityLimiter, Lock, current_time, sleep
 
 from kubevip import in_background
 from kubevip.errors import KubevipError
-from kubevip.status import HistoryRow, ProblemDetail, items, list_some, part, text
+from kubevip.status import HistoryRow, ProblemDetail, items, list_some, number, part, text
 from kubevip_cluster._channel.client import RefusedError
+from kubevip_cluster._channel.connection import explain
+from kubevip_cluster._channel.listeners import LOCAL_ADDRESS
+from kubevip_cluster._config import DEFAULT_PORT
 from kubevip_cluster._versions.store import EDIT_SUFFIX, Store, load_record
 from kubevip_cluster._versions.version import Rank, Version, VersionError
 
@@ -115,6 +119,8 @@ class Updates:
         async with self._busy:
             edited = await self._find_edits(version, source_hash, is_forced)
             found = await self._validate(version)
+        if port := number(args, "new_port"):
+            _check_port(int(port))
         self._prepared = (version, source_hash, is_forced)
         return {**found, "edited": list(map(str, edited))}
 
@@ -173,12 +179,12 @@ class Updates:
     async def _is_wanted(self, rank: Rank) -> bool:
         return rank.number > 0 and rank > await self.read_rank() and self._locked_by is None
 
-    def _report_outdated(self, number: int, reason: str) -> None:
+    def _report_outdated(self, newest: int, reason: str) -> None:
         node = self._host.node_name
         problem = ProblemDetail(
             kind="cluster-outdated",
             objects=(node,),
-            message=f"{node} lacks version {number} of the configuration: {reason}",
+            message=f"{node} lacks version {newest} of the configuration: {reason}",
             consequence="it serves an older configuration than the other members",
             remedy="fix the cause; to overwrite a local edit, run `kubevip apply --force` on another member",
         )
@@ -257,3 +263,12 @@ class Updates:
             return await in_background(work, self._thread)
         except OSError as error:
             raise VersionError(f"{error.filename}: {error.strerror}") from None
+
+
+def _check_port(port: int) -> None:
+    """Refuse to move the channel to a port that is taken, because no `kubevip apply` could move it back."""
+    address = str(LOCAL_ADDRESS) if port == DEFAULT_PORT else ""  # the default port is shared with containerd
+    try:
+        socket.create_server((address, port)).close()
+    except OSError as error:
+        raise VersionError(f"cannot listen on port {port}: {explain(error)}; choose another `port`") from None

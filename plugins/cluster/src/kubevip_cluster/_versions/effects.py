@@ -45,7 +45,7 @@ def list_down(statuses: Statuses) -> set[str]:
         down |= {f"address {address}" for address in elsewhere - held}
         for listener in status.listeners:
             if not listener.is_listening and listener.on.rpartition(":")[0].strip("[]") not in elsewhere:
-                down.add(f"listener {listener.name} on {listener.on}")
+                down.add(f"the listener on {listener.on}")
     return down
 
 
@@ -60,5 +60,8 @@ def list_new_problems(before: Statuses, after: Statuses) -> Mapping[str, list[st
 
 def _list_held(statuses: Statuses) -> set[str]:
     """Return the addresses that are up. Only for a holder that has not answered, the others' word counts."""
-    vips = (vip for status in statuses.values() for vip in status.vips)
-    return {vip.address for vip in vips if vip.is_held or (vip.holder and vip.holder not in statuses)}
+    vips = [vip for status in statuses.values() for vip in status.vips]
+    # VRRP names a holder by its IP address, so the name alone does not tell whether the holder has answered.
+    led = {group.name for status in statuses.values() for group in status.groups if group.is_leading}
+    unasked = {vip.address for vip in vips if vip.holder and vip.holder not in statuses and vip.group not in led}
+    return unasked | {vip.address for vip in vips if vip.is_held}
