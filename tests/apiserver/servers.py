@@ -10,6 +10,7 @@ import subprocess
 import sys
 import time
 import urllib.error
+import urllib.error
 import urllib.request
 from contextlib import contextmanager
 from pathlib import Path
@@ -55,8 +56,12 @@ class ApiServer:
             headers={"Authorization": f"Bearer {self.admin_token}", "Content-Type": "application/json"},
         )
         context = ssl.create_default_context(cadata=self.authority.decode())
-        with urllib.request.urlopen(request, timeout=10, context=context) as answer:
-            document: dict[str, Any] = json.load(answer)
+        try:
+            with urllib.request.urlopen(request, timeout=10, context=context) as answer:
+                document: dict[str, Any] = json.load(answer)
+        except urllib.error.HTTPError as error:
+            error.close()  # it is also the open response
+            raise
         return document
 
     def token(self, namespace: str, account: str) -> str:

@@ -324,7 +324,10 @@ def lease_under_a_host_name_is_taken_from_its_device(cluster):
 
 
 def prefix_leads_answers_to_a_network_without_nodes(cluster):
-    eventually(lambda: f"{FAR}/24" not in looking.output(cluster.hosts["n1"], "ip", "address"), "no leftover")
+    """If n1 becomes the holder, kubevip assigns the same address there, but with a lifetime."""
+    eventually(
+        lambda: FAR not in looking.output(cluster.hosts["n1"], "ip", "address", "show", "permanent"), "no leftover"
+    )
     cluster.wait_until_served("far", [FAR], lease=COMMON)
 
 

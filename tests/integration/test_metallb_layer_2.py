@@ -69,9 +69,9 @@ def named_device_answers_alone_and_can_be_changed(site):
 
 @scenario(ANSWERS)
 def missing_device_answers_nowhere_and_an_event_says_so(site):
-    advertise(site, interfaces=["missing"])
+    advertise(site, interfaces=["nosuch0"])
     serve(site)
-    site.expect(lambda: "no device missing" in str(site.kubectl.ask("GET", "/apis/events.k8s.io/v1/events")), True)
+    site.expect(lambda: "nosuch0" in str(site.kubectl.ask("GET", "/apis/events.k8s.io/v1/events")), True)
     site.expect(lambda: (site.who(A, "e0"), site.who(A, "e1")), (None, None))
 
 

@@ -263,6 +263,7 @@ def ask_probe(node):
 
 
 @pytest.mark.long
+@pytest.mark.timed
 @pytest.mark.parametrize("kind", ["elastic", "hoster", "probe"])
 @isolated
 def test_upgrade_sends_no_write_and_loses_no_packet(kind, tmp_path):
