@@ -134,7 +134,7 @@ async def begin(
         is_first=is_first and (group_file is None or group_file.epoch == identity.epoch),
         clock=clock,
         group_file=group_file,
-        needs_silence=config.is_from_init and not is_restore,
+        needs_silence=config.is_from_init and discovery.is_first and not is_restore,
         remedy=_RESTORE if config.is_from_init else "",
     )
     if found.epoch != identity.epoch:
