@@ -193,8 +193,7 @@ def _interrupt(cluster: Cluster, planned: Round) -> None:
     kill_halfway("leave")
     cluster.run(node, "leave", "--force")
     cluster.power_off([node], is_abrupt=False)
-    if any(it.name == node for it in cluster.kubevip.read_status(other).elections[0].members):
-        cluster.run_until_accepted(other, "leave", "--lost", node)
+    cluster.run_until_accepted(other, "leave", "--lost", node, "--force")  # the killed command may have removed it
     cluster.wait_until_served(without=[node])
 
     cluster.lab.network.restore(node)
