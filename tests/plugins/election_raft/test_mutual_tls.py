@@ -230,6 +230,35 @@ def install(store: KeyStore, place: Path, name: str) -> None:
 
 
 @pytest.mark.usefixtures("soon")
+async def test_renewal_waits_for_a_slow_peer_to_reconnect(port, tmp_path, monkeypatch) -> None:
+    store = KeyStore(tmp_path / "keys")
+    store.create(NAMES)
+    for name in NAMES:
+        install(store, tmp_path, name)
+    one, two, three = (member(name, port, tmp_path) for name in NAMES)
+    greet = one.transport._greet
+    hang_up = one.transport.hang_up
+    problems = []
+
+    async def greet_slowly(*args):
+        await sleep(3 * transport.RENEWAL_SECONDS)
+        return await greet(*args)
+
+    def record_and_hang_up(name):
+        problems.append(one.problem("n2") + one.problem("n3"))
+        hang_up(name)
+
+    async with one.running(), two.running(), three.running():
+        await until(lambda: not any((one.problem("n2"), one.problem("n3"), two.problem("n1"), three.problem("n1"))))
+        monkeypatch.setattr(one.transport, "_greet", greet_slowly)
+        monkeypatch.setattr(one.transport, "hang_up", record_and_hang_up)
+        store.replace_authority()
+        install(store, tmp_path, "n1")
+        await until(lambda: len(problems) == 2)
+    assert problems == ["", ""]
+
+
+@pytest.mark.usefixtures("soon")
 async def test_member_whose_ca_is_trusted_no_more_is_hung_up_on(port: int, tmp_path: Path) -> None:
     """A connection does not outlive the keys that allowed it."""
     store = KeyStore(tmp_path / "keys")

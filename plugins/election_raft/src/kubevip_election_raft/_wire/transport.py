@@ -92,6 +92,8 @@ SILENCE_SECONDS = 5.0
 #: The interval for checking the certificate files, and the pause between reconnecting two peers after a change.
 KEYS_SECONDS = 2.0
 RENEWAL_SECONDS = 0.5
+#: That pause is repeated until the first peer is back. There is a limit, because that peer may no longer be trusted.
+RENEWAL_TRIES = 10
 
 
 class Transport:
@@ -480,6 +482,18 @@ class Transport:
                 continue
             self.notes.hang_up()
             for name in tuple(self.links):
-                self.hang_up(name)
-                await sleep(RENEWAL_SECONDS)
+                await self._reconnect(name)
             self.certificates_digest = self._keyring.digest
+
+    async def _reconnect(self, peer: str) -> None:
+        """Hang up, and wait until the peer is back, which takes seconds on a busy machine."""
+        was_connected = self._is_connected(peer)
+        self.hang_up(peer)
+        for _ in range(RENEWAL_TRIES if was_connected else 1):
+            await sleep(RENEWAL_SECONDS)
+            if self._is_connected(peer):
+                return
+
+    def _is_connected(self, peer: str) -> bool:
+        link = self.links.get(peer)
+        return link is not None and link.connection is not None and peer in self._incoming
