@@ -27,7 +27,7 @@ from kubevip._runtime.unit_tasks import SharedState, make_task
 from kubevip.abc import SupportsMarks, SupportsMembers, SupportsReasons, SupportsRelief
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+    from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 
     from anyio.abc import TaskGroup, TaskStatus
 
@@ -334,7 +334,7 @@ class Reconciler:
         return any(map(self._leads, self._shared.group_states))
 
 
-async def _stop_in_batches(keys: Iterable[Key], stop: Callable[[Key], Awaitable[object]]) -> None:
+async def _stop_in_batches(keys: Iterable[Key], stop: Callable[[Key], Coroutine[Any, Any, object]]) -> None:
     """Call `stop` for each key in order, and concurrently for consecutive keys of one stage.
 
     Announcers and elections then handle many addresses in one step. A batch is limited, because each unit has only its
