@@ -75,7 +75,7 @@ chart: setup     ## Write the Helm chart and the plain manifests into dist/
 test-machines: setup ## As root: packages, role and wheels on a virtual machine and in other root file systems; see tools/machines
 	@tools/machines/machines prepare
 	@$(PYTEST) --timeout 1800 --verbose --exitfirst $(ARGS) \
-		$(patsubst %,tests/machines/test_%.py,$(or $(TESTS),first_day package role rpm roots bare_metal))
+		$(patsubst %,tests/machines/test_%.py,$(or $(TESTS),first_day later_days package role rpm roots bare_metal))
 
 lint: setup      ## Run linters and type checkers
 	@$(MAKE) --no-print-directory --jobs=4 --output-sync check-style check-imports build/checked/mypy build/checked/pyright
