@@ -21,6 +21,7 @@ from kubevip import Duration, Health, Latest, VirtualIP
 from kubevip.errors import AnnounceError
 from kubevip.testing import make_host, make_tenure
 from kubevip_announce_arp._address.assigning.records import read_announced
+from kubevip_announce_arp._arp.marks import HELLO
 from kubevip_announce_arp._config import AddressConfig
 from kubevip_announce_arp.plugin import ADDRESS
 from kubevip_netfilter.frames import announcement, mark_of
@@ -384,3 +385,13 @@ async def test_many_first_claims_are_asked_for_together(wire: Wire, tmp_path: Pa
                     pass
             assert probes(wire, VIP4) == 0  # the answer is known
             tg.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize(
+    ("keys", "is_checked", "count"), [({}, True, 3), ({"link_check": False}, False, 3), ({"probes": 0}, False, 0)]
+)
+async def test_keys_turn_off_the_link_check_and_the_probes(wire, tmp_path, keys, is_checked, count) -> None:
+    async with ADDRESS.open(evolve(SHORT, **keys), make_host(tmp_path)) as announcer, announcer.prepare(VIP4):
+        assert await wire.hears(HELLO, 20 if is_checked else 2) == is_checked
+        async with announcer.announce(VIP4, make_tenure(group="api"), tell):
+            assert probes(wire, VIP4) == count

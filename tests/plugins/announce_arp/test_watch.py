@@ -32,11 +32,6 @@ MOVE_SECONDS = 4.5
 CLOCK_ERROR = ContextVar("CLOCK_ERROR")
 
 
-def max_peak(nodes):
-    """A node cannot refuse a reply, and the retries of many peers may come in the same second."""
-    return 10 if nodes < 5 else 11
-
-
 def vip_in(vlan):
     return ip_address(f"10.{vlan}.0.100")
 
@@ -80,7 +75,7 @@ class Neighbour:
 
     def receive(self, frame):
         self.received.append(frame)
-        question = frames.read_question(frame.removesuffix(HERE))
+        question = frames.read_question(frame.partition(frames.MARK_BEGIN)[0])
         if question is not None and question.address in self.addresses:
             self.send(frames.answer(question, self.mac, is_router=False))
 
@@ -97,6 +92,7 @@ class Node(Neighbour):
         self.directory = switch.directory / str(number)
         self.directory.mkdir()
         self.is_alone = False
+        self.devices = {}  # by index
         self.unfit_at = None  # when a holder would have lowered its fitness
 
     def read_machine(self):
@@ -111,9 +107,9 @@ class Node(Neighbour):
     serves = holds
 
     async def run(self, marks):
-        by_index = {port.vlan: Device(port.vlan, port.mac.hex(), hardware_address=port.mac) for port in self.ports}
-        by_name = {device.name: device for device in by_index.values()}
-        devices = SimpleNamespace(device=by_index.get, device_named=by_name.get, machine=self.read_machine)
+        self.devices = {port.vlan: Device(port.vlan, port.mac.hex(), hardware_address=port.mac) for port in self.ports}
+        by_name = {device.name: device for device in self.devices.values()}
+        devices = SimpleNamespace(device=self.devices.get, device_named=by_name.get, machine=self.read_machine)
         host = evolve(make_host(self.directory), marks=lambda group: marks, is_alone=lambda group: self.is_alone)
         CLOCK_ERROR.set(Random(self.mac).uniform(0, self.switch.max_clock_error))
         async with create_task_group() as tg:
@@ -123,7 +119,7 @@ class Node(Neighbour):
                 self.healths = []
                 for address, port in self.vips.items():
                     vip = VirtualIP(name=str(address), address=address, group="web")
-                    watching = self.watch.watching(vip, by_index[port.vlan], Latest(Health()))
+                    watching = self.watch.watching(vip, self.devices[port.vlan], Latest(Health()))
                     self.healths.append(stack.enter_context(watching))
                 self.healths[0].follow(self._note_health)
                 await sleep(10**6)
@@ -245,7 +241,7 @@ async def test_holder_on_a_dead_link_becomes_unfit_alone(open_switch, nodes, has
         assert all(node.health.down_reason for node in others)
         for node in others:
             assert node.watch.end_outage(VIP, current_time()) == pytest.approx(began, abs=0.6)
-        assert max(node.count_peak() for node in (holder, *others)) <= max_peak(nodes)
+        assert max(node.count_peak() for node in (holder, *others)) <= 10
 
         switch.cut()
         await sleep(2)
@@ -494,7 +490,19 @@ async def test_frames_stay_within_the_budget(open_switch, nodes, vlans):
         switch.cut(*last.ports)
         await sleep(nodes * vlans + 3 * vlans)
         await assert_rests()
-        assert max(node.count_peak() for node in (*running, last)) <= max_peak(nodes)
+        assert max(node.count_peak() for node in (*running, last)) <= 10
+
+
+@pytest.mark.parametrize("seed", [1, 2])
+async def test_one_way_faults_stay_within_the_budget(open_switch, seed):
+    async with open_switch() as switch:
+        holder, *_ = nodes = await switch.start(9, seed=seed)
+        for passes in (lambda sender, receiver: receiver is not holder, lambda sender, receiver: sender is not holder):
+            switch.passes = passes
+            await sleep(8)
+            switch.cut()
+            await sleep(5)
+        assert max(node.count_peak() for node in nodes) <= 10
 
 
 @pytest.mark.computing
@@ -537,6 +545,112 @@ async def test_pair_without_addresses_probes_only_its_own(open_switch, has_gatew
         assert (holder.is_unfit, standby.is_unfit) == (True, False)
         claims = filter(None, (frames.read_claim(frame) for _, frame in holder.frames + standby.frames))
         assert {claim.address for claim in claims if claim.is_probe} == {VIP}
+
+
+async def test_machines_of_another_ip_family_do_not_stop_the_check(open_switch):
+    async with open_switch() as switch:
+        switch.has_ipv4 = False
+        client, *others = (Neighbour(switch, number) for number in range(50, 54))
+        holder, standby = await switch.start(2, [ip_address("fd00::100")])
+        client.addresses.add(ip_address("fd00::50"))
+        client.send(frames.announcement(ip_address("fd00::50"), client.mac, is_router=False)[-1])
+        for machine in (client, *others):
+            machine.send(frames.arp_request(GATEWAY, machine.mac, machine.address))
+        await sleep(2)
+        switch.cut(holder)
+        await sleep(MOVE_SECONDS)
+        assert (holder.is_unfit, standby.is_unfit) == (True, False)
+
+
+async def test_new_node_finds_its_dead_link_again_after_a_bounce(open_switch):
+    async with open_switch() as switch:
+        switch.cut(switch.add_gateway())
+        (node,) = await switch.start(1)
+        device = node.devices[0]
+        node.devices[0] = SimpleNamespace(trouble="no carrier")
+        await sleep(2)
+        assert not node.is_unfit
+        node.devices[0] = device
+        await sleep(10)
+        assert node.is_unfit
+
+
+async def test_gateway_that_never_replied_does_not_decide(open_switch):
+    async with open_switch() as switch:
+        switch.add_gateway().addresses.clear()
+        client = Neighbour(switch, 50)
+        holder, standby = await switch.start(2)
+        client.send(frames.arp_request(VIP, client.mac, client.address))
+        switch.cut(standby)
+        await assert_stays(20, lambda: holder.health == Health())
+
+
+@pytest.mark.parametrize("seed", range(6))
+async def test_two_links_that_fail_together_are_found_in_time(open_switch, seed):
+    async with open_switch() as switch:
+        holder, *_ = await switch.start(3, seed=seed, vlans=2)
+        switch.cut(*holder.ports)
+        began = current_time()
+        for link in holder.healths:
+            health = await link.wait_until(lambda it: it.shortfall)
+            assert current_time() + health.settle_seconds - began < 4.85
+
+
+@pytest.mark.parametrize("delay", [0, 3])
+async def test_peer_with_many_links_does_not_delay_a_move(open_switch, delay):
+    async with open_switch() as switch:
+        switch.add_gateway()
+        switch.tasks.start_soon(Node(switch, 9, [VIP], range(12)).run, ())
+        (holder,) = await switch.start(1)
+        await sleep(15 + delay)
+        switch.cut(holder)
+        await sleep(MOVE_SECONDS)
+        assert holder.is_unfit
+
+
+@pytest.mark.parametrize("delay", range(3))
+async def test_outage_with_many_links_is_right_to_half_a_turn(open_switch, delay):
+    async with open_switch() as switch:
+        switch.add_gateway()
+        holder, standby = await switch.start(2, vlans=6)
+        await sleep(delay)
+        switch.cut(holder)
+        began = current_time()
+        await sleep(8)
+        assert standby.watch.end_outage(VIP, current_time()) == pytest.approx(began, abs=3 * schedule.SLOT_SECONDS)
+
+
+@pytest.mark.computing
+@pytest.mark.parametrize("seed", long_except(range(3), 0))
+async def test_holder_of_many_links_recovers_in_time(open_switch, seed):
+    """After a fault of all links, a standby that has been healthy for 3 s would take the group."""
+    async with open_switch() as switch:
+        holder, *standbys, absent = await switch.start(4, seed=seed, vlans=12)
+        for client in [Neighbour(switch, 50, vlan) for vlan in range(12)]:
+            client.send(frames.arp_request(vip_in(client.vlan), client.mac, client.address))
+        absent.stop()
+        switch.passes = lambda sender, receiver: False
+        await sleep(45 + 4 * seed)
+        switch.cut(*absent.ports)
+        failed_at = {}
+        for _ in range(300):
+            for node in (holder, *standbys):
+                failed_at |= {(node, vlan): current_time() for vlan in range(12) if node.healths[vlan].value.shortfall}
+            await sleep(0.1)
+        assert max(failed_at[holder, vlan] - at for (_, vlan), at in failed_at.items()) < 3
+        assert max(failed_at.values()) < current_time() - 1
+
+
+@pytest.mark.computing
+async def test_many_nodes_see_an_address_return(open_switch):
+    async with open_switch() as switch:
+        holder, *others = await switch.start(16)
+        holder.addresses.remove(VIP)
+        await sleep(12)
+        assert all(node.health.down_reason for node in others)
+        holder.addresses.add(VIP)  # without an announcement
+        await sleep(10)
+        assert not any(node.health.down_reason for node in others)
 
 
 async def test_client_is_not_asked_while_peers_can_decide(open_switch):

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 from attrs import define
 
+from kubevip_announce_arp._address.watch.schedule import SLOT_SECONDS, Turn
 from kubevip_netfilter.neighbours import INTERVAL_SECONDS
 
 if TYPE_CHECKING:
@@ -130,7 +131,7 @@ class HolderCheck:
         if observed.state not in SUSPECTED:
             self.observed[address] = self.observed.pop(address)
 
-    def estimate_outage_start(self, observed: Observed, presumed: float | None, now: float) -> float | None:
+    def estimate_outage_start(self, observed: Observed, presumed: float | None, now: float, turn: Turn) -> float | None:
         """Return when an address stopped answering: `presumed`, unless the replies contradict it."""
         # With many addresses, the holder has probably missed the request for another one.
         silent_since = self._silent_since.get(observed.holder, math.inf)
@@ -138,7 +139,7 @@ class HolderCheck:
         if presumed is not None and observed.answered_at <= presumed <= missed_at:
             return presumed
         if missed_at < math.inf and (observed.holder or presumed is not None):
-            return max(missed_at - INTERVAL_SECONDS / 2, (observed.answered_at + missed_at) / 2)
+            return max(missed_at - turn.period * SLOT_SECONDS / 2, (observed.answered_at + missed_at) / 2)
         if presumed is None:
             return None
         return (observed.answered_at + now) / 2

@@ -1,7 +1,16 @@
 """Spends the frames that one link gets in a slot, and passes what arrives to its two checks. No I/O.
 
-At rest one request serves both checks, because the node asks a peer for a virtual IP that this peer holds. Spare frames
-go to greetings, and to the addresses that no peer answers for.
+Each slot calls `find_need`, `make_frames` and `record`. The link gets one frame in its turn, and the extra frames that
+`schedule.py` grants for its need. It spends them in this order:
+
+1. A greeting, if one is due. HELLO asks the peers to greet too, and HERE does not.
+2. A request for an address that no peer is known to answer for, usually by broadcast.
+3. Requests to the neighbours that the link check chooses. A peer is asked for a virtual IP that it holds, so at rest
+   one request serves both checks.
+
+Only one node asks a holder in each turn, because the holder's replies are limited too. Yet every node has to report a
+silent holder within seconds, and the next holder has to know when the outage began. So a node that has missed two
+replies names the holder and the time in a greeting. Each peer then sends the third request itself.
 """
 
 from __future__ import annotations
@@ -27,7 +36,8 @@ if TYPE_CHECKING:
 
 _GREETING_TURNS = 8
 _MAX_ASKERS = 2  # the nodes that may ask for an address by broadcast in the same second
-_MAX_NEWS_SECONDS = 60.0
+_MAX_NEWS_SECONDS = 60.0  # a greeting names no holder that has been silent for longer
+_URGENT_NEEDS = {State.SUSPECT: Need.CONFIRM_LINK, State.FAILING: Need.RETRY_LINK}
 
 
 class Link:
@@ -47,13 +57,13 @@ class Link:
         self._greeted_as: tuple[Requests, Turn] | None = None
         self._turns_since_greeting = 0
         self._missed: Observed | None = None  # for the next greeting
-        self._asked: list[Neighbour] = []
-        self._asked_for: list[Observed] = []
+        self._asked: list[Neighbour] = []  # in this slot, for the link check
+        self._asked_for: list[Observed] = []  # in this slot, for the holder check
 
     def find_need(self, slot: int) -> Need:
         """Return which extra frames the link could use."""
-        if self.check.state in (State.SUSPECT, State.FAILING):
-            return Need.CONFIRM_LINK
+        if self.check.state in _URGENT_NEEDS:
+            return _URGENT_NEEDS[self.check.state]
         unanswered = self._find_unanswered(slot)
         if unanswered and unanswered.state in SUSPECTED:
             return Need.CONFIRM_ADDRESS
@@ -66,18 +76,21 @@ class Link:
         is_turn = turn.count_slots_since(slot) == 0
         self._turns_since_greeting += is_turn
         has_changed = self._greeted_as != (self.requests, turn)
-        if has_changed or self._turns_since_greeting >= _GREETING_TURNS:
+        unanswered = self._find_unanswered(slot) if extras else None
+        # A regular greeting waits one turn for an address. Otherwise it might take this node's chance to ask each time.
+        greeting_turns = _GREETING_TURNS + 1 if unanswered else _GREETING_TURNS
+        if has_changed or self._turns_since_greeting >= greeting_turns:
             self._due_greeting = self._due_greeting or HELLO
 
         frames: list[bytes] = []
         # Nodes that start together greet before they ask. Otherwise they would all ask the first that has greeted.
         has_room = extras or (is_turn and self.check.state is State.SEARCHING)
-        if has_room and self._due_greeting and (has_changed or self.check.state not in (State.SUSPECT, State.FAILING)):
+        if has_room and self._due_greeting and (has_changed or self.check.state not in _URGENT_NEEDS):
             frames.append(self._greet(self._due_greeting, turn, now))
-        if len(frames) < extras and (unanswered := self._find_unanswered(slot)):
+        if len(frames) < extras and unanswered:
             frames.append(self._ask_for(unanswered, unanswered.holder if unanswered.state is Answer.ANSWERED else None))
         count = extras + is_turn - len(frames)
-        if count and any(it.state in SUSPECTED for it in self._asked_for):
+        if count and self.neighbours.last_replier and any(it.state in SUSPECTED for it in self._asked_for):
             frames.append(self._ask(self.neighbours.last_replier))  # its reply shows that the fault is the holder's
         elif count:
             frames += map(self._ask, self.check.choose(count, self.requests.hardware_address, turn, slot))
@@ -86,7 +99,7 @@ class Link:
     def record(self, received: Received, asked_at: float) -> None:
         """Record what has arrived since the previous slot."""
         for claim in (*received.others, *received.replies):
-            self.neighbours.learn(claim)
+            self.neighbours.learn(claim, self.requests.can_ask)
             greeting = read_greeting(claim)
             if greeting and 0 < greeting.silent_seconds < _MAX_NEWS_SECONDS:
                 self.holders.note_silence(greeting.silent_holder, asked_at - greeting.silent_seconds)
@@ -116,7 +129,8 @@ class Link:
         self._greeted_as = self.requests, turn
         self._turns_since_greeting = 0
         self._missed = None
-        return self.requests.greet(mark, greeting)
+        unheard_gateway = None if self.neighbours.heard_gateway else self.neighbours.gateway
+        return self.requests.greet(mark, greeting, unheard_gateway)
 
     def _ask(self, neighbour: Neighbour) -> bytes:
         """Return a request to a neighbour; if possible, for the next of its virtual IPs."""
@@ -138,8 +152,8 @@ class Link:
 
     def _find_unanswered(self, slot: int) -> Observed | None:
         """Return the next address that no peer answers for, a suspected one first."""
-        if missed := next(self._find(lambda it: it.state in SUSPECTED and it.missed_at < math.inf), None):
-            return missed
+        if missed := next(self._find(lambda it: it.missed_at < math.inf and it.state in SUSPECTED), None):
+            return missed  # this node has missed a reply itself, so it asks again at once
         alive = {peer.mac for peer in self.neighbours.peers.values() if not peer.is_silent}
         place = sum(mac < self.requests.hardware_address for mac in alive)
         if (slot // 2 + place) % math.ceil((len(alive) + 1) / _MAX_ASKERS):

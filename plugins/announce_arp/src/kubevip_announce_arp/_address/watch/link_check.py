@@ -36,18 +36,16 @@ class Event(Enum):
     """What a slot has shown."""
 
     REPLY = auto()  # a neighbour that decides has replied
-    NO_PEERS = auto()  # likewise, but no peer is known
     SILENCE = auto()  # `_MAX_UNANSWERED` requests got no such reply
     NO_EVIDENCE = auto()  # the silence proves nothing
     PEER_HEARD = auto()  # a frame of a peer has arrived, which proves only one direction
     NO_CARRIER = auto()  # the address's own health reports that
 
 
-_REPLIES = {Event.REPLY: State.WORKING, Event.NO_PEERS: State.SEARCHING}
-_RESETS = {**_REPLIES, Event.NO_CARRIER: State.WORKING}
-#: An event that is not listed changes nothing.
+_RESETS = {Event.REPLY: State.WORKING, Event.NO_CARRIER: State.WORKING}
+#: An event that is not listed changes nothing. While no peer is known, SEARCHING takes the place of WORKING.
 _TRANSITIONS = {
-    State.SEARCHING: {**_REPLIES, Event.SILENCE: State.SUSPECT, Event.NO_EVIDENCE: State.SEARCHING},
+    State.SEARCHING: {Event.REPLY: State.WORKING, Event.SILENCE: State.SUSPECT, Event.NO_EVIDENCE: State.SEARCHING},
     State.WORKING: {**_RESETS, Event.SILENCE: State.SUSPECT},
     State.SUSPECT: {**_RESETS, Event.SILENCE: State.FAILING, Event.NO_EVIDENCE: State.WORKING},
     State.FAILING: {**_RESETS, Event.SILENCE: State.DEAD},
@@ -74,7 +72,7 @@ class LinkCheck:
     def restore(self, peers: Mapping[bytes, IPAddress | None]) -> None:
         """Begin again with these peers, which have replied in the past."""
         self._neighbours.peers = {mac: Neighbour(address, mac) for mac, address in peers.items()}
-        self._neighbours.last_replier = next(iter(self._neighbours.peers.values()), Neighbour())
+        self._neighbours.last_replier = None
         self.state = State.WORKING if peers else State.SEARCHING
 
     def handle(self, event: Event) -> None:
@@ -82,6 +80,8 @@ class LinkCheck:
         if event in _TRANSITIONS[self.state]:
             self.state = _TRANSITIONS[self.state][event]
             self._unanswered = 0
+        if self.state is State.WORKING and not self._neighbours.peers:
+            self.state = State.SEARCHING
 
     def choose(self, count: int, own_mac: bytes, turn: Turn, slot: int) -> list[Neighbour]:
         """Return at most `count` neighbours to ask."""
@@ -111,7 +111,7 @@ class LinkCheck:
             neighbours.last_replier = replier
             self.reaches_others = False
             self._retries.clear()
-            self.handle(Event.REPLY if neighbours.peers else Event.NO_PEERS)
+            self.handle(Event.REPLY)
         elif self._lacks_evidence(senders, requests):
             self.handle(Event.NO_EVIDENCE)
         elif self.state is State.DEAD and senders & neighbours.peers.keys():
@@ -126,5 +126,7 @@ class LinkCheck:
         if self.state is not State.SUSPECT or not neighbours.needs_others:
             return False
         # Other machines have to decide. Some of them send but never reply, and this node may be unable to ask them.
-        others = neighbours.others.values()
-        return any(other.mac in senders or (other.address and not requests.ask_for(other.address)) for other in others)
+        if senders & neighbours.others.keys():
+            return True
+        addresses = [other.address for other in neighbours.others.values() if other.address]
+        return bool(addresses) and not any(map(requests.can_ask, addresses))

@@ -19,7 +19,8 @@ from kubevip_announce_arp._address.watch.requests import read_greeting
 from kubevip_announce_arp._address.watch.schedule import Turn
 
 if TYPE_CHECKING:
-    from collections.abc import Container, Iterable
+    from collections.abc import Callable, Container, Iterable
+    from ipaddress import IPv4Address
 
     from kubevip import IPAddress
     from kubevip_netfilter.frames import Claim
@@ -47,26 +48,30 @@ class Neighbours:
     """The machines on one link, by MAC address. `vips` move, and so identify no machine."""
 
     def __init__(self, vips: Container[IPAddress]) -> None:
-        self.gateway: IPAddress | None = None
+        self.gateway: IPv4Address | None = None
+        self.heard_gateway: Neighbour | None = None  # a default route may name an address that no machine has
         self.peers: dict[bytes, Neighbour] = {}
         self.others: dict[bytes, Neighbour] = {}  # the most recently heard last
-        self.last_replier = Neighbour()
+        self.last_replier: Neighbour | None = None
         self._vips = vips
 
     @property
     def needs_others(self) -> bool:
         """Whether the failure of a single machine would silence the peers and the gateway."""
-        return len({self.gateway, *(peer.address for peer in self.peers.values())} - {None}) < 2
+        gateway = self.gateway if self.heard_gateway else None
+        return len({gateway, *(peer.address for peer in self.peers.values())} - {None}) < 2
 
     def find_decider(self, reply: Claim) -> Neighbour | None:
         """Return the sender of a reply, if that proves that the link works."""
         if reply.address == self.gateway:
-            return Neighbour(self.gateway)
+            return self.heard_gateway
         sender = reply.hardware_address
         return self.peers.get(sender) or (self.others.get(sender) if self.needs_others else None)
 
-    def learn(self, claim: Claim) -> None:
-        """Remember the sender of a frame."""
+    def learn(self, claim: Claim, can_ask: Callable[[IPAddress | None], bool]) -> None:
+        """Remember the sender of a frame. Addresses that this node can ask for take precedence over the rest."""
+        if claim.address == self.gateway:
+            self.heard_gateway = Neighbour(self.gateway)
         mac = claim.hardware_address
         sender = self.peers.get(mac) or self.others.pop(mac, None) or Neighbour(mac=mac)
         sender.is_silent = False
@@ -76,13 +81,15 @@ class Neighbours:
             self.peers = {key: peer for key, peer in self.peers.items() if peer.address != address}
         if greeting:
             sender.turn = greeting.turn
-        if greeting or not (claim.marks or (mac in self.peers and sender.address)):
+        is_better = not sender.address or (mac not in self.peers and can_ask(address))
+        if greeting or (is_better and not claim.marks):
             sender.address = address or sender.address
         if claim.marks and len(self.peers) < _MAX_PEERS:
             sender.absent_turns = 0
             self.peers[mac] = sender
         elif mac not in self.peers:
-            self.others = dict([*self.others.items(), (mac, sender)][-_MAX_OTHERS:])
+            ranked = sorted([*self.others.values(), sender], key=lambda other: can_ask(other.address))
+            self.others = {other.mac: other for other in ranked[-_MAX_OTHERS:]}
 
     def age_peers(self) -> None:
         """Count a turn, and forget the peers that no longer greet. The last stays, as it may return to a dead link."""
@@ -95,12 +102,14 @@ class Neighbours:
         """Return the one neighbour to ask at rest, if any. A peer with more links is asked only as often as it asks."""
         alive = [peer for peer in self.peers.values() if not peer.is_silent]
         if not alive:
-            return [self.last_replier]
+            return self.list_retries(own_mac, slot)[:1]
         due = [peer for peer in alive if peer.turn.count_slots_since(slot) < turn.period]
         period = max([turn.period, *(peer.turn.period for peer in due)])
         chosen = _rotate(due, own_mac, slot // period)[:1]
-        for peer in chosen:
-            peer.is_silent = True
+        if not chosen and self.heard_gateway and not self.heard_gateway.is_silent:
+            chosen = [self.heard_gateway]
+        for neighbour in chosen:
+            neighbour.is_silent = True
         return chosen
 
     def list_retries(self, own_mac: bytes, slot: int) -> list[Neighbour]:
@@ -109,7 +118,8 @@ class Neighbours:
         peers = _rotate(self.peers.values(), own_mac, slot)
         others = sorted(reversed(self.others.values()), key=lambda other: other.is_silent)
         deciders = [*gateways, *(others if self.needs_others else ()), *peers[:: 1 + len(peers) // _RETRIES]]
-        return [self.last_replier, *islice(cycle(deciders), _RETRIES - 1), *others[:1]]
+        first = [self.last_replier] if self.last_replier else deciders[:1]
+        return [*first, *islice(cycle(deciders), _RETRIES - 1), *others[:1]]
 
 
 def _rotate(peers: Iterable[Neighbour], own_mac: bytes, places: int) -> list[Neighbour]:

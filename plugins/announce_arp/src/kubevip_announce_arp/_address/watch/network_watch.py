@@ -152,7 +152,8 @@ class NetworkWatch:
         watched = self._watched.get(address)
         if watched is None:
             return presumed
-        began = watched.link.holders.estimate_outage_start(watched.observed, presumed, current_time())
+        turn = self._schedule.turns.get(watched.link.name, Turn())
+        began = watched.link.holders.estimate_outage_start(watched.observed, presumed, current_time(), turn)
         watched.link.holders.observed[address] = Observed(address)
         self._publish(address)
         return began
@@ -218,7 +219,7 @@ class NetworkWatch:
             held = next((address for address in self._served(link) if isinstance(address, IPv4Address)), None)
             link.requests = Requests(device.hardware_address, own, is_ipv6_router(device.name), held)
         gateway = read_default_gateways().get(device.name)
-        link.neighbours.gateway = gateway if link.requests.ask_for(gateway) and gateway not in self._watched else None
+        link.neighbours.gateway = gateway if link.requests.can_ask(gateway) and gateway not in self._watched else None
 
     def _find_need(self, link: Link, slot: int) -> Need:
         device = self._devices.device_named(link.name)

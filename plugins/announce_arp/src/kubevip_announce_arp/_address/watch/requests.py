@@ -57,15 +57,21 @@ class Requests:
     held: IPv4Address | None = field(default=None, eq=False)
     """A virtual IP that the node answers for now. It is the sender if the interface has no IPv4 address."""
 
-    def greet(self, mark: bytes, greeting: Greeting) -> bytes:
-        """Return the broadcast that tells other kubevip nodes an address of this node. No kernel replies to it."""
+    def greet(self, mark: bytes, greeting: Greeting, gateway: IPv4Address | None) -> bytes:
+        """Return the broadcast that tells other kubevip nodes an address of this node. Only `gateway` replies to it."""
         turn, holder, seconds = greeting
         marks = mark + _SECOND_MARK.pack(frames.MARK_BEGIN, *turn, holder, seconds)
         if sender := self._source4(_NOBODY):
-            return frames.arp_request(_NOBODY, self.hardware_address, sender) + marks
+            return frames.arp_request(gateway or _NOBODY, self.hardware_address, sender) + marks
         if source := self._source6():
             return frames.announcement(source, self.hardware_address, is_router=self.is_router, marks=[marks])[-1]
         return b""
+
+    def can_ask(self, address: IPAddress | None) -> bool:
+        """Return whether the interface has a sender address for a request for `address`."""
+        if isinstance(address, IPv4Address) and self.held:
+            return True
+        return address is not None and any(own.version == address.version for own in self.addresses)
 
     def ask_for(self, address: IPAddress | None, to: bytes = b"") -> bytes:
         """Return the ARP request or the neighbour solicitation for an address."""

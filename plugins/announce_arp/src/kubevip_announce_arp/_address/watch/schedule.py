@@ -17,17 +17,21 @@ from typing import NamedTuple
 
 SLOT_SECONDS = 0.525
 _EARLY_SECONDS = 0.005  # a timer may end just before its slot begins
-_MAX_FRAMES = 9  # in two slots; one more is left for a reply that was not foreseen
+_MAX_FRAMES = 8  # in two slots; two more are left for replies that were not foreseen
 _MAX_REQUESTS = 3
 
 
 class Need(enum.IntEnum):
-    """How many frames a link could use in a slot, besides the request of its turn. The largest need is served first."""
+    """Why a link could use frames besides the request of its turn. A slot serves only the largest need."""
 
     NOTHING = 0
     SPARE_FRAME = 1
     CONFIRM_ADDRESS = 2
-    CONFIRM_LINK = 3
+    RETRY_LINK = 3  # which is already reported as dead
+    CONFIRM_LINK = 4
+
+
+_EXTRAS = {Need.NOTHING: 0, Need.SPARE_FRAME: 1, Need.CONFIRM_ADDRESS: 2, Need.RETRY_LINK: 3, Need.CONFIRM_LINK: 3}
 
 
 class Turn(NamedTuple):
@@ -73,11 +77,11 @@ class Schedule:
         in_turn = sum(turn.count_slots_since(slot) == 0 for turn in self.turns.values())
         need = max(needs.values(), default=Need.NOTHING)
         left = _MAX_FRAMES - self._requests - 2 * self.replies  # the peers will probably ask as often again
-        frames = max(min(need, _MAX_REQUESTS - in_turn, left - in_turn), 0)
+        frames = max(min(_EXTRAS[need], _MAX_REQUESTS - in_turn, left - in_turn), 0)
         if need is Need.SPARE_FRAME and slot % 2:
             frames = 0
         waiting = sorted((name for name in needs if needs[name] is need), key=self._served_in.__getitem__)
-        self.extras = Counter(islice(cycle(waiting if need is Need.CONFIRM_LINK else waiting[:1]), frames))
+        self.extras = Counter(islice(cycle(waiting if need >= Need.RETRY_LINK else waiting[:1]), frames))
         self._requests = in_turn + frames
         self.replies = 0
         for name in self.extras:
