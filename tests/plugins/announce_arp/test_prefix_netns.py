@@ -62,6 +62,15 @@ async def test_ipv6_address_is_the_source_only_for_its_subnet(wire, shell, tmp_p
             assert [source_for(shell, it) for it in ("2001:db8:6::9", "2001:db8:7::9")] == [own, "2001:db8:7::101"]
 
 
+async def test_only_public_ipv6_address_is_the_source_for_the_internet(wire, shell, tmp_path) -> None:
+    shell("ip address del 2001:db8:9::1/64 dev e0 && ip address add fd00::1/64 dev e1 nodad")
+    shell("ip -6 route add default via fe80::9 dev e0")
+    async with holding(Recorded(tmp_path), SIX):
+        assert [source_for(shell, it) for it in ("2001:db8:6::9", "fd00::9")] == ["2001:db8:7::100", "fd00::1"]
+        shell("ip address add 2001:db8:9::1/128 dev lo")
+        await until(lambda: source_for(shell, "2001:db8:6::9") == "2001:db8:9::1")
+
+
 async def test_address_is_a_host_address_beside_an_own_one(wire, shell, tmp_path) -> None:
     async with holding(Recorded(tmp_path), evolve(VIP4, prefix_length=24), evolve(VIP6, prefix_length=64)):
         found = await addresses(shell)

@@ -361,7 +361,7 @@ class AddressAnnouncer:
         """
         if place is None or (place.group, place.device) != (group, device.name):
             place = Placement(address=vip.address, group=group, index=device.ifindex, device=device.name)
-        return place if vip.prefix_length is None else place.with_subnet(vip.subnet, self._devices.machine())
+        return place if vip.prefix_length is None else place.with_subnet(vip.subnet, self._devices)
 
     async def silence_all(self, tenures: Collection[Tenure]) -> bool:
         """Close the fence for all these tenures; see `kubevip.abc.SupportsBatches`.

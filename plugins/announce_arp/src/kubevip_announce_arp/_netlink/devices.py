@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import errno
 import socket
+from ipaddress import IPv6Network
 from typing import TYPE_CHECKING
 
 from anyio import CapacityLimiter, Lock, move_on_after, sleep, to_thread, wait_readable
@@ -46,6 +47,7 @@ _RTMGRP_IPV4_IFADDR = 0x10
 _RTMGRP_IPV6_IFADDR = 0x100
 _BUFFER_BYTES = 8 << 20  # for events of thousands of addresses: each takes up to two kilobytes there
 
+_PUBLIC_IPV6 = IPv6Network("2000::/3")
 _AGGREGATE_KINDS = ("bridge", "bond", "team")  # a port of such an interface cannot have addresses that work
 
 
@@ -65,6 +67,7 @@ class Devices:
     def __init__(self) -> None:
         self._links: dict[int, Device] = {}
         self._addresses: dict[IPAddress, dict[tuple[int, int], AddressEvent]] = {}  # by interface and prefix length
+        self._own_public_ipv6: set[IPAddress] = set()
         self._routes: Routes | None = None  # read when asked for, forgotten like `_machine`
         self._reading_routes = Lock(fast_acquire=True)
         self._machine: Machine | None = None  # made when asked for, forgotten when an interface or subnet changes
@@ -101,6 +104,7 @@ class Devices:
         while True:
             await wait_readable(self._events)
             await sleep(_DELAY_SECONDS)
+            had_public_ipv6 = bool(self._own_public_ipv6)
             changes = await self._apply_waiting(self._events, self._link_events)
             if changes is None:
                 known = set(self._all_addresses())
@@ -113,6 +117,8 @@ class Devices:
                 continue
             async for event in in_turns(changes, _READS):
                 self._notify_listeners(event)
+            if had_public_ipv6 != bool(self._own_public_ipv6):  # see `needs_as_source`, which concerns all interfaces
+                self._notify_listeners(None)
 
     async def _apply_waiting(
         self, opened: NetlinkSocket, link_events: NetlinkSocket
@@ -182,6 +188,10 @@ class Devices:
     def has(self, index: int, address: IPAddress) -> bool:
         """Return whether `address` is on the interface of that index, in the form of a virtual IP."""
         return any(entry.ifindex == index and not entry.has_own_subnet for entry in self.where(address))
+
+    def needs_as_source(self, address: IPAddress) -> bool:
+        """Return whether a virtual IP is a public IPv6 address, and the machine has none of its own."""
+        return not self._own_public_ipv6 and address in _PUBLIC_IPV6
 
     def machine(self) -> Machine:
         """Return the interfaces with their own subnets as a value; virtual IPs, which may be many, are left out."""
@@ -261,6 +271,7 @@ class Devices:
         links, addresses = await to_thread.run_sync(read_devices, limiter=self._limiter)
         self._links = {link.ifindex: link for link in links}
         self._addresses = {}
+        self._own_public_ipv6.clear()
         for entry in addresses:
             self._apply_address(entry)
         self._machine = None
@@ -277,6 +288,9 @@ class Devices:
             entries[key] = event
         if not entries:
             del self._addresses[event.address]
+        if event.address in _PUBLIC_IPV6:
+            self._own_public_ipv6.discard(event.address)
+            self._own_public_ipv6.update(entry.address for entry in entries.values() if not entry.is_marked)
         return True
 
     def _all_addresses(self) -> Iterator[AddressEvent]:

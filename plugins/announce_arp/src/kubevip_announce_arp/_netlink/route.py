@@ -53,7 +53,13 @@ PRIORITY = 4096
 
 @lru_cache(maxsize=CACHED_MESSAGES)
 def set_address(
-    address: IPv4Address | IPv6Address, index: int, prefix_length: int, *, lifetime_seconds: int, is_new: bool
+    address: IPv4Address | IPv6Address,
+    index: int,
+    prefix_length: int,
+    *,
+    lifetime_seconds: int,
+    is_new: bool,
+    is_source: bool = False,
 ) -> bytes:
     """Encode the message that puts an address on an interface, or renews its lifetime.
 
@@ -63,9 +69,10 @@ def set_address(
     address detection, which would take a second.
 
     :param is_new: refuse (EEXIST) when it is there already; otherwise replace it.
+    :param is_source: do not deprecate an IPv6 address with a prefix, because it would lose even to a private address.
     """
     is_host_address = prefix_length == address.max_prefixlen
-    preferred_seconds = 0 if is_host_address or address.version == 6 else lifetime_seconds
+    preferred_seconds = 0 if is_host_address or (address.version == 6 and not is_source) else lifetime_seconds
     flags = _IFA_F_NOPREFIXROUTE if address.version == 4 else _IFA_F_NOPREFIXROUTE | _IFA_F_NODAD
     body = _address(address, index, prefix_length)
     body += attribute(_IFA_CACHEINFO, struct.pack("=IIII", preferred_seconds, lifetime_seconds, 0, 0))

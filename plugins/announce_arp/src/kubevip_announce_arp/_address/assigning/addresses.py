@@ -22,7 +22,7 @@ from kubevip_netfilter.netlink_socket import NetlinkSocket
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
-    from kubevip import Machine
+    from kubevip_announce_arp._netlink.devices import Devices
 
 #: The number of netlink messages in one write. The kernel needs about 10 ms for that many.
 MESSAGES_AT_ONCE = 500
@@ -48,6 +48,8 @@ class Placement:
     """A subnet that needs a route through the interface while the address is assigned; None if no route is needed."""
     has_prefix: bool = False
     """Whether the address is assigned with the prefix of `subnet`, and not as a host address."""
+    is_source: bool = False
+    """Whether an IPv6 address with a prefix is also the source of connections to other networks."""
     key: tuple[str, int] = field(init=False, eq=False)
     """The address as text, and the index. A failover does many lookups, and address objects are slow to hash."""
     fence_member: FenceMember = field(init=False, eq=False)
@@ -61,13 +63,14 @@ class Placement:
         """The prefix length with which the address is assigned."""
         return self.subnet.prefixlen if self.has_prefix and self.subnet is not None else self.address.max_prefixlen
 
-    def with_subnet(self, configured: IPv4Network | IPv6Network | None, machine: Machine) -> Placement:
+    def with_subnet(self, configured: IPv4Network | IPv6Network | None, devices: Devices) -> Placement:
         """Return the placement with its configured subnet, unless the interface has an own address in that subnet."""
-        subnet = None if machine.has_subnet_for(self.address, self.device) else configured
+        subnet = None if devices.machine().has_subnet_for(self.address, self.device) else configured
         has_prefix = subnet is not None and _KERNEL_KEEPS_MARK
-        if (subnet, has_prefix) == (self.subnet, self.has_prefix):
+        is_source = has_prefix and devices.needs_as_source(self.address)
+        if (subnet, has_prefix, is_source) == (self.subnet, self.has_prefix, self.is_source):
             return self
-        return evolve(self, subnet=subnet, has_prefix=has_prefix)
+        return evolve(self, subnet=subnet, has_prefix=has_prefix, is_source=is_source)
 
     def describe(self) -> dict[str, object]:
         """Return the placement in a JSON-compatible form, which `described` reads."""
@@ -77,6 +80,7 @@ class Placement:
             "address": str(self.address),
             "subnet": subnet,
         }
+        del fields["is_source"]  # the next process finds that out itself, and releases up to 0.4 refuse the key
         if not self.has_prefix:
             del fields["has_prefix"]  # releases up to 0.3 refuse the key
         return fields
@@ -143,7 +147,12 @@ class AddressSocket(NetlinkSocket):
 def encode(place: Placement, lifetime_seconds: int, *, is_new: bool = False) -> bytes:
     """Return the message that adds or renews an address. The result is cached."""
     return set_address(
-        place.address, place.index, place.prefix_length, lifetime_seconds=lifetime_seconds, is_new=is_new
+        place.address,
+        place.index,
+        place.prefix_length,
+        lifetime_seconds=lifetime_seconds,
+        is_new=is_new,
+        is_source=place.is_source,
     )
 
 

@@ -598,7 +598,7 @@ class AddressReconciler:
         """Check whether an address has to bring its subnet along, because the interface's own addresses may change."""
         if held.vip.prefix_length is None:
             return
-        place = held.place.with_subnet(held.vip.subnet, self._devices.machine())
+        place = held.place.with_subnet(held.vip.subnet, self._devices)
         if place is not held.place:
             held.place = place
             self._lifetimes.renew_now(held)  # the renewal changes the prefix
