@@ -332,7 +332,8 @@ def walk(lab, other_lab, config, section):
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("part", long_except(PARTS, "core"))
-def test_only_the_listed_keys_interrupt(part, tmp_path):
+def test_only_the_listed_keys_interrupt(part, tmp_path_factory):
+    tmp_path = tmp_path_factory.mktemp("edits")  # short, because the path of Envoy's socket has at most 107 bytes
     if why := Bird.why_missing() or (part == "envoy" and find_spec("envoy") is None and "there is no Envoy"):
         pytest.skip(why)
     authority = Authority(tmp_path)

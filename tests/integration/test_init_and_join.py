@@ -173,7 +173,8 @@ def test_lost_member_is_shut_out_and_the_key_is_replaced(options):
 
             with machines.network.hosts["admin"].entered():
                 ping = subprocess.Popen(["ping", "-q", "-i", "0.02", VIP], stdout=subprocess.PIPE, text=True)
-            refuse(machines, "n1", f"timeout -s KILL 10 {command}")
+            first_step = "until grep -q n1 steps; do sleep 0.05; done"
+            refuse(machines, "n1", f"{command} >steps & {first_step}; kill -KILL $!; wait $!")
             machines.check("n2", command)
             ping.send_signal(signal.SIGINT)
             sent, received = re.search(r"(\d+) packets transmitted, (\d+)", ping.communicate()[0]).groups()
