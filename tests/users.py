@@ -1,6 +1,7 @@
 """Whether a test can act as another user.
 
-An ordinary user's tests run as root of a user namespace. That namespace has no other user.
+An ordinary user's tests run as root of a user namespace. That namespace has no other user, so the machine's
+files seem to belong to a stranger, and kubevip refuses to run its programs as commands.
 """
 
 import os

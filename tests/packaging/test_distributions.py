@@ -178,6 +178,8 @@ def test_constraints_pin_indirect_requirements() -> None:
         assert name in pinned, f"{name} is not in constraints.txt: run make constraints"
         for text in required:
             requirement = Requirement(text)
+            if re.search(r"python_(full_)?version", text):
+                continue  # constraints.txt is written with one Python
             extras = ("", *wanted.extras)
             applies = requirement.marker is None or any(requirement.marker.evaluate({"extra": e}) for e in extras)
             if applies and (key := f"{requirement.name}{sorted(requirement.extras)}") not in seen:

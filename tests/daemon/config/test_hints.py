@@ -5,6 +5,7 @@ import re
 import pytest
 import yaml
 from tests.daemon.config.checking import check
+from tests.users import outside_user_namespace
 
 GOOD = """\
 apiVersion: kubevip/v1
@@ -47,6 +48,7 @@ def apply_hint(mistake, output):
 
 
 @pytest.mark.parametrize(("right", "mistake"), MISTAKES)
+@outside_user_namespace
 def test_proposed_fix_restores_the_file(right, mistake, tmp_path):
     status, output = check(GOOD.replace(right, mistake, 1), tmp_path)
     assert status == 78
@@ -64,6 +66,7 @@ def test_proposed_fix_restores_the_file(right, mistake, tmp_path):
         ("ls /run | grep -q x", ["sh", "-c", "ls /run | grep -q x"]),
     ],
 )
+@outside_user_namespace
 def test_proposed_command_does_what_the_line_does(line, words, tmp_path):
     _, output = check(GOOD.replace("[test, -e, /run/primary]", f'"{line}"'), tmp_path)
     proposal = apply_hint(line, output)

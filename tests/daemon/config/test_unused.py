@@ -2,6 +2,7 @@
 
 import pytest
 from tests.daemon.config.checking import check, list_keys
+from tests.users import outside_user_namespace
 
 from kubevip._structuring.roles import roles_in
 
@@ -26,7 +27,11 @@ def find_warnings(text, directory):
     [
         ("groups: {nginx: {healthCheck: {type: tcp, port: 80}}}", "groups.nginx: warning: no virtual IP is in this"),
         ("groups: {web: {prefer: [n1, n22]}}", "groups.web.prefer[1]: warning: there is no member 'n22'"),
-        ("observers: {exec: {command: [sh], groups: [wbe]}}", "observers.exec.groups[0]: warning: there is no group"),
+        pytest.param(
+            "observers: {exec: {command: [sh], groups: [wbe]}}",
+            "observers.exec.groups[0]: warning: ",
+            marks=outside_user_namespace,
+        ),
         ("observers: {webhook: {url: 'http://h/', groups: [x]}}", "observers.webhook.groups[0]: warning: there is no"),
         (EGRESS, "agents.egress.rules[0].address: warning: there is no virtual IP '192.0.2.8'"),
         (BGP, "announcers.bgp: warning: no virtual IP uses this announcer"),
@@ -43,7 +48,7 @@ def test_check_warns_of_a_setting_without_effect(more, start, tmp_path):
     "more",
     [
         "groups: {web: {prefer: [n2], healthCheck: {type: tcp, port: 80}}}",
-        "observers: {exec: {command: [sh], groups: [web]}}",
+        pytest.param("observers: {exec: {command: [sh], groups: [web]}}", marks=outside_user_namespace),
         "sources: {k8s: {group: services}}\ngroups: {services: {prefer: [n1]}}\nproxies: {tcp: {}}",
     ],
 )

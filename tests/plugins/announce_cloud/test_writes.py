@@ -11,6 +11,7 @@ from tests.plugins.announce_cloud.nodes import read_keys
 from tests.plugins.announce_cloud.test_aws import account
 from tests.plugins.announce_cloud.test_hetzner import project
 from tests.plugins.announce_cloud.test_hoster import commands
+from tests.users import outside_user_namespace
 
 from kubevip.testing import make_host
 from kubevip_announce_cloud._driver import CloudError
@@ -122,6 +123,7 @@ async def test_aws_writes_only_what_the_holder_owns(tmp_path):
     assert association["PrivateIpAddress"] == "10.77.1.2"
 
 
+@outside_user_namespace
 @isolated
 async def test_hoster_runs_no_command_after_the_tenure(tmp_path):
     async with after_read(HOSTER, commands(tmp_path), tmp_path, VIP) as driver:
@@ -129,6 +131,7 @@ async def test_hoster_runs_no_command_after_the_tenure(tmp_path):
     assert not (tmp_path / str(VIP)).exists()
 
 
+@outside_user_namespace
 @isolated
 async def test_hoster_takes_a_failed_command_for_no_answer(tmp_path):
     broken = ["sh", "-c", 'echo "$TOKEN"; exit 1']

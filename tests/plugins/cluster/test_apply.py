@@ -222,7 +222,7 @@ def test_apply_waits_until_a_health_check_can_have_failed(machines, monkeypatch)
     sleep = anyio.sleep
     monkeypatch.setattr(apply, "UP_SECONDS", 15)
     monkeypatch.setattr(anyio, "sleep", lambda seconds: waits.append(seconds) or sleep(0))
-    group = "{whenUnfit: withdraw, healthCheck: {type: exec, command: ['false'], interval: 2s, timeout: 1s, fall: 3}}"
+    group = "{whenUnfit: withdraw, healthCheck: {type: tcp, port: 1, interval: 2s, timeout: 1s, fall: 3}}"
     machines[0].apply(f"{SITE}virtualIPs: [{{name: web, address: {VIP}, group: g}}]\ngroups: {{g: {group}}}")
     assert sum(waits) >= 6
 

@@ -3,6 +3,7 @@
 from pathlib import Path
 
 import pytest
+from tests.users import outside_user_namespace
 
 from kubevip import Place, Severity
 from kubevip.cli import ConfiguredFile, Options, survey
@@ -35,6 +36,7 @@ def check(tmp_path, log):
     return add_sandbox_warnings(survey(options, is_about_file=True)).problems
 
 
+@outside_user_namespace
 def test_check_warns_at_the_key_of_each_unusable_file(tmp_path):
     warnings = [it for it in check(tmp_path, "/var/log/access.log") if "systemd unit" in it.message]
     assert {it.severity for it in warnings} == {Severity.WARNING}
