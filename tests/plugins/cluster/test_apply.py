@@ -10,6 +10,7 @@ import yaml
 from attrs import evolve
 from tests.plugins.cluster.loopback import SITE, VIP
 from tests.plugins.proxy_http.authority import Authority
+from tests.users import outside_user_namespace
 
 from kubevip import Severity
 from kubevip.cli import survey
@@ -217,12 +218,13 @@ def test_apply_fails_when_a_member_cannot_install(machines, monkeypatch):
     assert list_versions(machines) == [2, 1, 2]
 
 
+@outside_user_namespace
 def test_apply_waits_until_a_health_check_can_have_failed(machines, monkeypatch):
     waits = []
     sleep = anyio.sleep
     monkeypatch.setattr(apply, "UP_SECONDS", 15)
     monkeypatch.setattr(anyio, "sleep", lambda seconds: waits.append(seconds) or sleep(0))
-    group = "{whenUnfit: withdraw, healthCheck: {type: tcp, port: 1, interval: 2s, timeout: 1s, fall: 3}}"
+    group = "{whenUnfit: withdraw, healthCheck: {type: exec, command: ['false'], interval: 2s, timeout: 1s, fall: 3}}"
     machines[0].apply(f"{SITE}virtualIPs: [{{name: web, address: {VIP}, group: g}}]\ngroups: {{g: {group}}}")
     assert sum(waits) >= 6
 
