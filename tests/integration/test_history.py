@@ -28,18 +28,18 @@ DRAIN = Fault(
 )
 
 #: For each fault: the start of the log line, and the cause. A group leaves an unfit or drained node at most once in ten
-#: seconds, so those two faults are far apart.
+#: seconds, so those two faults are far apart. The freeze is last, because a node that has just resumed records no outage.
 EXPECTED = {
     "nginx": ("WARNING failover", "{} is unfit"),
     "move": ("INFO failover planned move", "an operator ran `kubevip move`"),
     "term": ("INFO failover planned move", "{} stopped"),
     "kill": ("WARNING failover", "{} died"),
     "killall": ("WARNING failover", "{} stopped responding"),
-    "freeze": ("WARNING failover", "{} stopped responding"),
     "partition": ("WARNING failover", "{} stopped responding"),
     "poweroff": ("WARNING failover", "{} stopped responding"),
     "drain": ("INFO failover planned move", "{} was drained"),
     "cut": ("WARNING failover", "{} stopped responding"),
+    "freeze": ("WARNING failover", "{} stopped responding"),
 }
 
 

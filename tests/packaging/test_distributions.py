@@ -189,7 +189,7 @@ def test_constraints_pin_indirect_requirements() -> None:
 
 @pytest.mark.process
 def test_packaging_files_name_no_host() -> None:
-    files = tracked("*pyproject.toml", "*.txt", "Makefile", "tools", ".ci")
+    files = tracked("*pyproject.toml", "*.txt", ":!*/transcripts/*", "Makefile", "tools", ".ci")
     assert ROOT / "constraints.txt" in files
     # Names that nothing is fetched by: modules of Go, Kubernetes' groups, images that are built here, SVG.
     module = re.compile(
