@@ -28,7 +28,8 @@ DRAIN = Fault(
 )
 
 #: For each fault: the start of the log line, and the cause. A group leaves an unfit or drained node at most once in ten
-#: seconds, so those two faults are far apart. The freeze is last, because a node that has just resumed records no outage.
+#: seconds, so those two faults are far apart.
+#: The freeze is last, because a node that has just resumed does not know the length of an outage.
 EXPECTED = {
     "nginx": ("WARNING failover", "{} is unfit"),
     "move": ("INFO failover planned move", "an operator ran `kubevip move`"),
