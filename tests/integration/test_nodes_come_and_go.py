@@ -256,7 +256,8 @@ class Nodes:
         self.settle()
         if self.is_raft:
             names = {self.names[machine] for machine in pair}
-            self.wait_for(lambda: (it := self.read_record()).voters == names and it.leased, "the record of a pair")
+            # Each node records its own lease, and only a node with a lease can be replaced.
+            self.wait_for(lambda: (it := self.read_record()).voters == it.leased == names, "the record of a pair")
         self.power_off(pair[0])
 
     def shut_down(self):
