@@ -18,7 +18,7 @@ from anyio import CancelScope, Event, create_task_group, move_on_after, sleep
 from kubevip._contract.desired import Kind
 from kubevip._contract.health import Health, Level
 from kubevip._contract.toolbox.latest import Latest
-from kubevip._contract.toolbox.sizes import BATCH, CHEAP_PER_TURN, MANY, PER_TURN, REST_SECONDS, TASKS_PER_TURN
+from kubevip._contract.toolbox.sizes import CHEAP_PER_TURN, MANY, PER_TURN, REST_SECONDS, STOP_BATCH, TASKS_PER_TURN
 from kubevip._contract.toolbox.turns import in_turns
 from kubevip._plugins.abilities import supports
 from kubevip._runtime.leadership.rating import DRAIN
@@ -341,7 +341,7 @@ async def _stop_in_batches(keys: Iterable[Key], stop: Callable[[Key], Coroutine[
     grace period, however many others wait for the same plugin.
     """
     for _, stage in groupby(keys, stop_stage):
-        while batch := list(islice(stage, BATCH)):
+        while batch := list(islice(stage, STOP_BATCH)):
             async with create_task_group() as tg:
                 async for key in in_turns(batch, TASKS_PER_TURN):
                     tg.start_soon(stop, key)

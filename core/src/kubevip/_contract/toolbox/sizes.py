@@ -16,9 +16,11 @@ PER_TURN = 20
 CHEAP_PER_TURN = 200
 TASKS_PER_TURN = 10
 
-#: During a failover, the plugins that assign and announce addresses get this many addresses in one call. An edit
-#: stops this many units at a time.
+#: During a failover, the plugins that assign and announce addresses get this many addresses in one call.
 BATCH = 128
+
+#: An edit stops this many units at a time. No client waits for that, and the leases of the others must not either.
+STOP_BATCH = 20
 
 #: The pause between two turns of deferred work, which leaves the CPU to the election.
 PAUSE_SECONDS = 0.03
