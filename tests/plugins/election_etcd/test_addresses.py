@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from collections import deque
+from contextlib import asynccontextmanager
 from random import Random
 
 import pytest
-from anyio import create_task_group
+from anyio import Event, create_task_group
 from tests.plugins.election_etcd.nodes import opened
 from tests.plugins.election_etcd.test_simulation import KEYS, Store
 from tests.stages import two_quick
 from tests.waiting import until
 
 from kubevip import Following, Latest, Placement
+from kubevip_election_etcd._client.connection import Connection
 from kubevip_election_etcd._client.values import Delete, Put
 from kubevip_election_etcd._election.addresses import AddressKeys
 from kubevip_election_etcd._election.keys import AddressSubject
@@ -164,4 +166,42 @@ async def test_unedited_nodes_follow_the_node_that_serves(etcd_server, tmp_path)
         holder.addresses.set([])
         await until(lambda: second.leads("web") and third.now["web"] == Following(leader="n2"))
         assert [node.now["web"].cause.is_planned for node in (second, third)] == [True, True]
+        tg.cancel_scope.cancel()
+
+
+@pytest.mark.anyio
+@pytest.mark.etcd
+@pytest.mark.parametrize("kind", ["moved", "stopped"])
+async def test_node_with_a_late_watch_knows_the_cause(etcd_server, tmp_path, monkeypatch, kind):
+    """A watch that starts at a past revision gets all later revisions from etcd in one response."""
+    may_watch = Event()
+    watching = Connection.watching
+
+    @asynccontextmanager
+    async def watching_late(*arguments):
+        await may_watch.wait()
+        async with watching(*arguments) as next_changes:
+            yield next_changes
+
+    async with opened(tmp_path, etcd_server.url, "n1", "n2") as (holder, late), create_task_group() as tg:
+        table = holder.election._table
+        for node in (holder, late):
+            node.addresses.set(["10.0.0.5"])
+        tg.start_soon(holder.stand, "web")
+        await until(lambda: holder.leads("web"))
+        monkeypatch.setattr(Connection, "watching", watching_late)
+        tg.start_soon(late.stand, "web")
+        await until(lambda: "web" in late.now and len(table["web"].queue) == 2)
+
+        if kind == "moved":
+            tg.start_soon(holder.stand, "www")
+            await until(lambda: holder.leads("www"))
+        holder.stop("web")
+        await until(lambda: len(table["web"].queue) == 1 and not table.move_keys)
+        holder.addresses.set([])
+        await until(lambda: not table.addresses.list_disputed_groups())
+
+        may_watch.set()
+        await until(lambda: late.leads("web"))
+        assert late.now["web"].cause.kind == kind
         tg.cancel_scope.cancel()

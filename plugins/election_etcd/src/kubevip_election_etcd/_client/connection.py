@@ -5,11 +5,14 @@ grpclib supports only asyncio, so the calls need that event loop. They can be ca
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
+from itertools import groupby
 from typing import Any
 
 from anyio import fail_after
+from anyio.lowlevel import checkpoint
 from grpclib.client import Channel, StreamStreamMethod, UnaryUnaryMethod
 from grpclib.config import Configuration
 
@@ -122,21 +125,26 @@ class Connection:
     async def watching(self, prefix: bytes, revision: int) -> AsyncGenerator[Callable[[], Awaitable[Sequence[Change]]]]:
         """Yield a function that waits for the next changes of keys that begin with `prefix`, from `revision` on.
 
-        The function returns the changes of one revision together. It raises `CompactedError` if etcd has compacted
-        `revision`.
+        Each call returns the changes of exactly one revision, although etcd sends many revisions in one response to a
+        watch that is behind. The caller would otherwise miss short-lived keys, such as the one that says why a holder
+        has left. The function raises `CompactedError` if etcd has compacted `revision`.
         """
         wanted = {"key": prefix, "range_end": _end_of(prefix), "start_revision": revision}
+        received = deque[Sequence[Change]]()
         async with self._stream("Watch/Watch", messages.WatchResponse) as stream:
             with fail_after(self._timeout_seconds):
                 await stream.send_message(messages.WatchRequest(create_request=wanted))
 
             async def next_changes() -> Sequence[Change]:
-                while True:
+                if received:
+                    await checkpoint()  # a long backlog must not delay the renewal of the lease
+                while not received:
                     answer = await stream.recv_message()
                     if answer is None or answer.canceled:
                         raise self._why_ended(answer)
-                    if answer.events:
-                        return tuple(map(_change, answer.events))
+                    for _, events in groupby(answer.events, lambda event: event.kv.mod_revision):
+                        received.append(tuple(map(_change, events)))
+                return received.popleft()
 
             yield next_changes
 
