@@ -397,6 +397,30 @@ async def test_outage_of_a_holder_of_few_addresses_is_exact(open_switch, delay):
         assert standby.watch.end_outage(vips[0], current_time()) == pytest.approx(began, abs=0.55)
 
 
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("is_cut_off", [False, True])
+@pytest.mark.parametrize("nodes", [3, 5])
+async def test_two_holders_that_fail_together_are_noticed(open_switch, nodes, is_cut_off, seed):
+    async with open_switch() as switch:
+        first, second, *others = await switch.start(nodes, [VIP, VIP + 1], seed=seed, vlans=2)
+        first.addresses.remove(VIP + 1)
+        switch.hold(second, [VIP + 1])
+        await sleep(5 + seed)
+        for port in (*first.ports, *second.ports):
+            port.addresses.difference_update(first.vips)
+        first.stop()
+        second.stop()
+        if is_cut_off:
+            switch.cut(*first.ports, *second.ports)
+        began = current_time()
+        await sleep(MOVE_SECONDS)
+        assert all(any(health.value != Health() for health in node.healths) for node in others)
+        await sleep(1)
+        starts = [node.watch.end_outage(vip, current_time()) for node in others for vip in (VIP, VIP + 1)]
+        assert starts == pytest.approx([began] * len(starts), abs=1)
+        assert max(node.count_peak() for node in others) <= 10
+
+
 @pytest.mark.parametrize(("marks", "level"), [(("n",), Level.GOOD), ((), Level.FAILED)], ids=["raft", "vrrp"])
 async def test_standby_tells_a_stranger_from_a_holder(open_switch, marks, level):
     async with open_switch() as switch:

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from kubevip_netfilter.frames import Claim
 
 _PROBED_SECONDS = 3.0  # longer than any pause between the probes of a node that waits for an address
+_SAME_FAULT_SECONDS = 4.0  # machines that fall silent within this time are presumed to have failed together
 
 
 class Answer(Enum):
@@ -37,14 +38,13 @@ class Answer(Enum):
     DOWN = auto()
 
 
-#: The state after a request without the holder's reply. If nothing replied at all, this node's own link may be dead.
+#: The state after a request without the holder's reply. A node that suspects its own link sends no such requests.
 _AFTER_MISS = {
-    # state: (if nothing replied, if any machine replied)
-    Answer.UNKNOWN: (Answer.MISSED_ONCE, Answer.MISSED_ONCE),
-    Answer.ANSWERED: (Answer.MISSED_ONCE, Answer.MISSED_ONCE),
-    Answer.MISSED_ONCE: (Answer.MISSED_ONCE, Answer.MISSED_TWICE),
-    Answer.MISSED_TWICE: (Answer.MISSED_TWICE, Answer.DOWN),
-    Answer.DOWN: (Answer.DOWN, Answer.DOWN),
+    Answer.UNKNOWN: Answer.MISSED_ONCE,
+    Answer.ANSWERED: Answer.MISSED_ONCE,
+    Answer.MISSED_ONCE: Answer.MISSED_TWICE,
+    Answer.MISSED_TWICE: Answer.DOWN,
+    Answer.DOWN: Answer.DOWN,
 }
 SUSPECTED = (Answer.MISSED_ONCE, Answer.MISSED_TWICE)
 
@@ -94,12 +94,16 @@ class HolderCheck:
         if was_down:
             self._changed(observed.address)
 
+    def note_miss(self, machine: bytes, at: float) -> None:
+        """Note that a machine has missed a request. If it holds addresses, their outage may have begun by then."""
+        self._silent_since[machine] = min(self._silent_since.get(machine, at), at)
+
     def note_silence(self, holder: bytes, at: float) -> None:
         """Note that a holder has missed two requests of a peer. This node then sends the third, also out of turn."""
         observed = next((it for it in self.observed.values() if it.holder == holder), None)
         if observed is not None and observed.state is not Answer.DOWN and observed.answered_at < at:
             observed.state = Answer.MISSED_TWICE
-            self._silent_since[holder] = min(self._silent_since.get(holder, at), at)
+            self.note_miss(holder, at)
 
     def note_probe(self, probe: Claim, at: float) -> None:
         """Note that a machine wants an address. Unless a member has it, the elected node may have met a stranger."""
@@ -123,8 +127,8 @@ class HolderCheck:
             self.note_answer(observed, repliers[0], asked_at, is_member=False)
         else:
             if observed.holder:
-                self._silent_since.setdefault(observed.holder, asked_at)
-            observed.state = _AFTER_MISS[observed.state][bool(replies)]
+                self.note_miss(observed.holder, asked_at)
+            observed.state = _AFTER_MISS[observed.state]
             observed.missed_at = min(observed.missed_at, asked_at)
             observed.stranger = next(iter(repliers), None)
             self._changed(address)
@@ -139,6 +143,9 @@ class HolderCheck:
         if presumed is not None and observed.answered_at <= presumed <= missed_at:
             return presumed
         if missed_at < math.inf and (observed.holder or presumed is not None):
+            # Holders that fail together are asked one after another, so the first miss of any of them counts.
+            earliest = max(observed.answered_at, missed_at - _SAME_FAULT_SECONDS)
+            missed_at = min([missed_at, *(at for at in self._silent_since.values() if at > earliest)])
             return max(missed_at - turn.period * SLOT_SECONDS / 2, (observed.answered_at + missed_at) / 2)
         if presumed is None:
             return None

@@ -75,8 +75,11 @@ class Link:
         self._asked_for = []
         is_turn = turn.count_slots_since(slot) == 0
         self._turns_since_greeting += is_turn
+        count = extras + is_turn
+        if not count:
+            return []
         has_changed = self._greeted_as != (self.requests, turn)
-        unanswered = self._find_unanswered(slot) if extras else None
+        unanswered = self._find_unanswered(slot)
         # A regular greeting waits one turn for an address. Otherwise it might take this node's chance to ask each time.
         greeting_turns = _GREETING_TURNS + 1 if unanswered else _GREETING_TURNS
         if has_changed or self._turns_since_greeting >= greeting_turns:
@@ -87,13 +90,11 @@ class Link:
         has_room = extras or (is_turn and self.check.state is State.SEARCHING)
         if has_room and self._due_greeting and (has_changed or self.check.state not in _URGENT_NEEDS):
             frames.append(self._greet(self._due_greeting, turn, now))
-        if len(frames) < extras and unanswered:
+        # Only a suspected address may take the frame of the turn, so the link check pauses for two turns at most.
+        if unanswered and len(frames) < (count if unanswered.state in SUSPECTED else extras):
             frames.append(self._ask_for(unanswered, unanswered.holder if unanswered.state is Answer.ANSWERED else None))
-        count = extras + is_turn - len(frames)
-        if count and self.neighbours.last_replier and any(it.state in SUSPECTED for it in self._asked_for):
-            frames.append(self._ask(self.neighbours.last_replier))  # its reply shows that the fault is the holder's
-        elif count:
-            frames += map(self._ask, self.check.choose(count, self.requests.hardware_address, turn, slot))
+        if left := count - len(frames):
+            frames += map(self._ask, self.check.choose(left, self.requests.hardware_address, turn, slot))
         return [frame for frame in frames if frame]
 
     def record(self, received: Received, asked_at: float) -> None:
@@ -113,6 +114,9 @@ class Link:
         if has_failed and self.check.state is State.WORKING:  # after a common fault, the peers should ask again at once
             self._due_greeting = HERE
             self._missed = None
+        for neighbour in self._asked:
+            if neighbour.mac in self.neighbours.peers and not received.replies:
+                self.holders.note_miss(neighbour.mac, asked_at)
         for observed in self._asked_for:
             before = observed.state
             if self._may_ask(observed.address):
@@ -137,7 +141,7 @@ class Link:
         if neighbour in self._asked and neighbour.mac in self.neighbours.peers:
             self._asked.append(neighbour)  # the first request counts twice, because the peer's frames are limited too
             return b""
-        held = self._find(lambda it: it.holder == neighbour.mac and it.state is Answer.ANSWERED)
+        held = self._find(lambda it: it.holder == neighbour.mac and it.state is not Answer.DOWN)
         if not self._asked_for and (observed := next(held, None)):
             frame = self._ask_for(observed, neighbour.mac)
         else:

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 class State(Enum):
-    """What this node knows about the link."""
+    """The state of a link, as this node sees it."""
 
     SEARCHING = auto()  # no peer has replied yet
     WORKING = auto()
@@ -33,7 +33,7 @@ class State(Enum):
 
 
 class Event(Enum):
-    """What a slot has shown."""
+    """The result of a slot."""
 
     REPLY = auto()  # a neighbour that decides has replied
     SILENCE = auto()  # `_MAX_UNANSWERED` requests got no such reply

@@ -64,7 +64,7 @@ class _Watched:
 
     @property
     def observed(self) -> Observed:
-        """What the holder check knows about the address."""
+        """The holder check's record of the address."""
         return self.link.holders.observed[self.vip.address]
 
     @property

@@ -27,7 +27,7 @@ _SECOND_MARK = struct.Struct("!4sHH6se")  # the prefix of all marks, and the fie
 
 
 class Greeting(NamedTuple):
-    """What a node tells its peers: its turn on the link, and a holder that has stopped replying to it."""
+    """The content of a greeting: the sender's turn on the link, and a holder that has stopped replying to it."""
 
     turn: Turn = Turn()
     silent_holder: bytes = b""
