@@ -179,15 +179,27 @@ def test_token_from_before_a_removal_admits_only_others(machines):
         n3.ask(n2, "join", {"name": "n3", "token": token})
 
 
-def test_last_running_member_keeps_files_of_unknown_origin(machines):
-    n1, n2, n3 = machines
+def test_leave_keeps_and_names_a_file_of_unknown_origin(machines, capsys):
+    n1 = machines[0]
     original = Authority(n1.etc).issue(VIP)
     n1.apply(with_tls(original))
-    (n1.home / "cluster/written.json").unlink()
-    n2.stop()
-    n3.stop()
-    n1.run("leave", "--force")
+    (n1.home / "cluster/written.json").unlink(missing_ok=True)  # 0.4.0 has installed the version
+    capsys.readouterr()
+    n1.run("leave")
     assert original.exists()
+    assert str(original) in capsys.readouterr().out
+
+
+def test_leave_keeps_an_original_that_previous_has_restored(machines):
+    n1, n2, _ = machines
+    original = Authority(n1.etc).issue(VIP)
+    n1.apply(with_tls(original))
+    original.write_text(original.read_text() + "renewed\n")
+    n1.run("apply")
+    n1.run("apply", "--previous")
+    n2.run("leave")
+    n1.run("leave")
+    assert (original.exists(), (n2.etc / original.name).exists()) == (True, False)
 
 
 def test_force_shuts_out_a_name_that_is_not_listed(machines):

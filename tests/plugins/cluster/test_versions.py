@@ -82,14 +82,6 @@ def test_stage_leaves_a_script_below_a_named_directory(store):
     assert staged.read_text() == f"[{store.stage}/certs/, {store.directory}/certs/check.sh]"
 
 
-@pytest.mark.parametrize("has_other_copies", [True, False])
-def test_file_of_unknown_origin_stays_on_the_last_member(store, tmp_path, has_other_copies):
-    (tmp_path / "state/cluster/written.json").unlink()  # 0.4.0 has installed the version
-    store.install(evolve(FIRST, number=2))
-    store.remove_files(has_other_copies=has_other_copies)
-    assert (store.directory / "certs/a.pem").exists() != has_other_copies
-
-
 def test_later_version_wins_among_those_of_one_number():
     ranks = [evolve(FIRST, time=9).compute_rank(), evolve(FIRST, time=10).compute_rank(), SECOND.compute_rank()]
     assert ranks == sorted(ranks)

@@ -50,7 +50,6 @@ def run(parsed: argparse.Namespace, client: Client) -> None:
         print(f"{installation.node} is not in a cluster that `kubevip init` has made: nothing was changed.")
         return
     members = None
-    others: Statuses = {}
     original = ""
     try:
         members = list_members(client)
@@ -74,7 +73,7 @@ def run(parsed: argparse.Namespace, client: Client) -> None:
     if members is not None and not original:
         _, failure = anyio.run(_ask_for_removal, members, members.peers, {"name": node})
     files = _list_files(installation)
-    kept = installation.uninstall(has_other_members=bool(others))
+    kept = installation.uninstall()
     print(f"{subject} has left the cluster. kubevip is stopped, its keys are removed, and its configuration is {kept}.")
     remaining = sorted(_list_files(installation) - {str(kept)})
     deleted = sorted(files - {*remaining, str(kept)})

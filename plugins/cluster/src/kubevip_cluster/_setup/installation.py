@@ -156,11 +156,11 @@ class Installation:
                 if not path.is_symlink():
                     shutil.chown(path, user)
 
-    def uninstall(self, *, has_other_members: bool) -> Path:
+    def uninstall(self) -> Path:
         """Remove the keys, the applied files and the state. Rename the configuration, and return its new path."""
         kept = self.config_file.with_name(f"{self.config_file.name}.old")
         save_file(self._marker, b"")
-        Store(self.config_file, self.options.state_dir).remove_files(has_other_copies=has_other_members)
+        Store(self.config_file, self.options.state_dir).remove_files()
         for pattern in _CLUSTER_STATE:
             for path in self.options.state_dir.glob(pattern):
                 _remove(path)

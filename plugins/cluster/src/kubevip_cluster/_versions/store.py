@@ -106,7 +106,7 @@ class Store:
         edit, and the member installs the version again.
         """
         old = self._load("current")
-        self._record_written(old, version)
+        self._record_written(version)
         for path, content in self._list_contents(version).items():
             if _read(path) != content:
                 _write(path, content)
@@ -115,26 +115,23 @@ class Store:
             self._save("previous", old)
         self._save("current", version)
 
-    def remove_files(self, *, has_other_copies: bool) -> None:
-        """Remove the files that any version has brought to this machine. The user's originals and edits stay.
+    def remove_files(self) -> None:
+        """Remove the files that `install` has created, unless the user has changed them.
 
-        :param has_other_copies: whether other members have the files. If so, a file of unknown origin is removed too.
+        0.4.0 has not recorded its files. They stay, because each of them may be the user's original.
         """
-        versions = filter(None, [self._load("previous"), self._load("current")] if has_other_copies else [])
-        hashes = {name: sha256(content).hexdigest() for it in versions for name, content in it.files.items()}
-        for name, written in {**hashes, **self._load_written()}.items():
+        for name, written in self._load_written().items():
             path = self.directory / name
             if path.is_file() and not path.is_symlink() and sha256(path.read_bytes()).hexdigest() == written:
                 path.unlink()
 
-    def _record_written(self, old: Version | None, new: Version) -> None:
-        """Record the SHA-256 of each file that `install` is going to write, and "" for each original of the user."""
+    def _record_written(self, version: Version) -> None:
+        """Record the SHA-256 of each file that `install` creates. A file that the user has written stays the user's."""
         written = dict(self._load_written())
-        for name, content in new.files.items():
-            if _read(self.directory / name) != content:
-                written[name] = sha256(content).hexdigest()
-            elif old is None or name not in old.files:
-                written.setdefault(name, "")
+        for name, content in version.files.items():
+            present = _read(self.directory / name)
+            is_ours = present is None or sha256(present).hexdigest() == written.get(name)
+            written[name] = sha256(content).hexdigest() if is_ours else ""
         if written:
             _write(self._state / "written.json", encode(written))
 
