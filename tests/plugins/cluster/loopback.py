@@ -24,7 +24,7 @@ from kubevip.testing import free_port, make_host
 from kubevip_cluster import plugin
 from kubevip_cluster._channel import client, listeners, server
 from kubevip_cluster._channel.tls import load_member_context
-from kubevip_cluster._commands import apply, leave, members, new_key, sessions
+from kubevip_cluster._commands import leave, members, new_key, outcome, sessions
 from kubevip_cluster._config import ClusterConfig
 from kubevip_cluster._member import peers
 from kubevip_cluster._member.observer import open_member
@@ -204,7 +204,7 @@ def open_machines(directory, monkeypatch):
         monkeypatch.setattr(owner, name, lambda *_: anyio.sleep_forever())
     for module, *names in (
         (server, "ACCEPT_SECONDS", "RELOAD_SECONDS"),
-        (apply, "SETTLE_SECONDS", "UP_SECONDS"),
+        (outcome, "SETTLE_SECONDS", "UP_SECONDS"),
         (sessions, "NOTICE_SECONDS"),
         (new_key, "POLL_SECONDS"),
         (peers, "CACHE_FACTOR"),

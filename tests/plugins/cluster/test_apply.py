@@ -16,7 +16,7 @@ from kubevip import Severity
 from kubevip.cli import survey
 from kubevip.errors import ConfigError, ControlError
 from kubevip_cluster._channel.client import RefusedError
-from kubevip_cluster._commands import apply
+from kubevip_cluster._commands import outcome
 from kubevip_cluster._commands.sessions import IncompleteError, UnchangedError
 from kubevip_cluster._member.updates import Updates
 from kubevip_cluster._versions.store import Store
@@ -54,6 +54,21 @@ def test_members_keep_their_sections_and_addresses(machines, words):
     before = [yaml.safe_load(machine.file.read_text()) for machine in machines]
     machines[1].apply(SITE, *words)
     assert [yaml.safe_load(it.file.read_text()) for it in machines] == [it | yaml.safe_load(SITE) for it in before]
+
+
+def test_force_adds_nothing_to_a_file_with_elections(machines, capsys):
+    settings = yaml.safe_load(machines[0].file.read_text())
+    del settings["observers"]
+    text = yaml.safe_dump(settings)
+    machines[0].apply(text)
+    assert "observers" in yaml.safe_load(machines[0].file.read_text())
+
+    machines[1].file.write_text("mine")
+    capsys.readouterr()
+    refuse(machines, text)
+    assert "observers.cluster.acceptApply" in capsys.readouterr().out  # the refusal advises --force
+    machines[0].apply(text, "--force")
+    assert machines[0].file.read_text() == text
 
 
 def test_error_has_its_line_in_the_users_file(machines):
@@ -177,7 +192,21 @@ def test_only_force_takes_an_address_down(machines):
 def test_address_that_is_down_blocks_no_change(machines):
     machines[0].shown = {number: {"vips": [{"address": VIP}]} for number in (1, 2)}
     machines[0].apply(NO_INTERFACE)
+    machines[0].apply(NO_INTERFACE)
     assert list_versions(machines) == [2, 2, 2]
+
+
+def test_repeated_apply_fails_until_its_listener_is_up(machines):
+    down = {number: {"listeners": [{"on": "*:80"}]} for number in (2, 3)}
+    machines[1].shown = down
+    for words in (), (), ("--force",), ():
+        with pytest.raises(IncompleteError):
+            machines[0].apply(SITE, *words)
+    machines[0].apply(SITE, "--dry-run")
+    machines[1].shown = {}
+    machines[0].apply(SITE)
+    machines[1].shown = down  # a later fault, which the version has not caused
+    machines[0].apply(SITE)
 
 
 @pytest.mark.parametrize(
@@ -222,7 +251,7 @@ def test_apply_fails_when_a_member_cannot_install(machines, monkeypatch):
 def test_apply_waits_until_a_health_check_can_have_failed(machines, monkeypatch):
     waits = []
     sleep = anyio.sleep
-    monkeypatch.setattr(apply, "UP_SECONDS", 15)
+    monkeypatch.setattr(outcome, "UP_SECONDS", 15)
     monkeypatch.setattr(anyio, "sleep", lambda seconds: waits.append(seconds) or sleep(0))
     group = "{whenUnfit: withdraw, healthCheck: {type: exec, command: ['false'], interval: 2s, timeout: 1s, fall: 3}}"
     machines[0].apply(f"{SITE}virtualIPs: [{{name: web, address: {VIP}, group: g}}]\ngroups: {{g: {group}}}")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import os
 import pwd
 import time
@@ -14,10 +13,10 @@ import anyio
 from attrs import evolve, frozen
 
 from kubevip.cli import options_from
-from kubevip.errors import ControlError
-from kubevip.status import items, list_some, read_status, text
+from kubevip.status import items, list_some, text
 from kubevip_cluster._channel.client import RefusedError
 from kubevip_cluster._commands.members import list_members
+from kubevip_cluster._commands.outcome import MAX_LINES, Outcome
 from kubevip_cluster._commands.proposal import Proposal, propose, read_file
 from kubevip_cluster._commands.sessions import (
     IncompleteError,
@@ -48,17 +47,10 @@ if TYPE_CHECKING:
     from kubevip_cluster._commands.members import Members
     from kubevip_cluster._versions.effects import Statuses
 
-MAX_LINES = 50
-#: After the commit, the first checks of backends and the comparison of the members' files take this long.
-SETTLE_SECONDS = 1.5
-#: The command waits this long for the next address or listener to come up.
-UP_SECONDS = 15.0
-POLL_SECONDS = 0.5
-
 
 @frozen(kw_only=True)
 class Request:
-    """What to apply. `file` None stands for the previous version."""
+    """The arguments of the command. `file` None stands for the previous version."""
 
     file: Survey | None
     is_forced: bool = False
@@ -88,15 +80,14 @@ async def apply(members: Members, request: Request, client: Client) -> None:
         if len(sessions) < len(absent):
             raise refuse(merge_errors(absent), "fewer than half of the members answer")
         running = await find_running(client, absent) if absent else []
-        if running and not request.is_forced:
-            remedy = "Check the firewall and `observers.cluster` there, or add --force."
-            raise refuse([*merge_errors(absent), remedy], f"{list_names(running)} runs, but would not get the version")
         ranks = await lock_all(sessions)
-        if not request.is_forced:
-            _check_up_to_date(members.own.name, ranks)
         newest = max(ranks, key=ranks.__getitem__)
         current = Version.from_json(await sessions[newest].ask("fetch"))
         proposal = await _propose(members, request, sessions, current)
+        _print_sections(proposal)  # before any refusal that advises --force
+        if not request.is_forced:
+            _check_all_off(absent, running)
+            _check_up_to_date(members.own.name, ranks)
         channel = read_channel(_parse(proposal.version, members))
         old_channel = read_channel(_parse(current, members))
         if absent and channel != old_channel:
@@ -106,10 +97,13 @@ async def apply(members: Members, request: Request, client: Client) -> None:
         is_moved = channel.port != old_channel.port and channel.port.isdecimal()
         await _prepare(sessions, proposal, request, before, int(channel.port) if is_moved else None)
         changes = list_changes(current, proposal.version, members.config_file.parent)
+        outcome = Outcome(client, before)
+        if not changes:
+            outcome.resume(current.number)
         if not changes and current.number and len(set(ranks.values())) == 1 and not request.is_forced:
-            print(f"Nothing to change: {list_names(sessions)} already run version {current.number}.")
-            if down := effects.list_down(before):
-                print(f"Still down: {list_names(sorted(down))}. See `kubevip status`.")
+            print(f"Nothing to change: {list_names(sessions)} already run version {current.number}.", flush=True)
+            if not request.is_dry_run:
+                outcome.check(current.number)
             return
         _print_plan(sessions, proposal, current, changes)
         if request.is_dry_run:
@@ -117,8 +111,8 @@ async def apply(members: Members, request: Request, client: Client) -> None:
             return
         undo = " To undo it: kubevip apply --previous" if channel.accepts_apply else ""
         await _commit(sessions, proposal.version, absent, running, undo)
-    await anyio.sleep(SETTLE_SECONDS + min(proposal.check_seconds, UP_SECONDS))
-    await _report_effects(client, before, undo)
+    await outcome.wait(proposal.check_seconds)
+    outcome.check(proposal.version.number, undo)
 
 
 async def _propose(members: Members, request: Request, sessions: Mapping[str, Session], current: Version) -> Proposal:
@@ -140,6 +134,12 @@ async def _propose(members: Members, request: Request, sessions: Mapping[str, Se
 
 def _parse(version: Version, members: Members) -> Document:
     return Document(decode_text(version.write_text(members.config_file.parent)))
+
+
+def _check_all_off(absent: Mapping[str, str], running: Sequence[str]) -> None:
+    if running:
+        remedy = "Check the firewall and `observers.cluster` there, or add --force."
+        raise refuse([*merge_errors(absent), remedy], f"{list_names(running)} runs, but would not get the version")
 
 
 def _check_up_to_date(own: str, ranks: Mapping[str, Rank]) -> None:
@@ -181,11 +181,14 @@ async def _prepare(
             print(f"{name}: the local edit or symbolic link {path} will be kept as {path}{EDIT_SUFFIX}")
 
 
-def _print_plan(sessions: Mapping[str, Session], proposal: Proposal, current: Version, changes: Sequence[str]) -> None:
-    for loss in proposal.losses:
-        print(f"With --force, this ends {loss.effect} ({loss.key}).")
+def _print_sections(proposal: Proposal) -> None:
     if proposal.kept:
-        print(f"Keeping the cluster's {', '.join(proposal.kept)}.")
+        print(f"Keeping the cluster's {', '.join(proposal.kept)}.", flush=True)
+    for loss in proposal.losses:
+        print(f"With --force, this file ends {loss.effect} ({loss.key}).", flush=True)
+
+
+def _print_plan(sessions: Mapping[str, Session], proposal: Proposal, current: Version, changes: Sequence[str]) -> None:
     lines = list_some(changes or ["change nothing"], MAX_LINES, separator="\n    ")
     print(f"Valid on {list_names(sessions)}. Version {proposal.version.number} will:\n    {lines}")
     added = sorted(set(proposal.version.named) - set(current.named))
@@ -213,40 +216,6 @@ async def _commit(
     if failures or refusals:
         summary = f"version {version.number} may not be in effect on these members yet; see `kubevip status`:"
         raise IncompleteError("\n".join([summary, *merge_errors({**failures, **refusals})]))
-
-
-async def _report_effects(client: Client, before: Statuses, undo: str) -> None:
-    """Wait until all is up that was not down before, and print the new problems."""
-    was_down = effects.list_down(before)
-    fewest = math.inf
-    deadline = math.inf
-    while True:
-        after = await _read_statuses_again(client, before)
-        down = effects.list_down(after) - was_down
-        if len(down) < fewest:  # thousands of addresses take their time
-            fewest = len(down)
-            deadline = anyio.current_time() + UP_SECONDS
-        is_complete = not down and after.keys() >= before.keys()  # an edit of the observer restarts it
-        if is_complete or anyio.current_time() >= deadline:
-            break
-        await anyio.sleep(POLL_SECONDS)
-    silent = {name: ["it no longer answers: see `kubevip status` there"] for name in before if name not in after}
-    problems = merge_lines({**effects.list_new_problems(before, after), **silent})
-    if problems:
-        print("New problems:\n    " + list_some(problems, MAX_LINES, separator="\n    "), flush=True)
-    if down:
-        raise IncompleteError(f"the change is in effect, but {list_names(sorted(down))} did not come up.{undo}")
-
-
-async def _read_statuses_again(client: Client, before: Statuses) -> Statuses:
-    """Ask the daemon for the endpoints first, because the change may have moved or closed the channel."""
-    try:
-        members = list_members(client)
-    except ControlError:
-        status = read_status(client.request("status"))
-        return {status.node: status}
-    peers = {name: endpoint for name, endpoint in members.peers.items() if name in before}
-    return dict(sorted({members.own.name: members.status, **await read_statuses(peers, members.pki)}.items()))
 
 
 def _find_user() -> str:

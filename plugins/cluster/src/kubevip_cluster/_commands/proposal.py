@@ -33,7 +33,7 @@ class Proposal:
     """A version without a number. `source_hash` is the SHA-256 of the user's file.
 
     `kept` are the sections that came from the cluster's file. `check_seconds` is the time after which an edited health
-    check may take an address down. `losses` says what `--force` ends.
+    check may take an address down. `losses` says what `--force` ends, or would end.
     """
 
     version: Version
@@ -67,7 +67,10 @@ def propose(found: Survey, members: Members, current: Document, *, is_forced: bo
     original = Document(decode_text(content))
     new = original
     kept: Sequence[str] = ()
-    if is_set_up and file.resolve() != members.config_file.resolve():  # an edit in place is in effect as it is
+    is_in_place = file.resolve() == members.config_file.resolve()  # such an edit is in effect as it is
+    # --force installs a file as it is. But without `elections`, every member would then hold every address.
+    can_stand_alone = not original.root.get("elections").is_null
+    if is_set_up and not is_in_place and not (is_forced and can_stand_alone):
         new, kept = sections.keep_sections(original, current)
     try:
         if kept:
@@ -82,7 +85,10 @@ def propose(found: Survey, members: Members, current: Document, *, is_forced: bo
         raise ConfigError([_locate(it, file, original) if kept else it for it in error.problems]) from None
 
     losses = _list_losses(new, current, found) if is_set_up else list(sections.list_channel_losses(new, current))
-    if losses and not is_forced:
+    needs_force = bool(losses)
+    if kept and can_stand_alone:
+        losses += sections.list_channel_losses(original, current)
+    if needs_force and not is_forced:
         effects = "".join(f"\n    {loss.effect} ({loss.key})" for loss in losses)
         remedy = "Leave these sections out of the file that you apply" if is_set_up else "Keep these keys as they are"
         raise UnchangedError(

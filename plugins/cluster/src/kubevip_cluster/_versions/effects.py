@@ -37,15 +37,15 @@ def find_stranded(leaving: Status, others: Statuses) -> list[str]:
 
 
 def list_down(statuses: Statuses) -> set[str]:
-    """Return the addresses that nobody holds, and the listeners that should listen and do not."""
+    """Return the addresses that nobody holds, and ADDRESS:PORT of each listener that should listen and does not."""
     held = _list_held(statuses)
     down: set[str] = set()
     for status in statuses.values():
         elsewhere = {vip.address for vip in status.vips if not vip.is_held}
-        down |= {f"address {address}" for address in elsewhere - held}
+        down |= elsewhere - held
         for listener in status.listeners:
             if not listener.is_listening and listener.on.rpartition(":")[0].strip("[]") not in elsewhere:
-                down.add(f"the listener on {listener.on}")
+                down.add(listener.on)
     return down
 
 
