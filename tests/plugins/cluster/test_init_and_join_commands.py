@@ -63,6 +63,7 @@ class Site:
         self.status = None
         self.seconds = 0.0
         self.requests = []
+        self.channel = {}  # the observer's answer to `list`
         self.stack = ExitStack()
 
     def run(self, node, *words):
@@ -106,6 +107,8 @@ class Site:
         if self.status is None:
             raise NoDaemonError("no daemon")
         self.requests.append(verb)
+        if verb == "list":
+            return self.channel
         return self.status(self.seconds) if verb == "status" else {}
 
     def run_command(self, *words):
@@ -354,6 +357,25 @@ def test_join_waits_until_the_cluster_has_settled(site, count, unsettled, code):
 
     site.status = lambda _: make_status("n2", count, **unsettled)
     assert site.join() == code
+
+
+@pytest.mark.parametrize(("silent", "seconds"), [("n3", 0), ("n1", 20)])
+def test_join_waits_only_for_a_silent_member_that_runs(site, silent, seconds):
+    site.start_n1()
+    assert site.join() == 0
+    site.channel = {"port": site.member.port, "pki": str(site.member.pki), "peers": {"n1": MEMBER, "n3": "127.0.0.7"}}
+    site.status = lambda _: make_status("n2", 5, voters=3, voters_heard=3, silent=[silent])
+    assert (site.join(), round(site.seconds)) == (0, seconds)
+
+
+@pytest.mark.parametrize("voters", [1, 3])
+def test_join_waits_for_no_more_than_max_voters(site, voters):
+    site.start_n1()
+    assert site.join() == 0
+    text = site.read("n2")["etc/config.yaml"].decode()
+    site.write("n2/etc/config.yaml", text.replace("roleFile", f"maxVoters: {voters}\n    roleFile"))
+    site.status = lambda _: make_status("n2", 5, voters=voters)
+    assert (site.join(), site.seconds) == (0, 0)
 
 
 # init --restore

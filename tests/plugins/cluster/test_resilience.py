@@ -38,7 +38,7 @@ def test_description_claims_only_what_is_true(cluster, words):
 
 
 def test_third_member_waits_for_its_vote():
-    assert [raft(*counts).is_settled() for counts in ((2, 1), (3, 1), (3, 2), (3, 3))] == [True, False, False, True]
+    assert [raft(*counts).is_settled(5) for counts in ((2, 1), (3, 1), (3, 2), (3, 3))] == [True, False, False, True]
 
 
 def test_users_own_election_is_not_the_clusters():

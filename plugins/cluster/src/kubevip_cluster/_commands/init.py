@@ -6,7 +6,7 @@ import time
 from typing import TYPE_CHECKING
 
 from kubevip.cli import read_machine, survey
-from kubevip_cluster._commands.members import list_members
+from kubevip_cluster._commands.settling import wait_for_cluster
 from kubevip_cluster._commands.token import DEFAULT_HOURS, find_observer, find_raft_port, make_token, write_join
 from kubevip_cluster._config import DEFAULT_PORT, DEFAULT_RAFT_PORT, PROVIDER
 from kubevip_cluster._setup import checks, service
@@ -43,7 +43,7 @@ def run(parsed: argparse.Namespace, client: Client) -> None:
         return
 
     if service.start(installation, client, is_wanted=not parsed.no_start):
-        cluster = _wait_for_cluster(client)
+        cluster = _wait_until_served(installation, client)
         print(cluster.describe(str(parsed.address)))
         is_alone = len(cluster.names) == 1
     else:
@@ -81,9 +81,9 @@ def _set_up(installation: Installation, parsed: argparse.Namespace, client: Clie
             print(f"Wrote {installation.config_file} and the cluster's keys.")
 
 
-def _wait_for_cluster(client: Client) -> Cluster:
+def _wait_until_served(installation: Installation, client: Client) -> Cluster:
     service.wait_for_status(client, lambda status: Cluster(status).is_served)
-    return Cluster(service.wait_until_settled(client), list_members(client).peers)
+    return wait_for_cluster(installation, client)
 
 
 def _check_same_cluster(installation: Installation, parsed: argparse.Namespace) -> None:
@@ -118,7 +118,7 @@ def _restore(installation: Installation, parsed: argparse.Namespace, client: Cli
     if Cluster(status).election.state != "open":
         _check_unserved(installation)
         client.request("restore", {}, ("observer", _find_open_observer(status)))
-    cluster = _wait_for_cluster(client)
+    cluster = _wait_until_served(installation, client)
     print(f"The cluster runs, with {', '.join(cluster.names)}. Other restored machines join by themselves.")
 
 

@@ -13,12 +13,11 @@ from kubevip.status import part, text
 from kubevip_cluster._channel.client import Endpoint, RefusedError, ask
 from kubevip_cluster._channel.connection import ChannelError
 from kubevip_cluster._channel.tls import make_joining_context
-from kubevip_cluster._commands.members import list_members
+from kubevip_cluster._commands.settling import wait_for_cluster
 from kubevip_cluster._commands.token import find_raft_port
 from kubevip_cluster._member.peers import save_peers
 from kubevip_cluster._setup import checks, service
 from kubevip_cluster._setup.installation import Authority, Installation, SetupError
-from kubevip_cluster._setup.resilience import Cluster
 from kubevip_cluster._token import Token
 from kubevip_cluster._versions.version import Version
 
@@ -47,10 +46,9 @@ def run(parsed: argparse.Namespace, client: Client) -> None:
         return
     anyio.run(_ask_to_return, Endpoint(address=str(parsed.address), port=parsed.port), token, installation)
     if service.start(installation, client, is_wanted=not parsed.no_start):
-        status = service.wait_until_settled(client)
-        cluster = Cluster(status, list_members(client).peers)
+        cluster = wait_for_cluster(installation, client)
         resilience = cluster.describe(cluster.choose_address(str(parsed.address)))
-        print(f"Joined as {status.node}{', a witness' if parsed.witness else ''}. {resilience}")
+        print(f"Joined as {cluster.status.node}{', a witness' if parsed.witness else ''}. {resilience}")
 
 
 def _read_token(parsed: argparse.Namespace) -> str:

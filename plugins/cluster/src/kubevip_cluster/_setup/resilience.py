@@ -15,7 +15,6 @@ if TYPE_CHECKING:
 
 #: With fewer members, raft has a single voter.
 FEWEST_VOTERS = 3
-DEFAULT_MAX_VOTERS = 5
 SPLIT_BRAIN = "If the machines run but cannot reach each other, both hold it (split brain). VRRP has no authentication."
 _GROWING = 'The election raft would prevent that: see "Grow a pair" in the manual.'
 _NUMBERS = {1: "one", 2: "two", 3: "three", 4: "four"}
@@ -60,22 +59,22 @@ class Cluster:
         """Whether any virtual IP has a holder."""
         return any(vip.holder for vip in self.status.vips)
 
-    def takes_part(self) -> bool:
+    def takes_part(self, max_voters: int) -> bool:
         """Return whether the node is a member, and the members that it hears have got their first votes."""
         election = self.election
         if not election.provider or election.state != "open" or election.waiting:
             return False
         if self.is_pair:
             return True
-        needs_voters = len(self.names) - len(self.silent) >= FEWEST_VOTERS
+        needs_voters = min(len(self.names) - len(self.silent), max_voters) >= FEWEST_VOTERS
         has_voters = (election.voters_heard or 0) >= FEWEST_VOTERS
         return bool(election.leader) and self.status.node in self.names and (has_voters or not needs_voters)
 
-    def is_settled(self) -> bool:
-        """Return whether nothing is left to wait for: an address is up, all members answer, and all votes are given."""
-        if not self.takes_part() or not self.is_served or self.silent:
+    def is_settled(self, max_voters: int, off: Collection[str] = ()) -> bool:
+        """Return whether an address is up, all members answer except those that are `off`, and all votes are given."""
+        if not self.takes_part(max_voters) or not self.is_served or not set(self.silent) <= set(off):
             return False
-        count = min(len(self.names), DEFAULT_MAX_VOTERS)
+        count = min(len(self.names) - len(self.silent), max_voters)
         return self.is_pair or (self.election.voters or 0) >= (count if count % 2 else count - 1)
 
     def choose_address(self, given: str) -> str:
@@ -102,9 +101,12 @@ class Cluster:
             return f"{start} does not survive the loss of {self.holders[0]}, the only one that is not a witness."
         voters = self.election.voters or 1
         if voters < FEWEST_VOTERS:
+            remedy = (
+                "Join a third machine. A small one will do, with --witness." if count == 2 else "Raise `maxVoters`."
+            )
             return (
                 f"{start} does not survive a crash or power failure of {self.election.leader}, which has the only "
-                "vote. Join a third machine. A small one will do, with --witness."
+                f"vote. {remedy}"
             )
         tolerated = min((voters - 1) // 2, len(self.holders) - 1)
         return f"{start} survives the loss of any {_NUMBERS[tolerated]}."

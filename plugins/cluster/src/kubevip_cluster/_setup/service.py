@@ -18,7 +18,7 @@ from kubevip_cluster._setup.resilience import Cluster
 from kubevip_netfilter.unit import DIRECTORIES, find_unit
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Collection
 
     from kubevip.control import Client
     from kubevip.status import Status
@@ -111,17 +111,27 @@ def wait_for_status(client: Client, is_done: Callable[[Status], bool]) -> Status
     return status
 
 
-def wait_until_settled(client: Client) -> Status:
+def wait_until_settled(
+    client: Client, max_voters: int, find_off: Callable[[Collection[str]], Collection[str]]
+) -> Status:
     """Wait until the node takes part, and then for a while until its cluster has settled. Return the last status.
 
+    :param find_off: returns those of some silent members that are not worth waiting for.
     :raises SetupError: as `wait_for_status`.
     """
-    wait_for_status(client, lambda status: Cluster(status).takes_part())
+    wait_for_status(client, lambda status: Cluster(status).takes_part(max_voters))
     end = time.monotonic() + SETTLE_SECONDS
+    off: Collection[str] = ()
 
     def is_done(status: Status) -> bool:
+        nonlocal off
         cluster = Cluster(status)
-        return cluster.is_settled() if time.monotonic() < end else cluster.takes_part()
+        if time.monotonic() >= end:
+            return cluster.takes_part(max_voters)
+        if cluster.is_settled(max_voters, off):
+            return True
+        off = find_off(cluster.silent) if cluster.silent else ()  # this takes time, so it applies to the next status
+        return False
 
     return wait_for_status(client, is_done)
 
