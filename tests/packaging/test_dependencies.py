@@ -154,7 +154,7 @@ SHELLS = {"os.system", "os.popen", "subprocess.getoutput", "subprocess.getstatus
 
 @each_part
 def test_source_runs_no_shell(part: Path) -> None:
-    """What comes from a file, a peer or a service never reaches one."""
+    """Input from a file, a peer or a service never reaches one."""
     found: list[str] = []
     for file, node in nodes(part):
         if isinstance(node, ast.Call):

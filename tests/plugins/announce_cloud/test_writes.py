@@ -1,4 +1,4 @@
-"""What a driver writes: nothing after the tenure, and nothing that belongs to others."""
+"""A driver writes nothing after the tenure, and nothing that belongs to others."""
 
 from contextlib import asynccontextmanager, suppress
 from ipaddress import ip_address

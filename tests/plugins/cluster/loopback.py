@@ -28,8 +28,6 @@ from kubevip_cluster._commands import leave, members, new_key, outcome, sessions
 from kubevip_cluster._config import ClusterConfig
 from kubevip_cluster._member import peers
 from kubevip_cluster._member.observer import open_member
-from kubevip_cluster._member.search import Search
-from kubevip_cluster._member.updates import Updates
 from kubevip_cluster._setup import service
 from kubevip_cluster._setup.template import write_configuration
 from kubevip_cluster._versions.store import Store
@@ -200,7 +198,7 @@ def open_machines(directory, monkeypatch):
     )
     monkeypatch.setattr("kubevip_daemon._config.survey.read_machine", lambda: kubevip.Machine(interfaces=interfaces))
     monkeypatch.setattr(client, "CONNECT_SECONDS", 30)
-    for owner, name in (Updates, "follow_peers"), (Search, "run"), (listeners.Listeners, "follow_addresses"):
+    for owner, name in (peers.Peers, "repeat"), (listeners.Listeners, "follow_addresses"):
         monkeypatch.setattr(owner, name, lambda *_: anyio.sleep_forever())
     for module, *names in (
         (server, "ACCEPT_SECONDS", "RELOAD_SECONDS"),

@@ -1,4 +1,4 @@
-"""What `init` and `join` say about the failures that a cluster survives."""
+"""The failures that a cluster survives, as `init` and `join` report them."""
 
 import pytest
 

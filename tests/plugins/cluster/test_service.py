@@ -1,4 +1,4 @@
-"""What `init`, `join` and `leave` ask of systemd. tests/machines tries the real one."""
+"""The calls of systemd by `init`, `join` and `leave`. tests/machines tries the real one."""
 
 from pathlib import Path
 

@@ -64,6 +64,11 @@ class Session:
         return part(answer, "result")
 
 
+def strip_port(endpoint: str) -> str:
+    """Return the address in "192.168.0.71:80" or "[fd00::71]:80", as the status shows members and listeners."""
+    return endpoint.rpartition(":")[0].strip("[]")
+
+
 @asynccontextmanager
 async def connect(endpoint: Endpoint, context: ssl.SSLContext) -> AsyncGenerator[Session]:
     """Open a session with a member.

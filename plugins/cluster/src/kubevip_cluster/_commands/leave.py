@@ -16,7 +16,7 @@ from attrs import evolve
 from kubevip.cli import read_machine
 from kubevip.errors import KubevipError
 from kubevip.status import list_some
-from kubevip_cluster._channel.client import ask
+from kubevip_cluster._channel.client import ask, strip_port
 from kubevip_cluster._channel.connection import ChannelError
 from kubevip_cluster._channel.tls import load_member_context
 from kubevip_cluster._commands.members import list_members
@@ -101,7 +101,7 @@ async def _find_original(members: Members, others: Statuses) -> str:
     """Return the address of another machine that the members know under this node's name, and that runs; or ""."""
     node = members.own.name
     rows = (row for status in others.values() for row in Cluster(status).election.members if row.name == node)
-    for address in {row.address.rpartition(":")[0].strip("[]") for row in rows} - {""}:
+    for address in {strip_port(row.address) for row in rows} - {""}:
         is_here = read_machine().device_of(ip_address(address))
         if not is_here and await read_statuses({node: evolve(members.own, address=address)}, members.pki):
             return address

@@ -33,6 +33,8 @@ if TYPE_CHECKING:
 
 #: How long `kubevip status` and the status page wait for a member that has accepted the connection.
 READ_SECONDS = 2.5
+#: How often a member compares its version and its list of removed names with those of the others.
+COMPARE_SECONDS = 10.0
 
 
 @asynccontextmanager
@@ -57,7 +59,7 @@ async def open_member(config: ClusterConfig, host: Host) -> AsyncGenerator[Membe
             if config.ca_key is not None:
                 tasks.start_soon(member.search.run)
             if config.accept_apply or config.ca_key is not None:
-                tasks.start_soon(updates.follow_peers, member.compare)
+                tasks.start_soon(peers.repeat, member.compare, COMPARE_SECONDS)
             yield member
             tasks.cancel_scope.cancel()
 

@@ -14,18 +14,18 @@ from ipaddress import ip_address
 from itertools import islice
 from typing import TYPE_CHECKING
 
-from anyio import CapacityLimiter, Lock, create_task_group, current_time, to_thread
+from anyio import CapacityLimiter, Lock, create_task_group, current_time, sleep, to_thread
 
 from kubevip import save_file
 from kubevip.errors import KubevipError
 from kubevip.status import ElectionRow, read_row, rows, text
-from kubevip_cluster._channel.client import ANSWER_SECONDS, CONNECT_SECONDS, Endpoint, ask
+from kubevip_cluster._channel.client import ANSWER_SECONDS, CONNECT_SECONDS, Endpoint, ask, strip_port
 from kubevip_cluster._channel.connection import ChannelError, decode, encode, explain
 from kubevip_cluster._channel.tls import load_member_context
 from kubevip_cluster._versions.store import STATE_NAME
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
     from pathlib import Path
 
     from kubevip import Host
@@ -37,6 +37,10 @@ logger = logging.getLogger("kubevip.cluster")
 #: The members come from the status, which is expensive with thousands of addresses. The list is therefore kept for
 #: this many times as long as it took to get.
 CACHE_FACTOR = 20
+#: The pause of `Peers.repeat` is short after the start, and doubles up to its maximum. It is longer if listing the
+#: members would take more than 1 / PAUSE_FACTOR of the time.
+FIRST_PAUSE_SECONDS = 0.25
+PAUSE_FACTOR = 100
 #: A search for the members asks at this many virtual IPs.
 MAX_VIRTUAL_IPS = 4
 
@@ -93,6 +97,20 @@ class Peers:
                 self.virtual_ips = list(_list_virtual_ips(status))
                 self._fresh_until = began + min((current_time() - began) * CACHE_FACTOR, ANSWER_SECONDS)
                 await self._record(dict(_list_addresses(self._elections)) or self._recorded)
+
+    async def repeat(self, action: Callable[[], Awaitable[None]], max_pause_seconds: float) -> None:
+        """Regularly refresh the members and call `action`, until cancelled."""
+        pause = FIRST_PAUSE_SECONDS
+        while True:
+            began = current_time()
+            await self.refresh()
+            cost = current_time() - began
+            try:
+                await action()
+            except KubevipError as error:
+                logger.debug("cannot ask the other members: %s", error)
+            await sleep(pause if pause < max_pause_seconds else max(pause, cost * PAUSE_FACTOR))
+            pause = min(2 * pause, max_pause_seconds)
 
     async def identify(self, names: Sequence[str], address: str) -> str:
         """Return the member that has a certificate of the CA with these names; "" if it is not a member's."""
@@ -182,7 +200,7 @@ def _list_addresses(elections: Iterable[ElectionRow]) -> Iterator[tuple[str, str
     for election in elections:
         for member in election.members:
             with suppress(ValueError):
-                yield member.name, str(ip_address(member.address.rpartition(":")[0].strip("[]")))
+                yield member.name, str(ip_address(strip_port(member.address)))
 
 
 def _list_virtual_ips(status: Message) -> Iterator[str]:

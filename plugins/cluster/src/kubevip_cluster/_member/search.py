@@ -13,7 +13,7 @@ from contextlib import suppress
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
-from anyio import create_task_group, current_time, sleep, to_thread
+from anyio import create_task_group, to_thread
 
 from kubevip.errors import KubevipError
 from kubevip_cluster._channel.client import CONNECT_SECONDS, Endpoint, ask
@@ -26,11 +26,7 @@ if TYPE_CHECKING:
     from kubevip_cluster._config import ClusterConfig
     from kubevip_cluster._member.peers import Peers
 
-#: The pause between two searches doubles from the first to the longest. It is longer if reading the status would take
-#: more than 1 / PAUSE_FACTOR of the time.
-FIRST_PAUSE_SECONDS = 0.25
-MAX_PAUSE_SECONDS = 8.0
-PAUSE_FACTOR = 100
+SEARCH_SECONDS = 8.0
 
 
 class Search:
@@ -45,15 +41,11 @@ class Search:
 
     async def run(self) -> None:
         """Search whenever the election has no leader or no other member, until cancelled."""
-        pause = FIRST_PAUSE_SECONDS
-        while True:
-            began = current_time()
-            await self._peers.refresh()
-            cost = current_time() - began
-            if not (self._peers.endpoints and any(election.leader for election in self._peers.elections)):
-                await self.ask_all()
-            await sleep(pause if pause < MAX_PAUSE_SECONDS else max(pause, cost * PAUSE_FACTOR))
-            pause = min(2 * pause, MAX_PAUSE_SECONDS)
+        await self._peers.repeat(self._ask_if_needed, SEARCH_SECONDS)
+
+    async def _ask_if_needed(self) -> None:
+        if not (self._peers.endpoints and any(election.leader for election in self._peers.elections)):
+            await self.ask_all()
 
     async def ask_all(self) -> None:
         """Ask at the members, at the addresses in the previous answers, and at some virtual IPs."""

@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
-from anyio import CancelScope, CapacityLimiter, Lock, current_time, sleep
+from anyio import CancelScope, CapacityLimiter, Lock
 
 from kubevip import in_background
 from kubevip.errors import KubevipError
@@ -29,7 +29,7 @@ from kubevip_cluster._versions.store import EDIT_SUFFIX, Store, load_record
 from kubevip_cluster._versions.version import Rank, Version, VersionError
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Callable
 
     from kubevip import Host
     from kubevip_cluster._channel.connection import Message
@@ -41,12 +41,6 @@ if TYPE_CHECKING:
 logger = logging.getLogger("kubevip.cluster")
 
 T = TypeVar("T")
-
-#: The pause between two comparisons of versions. It is short after the start, and doubles up to the maximum.
-FIRST_PAUSE_SECONDS = 0.5
-MAX_PAUSE_SECONDS = 10.0
-#: A pause is at least this many times as long as it took to list the members, which matters with many addresses.
-PAUSE_FACTOR = 100
 
 
 class Updates:
@@ -136,20 +130,6 @@ class Updates:
     async def reload(self, *, is_everywhere: bool = False) -> Message:
         """Put the installed version into effect, and return the daemon's report. This may restart the observer."""
         return await self._daemon.request("reload", {"wait": True, "everywhere": is_everywhere})
-
-    async def follow_peers(self, compare: Callable[[], Awaitable[None]]) -> None:
-        """Regularly call `compare`, which compares this member with the others, until cancelled."""
-        pause = FIRST_PAUSE_SECONDS
-        while True:
-            began = current_time()
-            await self._peers.refresh()
-            cost = current_time() - began
-            try:
-                await compare()
-            except KubevipError as error:
-                logger.debug("cannot compare with the other members: %s", error)
-            await sleep(pause if pause < MAX_PAUSE_SECONDS else max(pause, cost * PAUSE_FACTOR))
-            pause = min(2 * pause, MAX_PAUSE_SECONDS)
 
     async def catch_up(self) -> None:
         """Install the highest version of the other members, if it is higher than this member's."""

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 FEWEST_VOTERS = 3
 SPLIT_BRAIN = "If the machines run but cannot reach each other, both hold it (split brain). VRRP has no authentication."
 _GROWING = 'The election raft would prevent that: see "Grow a pair" in the manual.'
+_JOIN_THIRD = "Join a third machine. A small one will do, with --witness."
 _NUMBERS = {1: "one", 2: "two", 3: "three", 4: "four"}
 
 

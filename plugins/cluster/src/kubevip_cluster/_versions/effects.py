@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from kubevip import FitnessScale
 from kubevip.status import items, problems_of
+from kubevip_cluster._channel.client import strip_port
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
@@ -44,7 +45,7 @@ def list_down(statuses: Statuses) -> set[str]:
         elsewhere = {vip.address for vip in status.vips if not vip.is_held}
         down |= elsewhere - held
         for listener in status.listeners:
-            if not listener.is_listening and listener.on.rpartition(":")[0].strip("[]") not in elsewhere:
+            if not listener.is_listening and strip_port(listener.on) not in elsewhere:
                 down.add(listener.on)
     return down
 
