@@ -8,6 +8,7 @@ from random import Random
 
 import pytest
 
+from kubevip_election_raft._candidates import _cause_of
 from kubevip_election_raft._consensus.values.entries import Entry, HardState, MemberRecord, NoOp, Saved, SetMembers
 from kubevip_election_raft._consensus.values.messages import Offer, VoteRequest, VoteResponse
 from kubevip_election_raft._consensus.values.ready import Role
@@ -60,6 +61,24 @@ def test_killed_leader_is_succeeded_after_one_promise(knows: bool) -> None:
         assert failover.why == "n1 is silent"
         assert failover.silent_since is not None
         assert failover.silent_since <= failover.stood_at <= group.now
+
+
+def test_outage_counts_from_the_failure_of_a_returned_holder() -> None:
+    """The holder's vote is needed, so the group moves only when the holder is heard again."""
+    group = Group(3)
+    group.elect()
+    group.advance(1.0)
+    group.cut_off("n1")
+    began = group.now
+    while "n2" not in group.leaders:
+        group.advance(0.001, delivers=False)
+        group.deliver(group.take())
+    group.crash("n3")
+    group.advance(2.0)
+    group.heal()
+    group.advance(1.0)
+    cause = _cause_of(group["n2"].state.holdings["g"].failover, 0.0)
+    assert (cause.kind, cause.silent_since) == ("lost", pytest.approx(began, abs=P))
 
 
 def test_group_of_five_survives_the_loss_of_two_leaders() -> None:

@@ -196,8 +196,10 @@ class Candidate:
 @lru_cache(maxsize=1)  # groups of one failover share their cause
 def _cause_of(failover: Failover, offset: float) -> Cause:
     """Return the cause of a failover in the time of the event loop, which is `offset` ahead of the node's clock."""
-    silent_since = None if failover.silent_since is None else failover.silent_since + offset
-    return evolve(_decode_cause(failover.why), silent_since=silent_since, stood_at=failover.stood_at + offset)
+    cause = _decode_cause(failover.why)
+    began = failover.failed_at if cause.kind == "lost" else failover.silent_since
+    silent_since = None if began is None else began + offset
+    return evolve(cause, silent_since=silent_since, stood_at=failover.stood_at + offset)
 
 
 @lru_cache(maxsize=16)

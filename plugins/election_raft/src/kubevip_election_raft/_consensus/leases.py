@@ -234,10 +234,11 @@ class Leases:
         for previous, run in groupby(groups, before.get):
             peer = previous and self._roster.peers.get(previous.process.name)
             silent_since = peer.find_last_contact(previous.process) if peer and previous else None
+            failed_at = peer.find_failure_time(previous.process, now) if peer and previous else None
             stood_at = now
             if self.stood_at is not None and silent_since is not None and self.stood_at >= silent_since:
                 stood_at = self.stood_at  # the election was a part of this failover
-            failover = Failover(why=by.why, silent_since=silent_since, stood_at=stood_at)
+            failover = Failover(why=by.why, silent_since=silent_since, stood_at=stood_at, failed_at=failed_at)
             self.holder.place([*run], by.grant, failover, is_committed=is_committed, now=now)
 
     def _release_claims(self, claims: tuple[Claim, ...], now: float) -> None:

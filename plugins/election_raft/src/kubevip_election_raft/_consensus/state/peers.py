@@ -82,12 +82,15 @@ class Peer:
     newest: NewestRun = field(factory=NewestRun)
     running_voters: tuple[Process, ...] = ()
     _earlier_run: tuple[Process | None, float] = None, -math.inf  # the one before `process`, and when it was heard last
+    _last_silence: tuple[float, float] = -math.inf, -math.inf  # its start and its end; longer than a promise
 
     def record_contact(self, process: Process, now: float) -> bool:
         """Record that a message of `process` was received now; return whether it is a new run."""
         heard_before = self.heard_at
         self.heard_at = now
         if process is self.process or process == self.process:  # nearly always the same object
+            if now - heard_before > self.promise_seconds:
+                self._last_silence = heard_before, now
             return False
         self._earlier_run = self.process, heard_before
         self.process = process
@@ -101,6 +104,12 @@ class Peer:
         """Return when that run of this member was heard last; None if that is not known."""
         run, heard_at = (self.process, self.heard_at) if process == self.process else self._earlier_run
         return heard_at if run == process else None
+
+    def find_failure_time(self, process: Process, now: float) -> float | None:
+        """Return when that run fell silent, even if it has just returned; None if that is not known."""
+        began, ended = self._last_silence
+        has_just_returned = process == self.process and now < ended + self.promise_seconds
+        return began if has_just_returned else self.find_last_contact(process)
 
     def learn(self, offers: Offers) -> bool:
         """Record the peer's offers, unless newer ones are known; return whether it is new."""
