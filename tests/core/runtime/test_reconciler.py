@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ipaddress import IPv4Address
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -26,7 +27,7 @@ from kubevip import (
     Backend,
     Kind,
 )
-from kubevip._contract.toolbox.sizes import REST_SECONDS
+from kubevip._contract.toolbox.sizes import PAUSE_SECONDS, REST_SECONDS, STOP_BATCH
 from kubevip._runtime.reconciler import TRANSFER_SECONDS
 from kubevip._runtime.resolved import ResolvedInstance
 from kubevip._runtime.unit_tasks import STOP_DRAIN_SECONDS
@@ -66,13 +67,28 @@ async def test_edit_withdraws_many_addresses_together(rig, edited):
     async with rig.running(rig.resolved(API, *MANY_VIPS)):
         rig.election.lead("api", 100)
         await sleep(5)
-        await rig.change(rig.resolved(API, *edited), seconds=1)
+        await rig.change(rig.resolved(API, *edited), seconds=2)
         withdrawn = {line.split()[-1] for line in rig.record.words if line.startswith("address withdraw")}
         assert withdrawn == {vip.name for vip in MANY_VIPS}
         assert len(rig.store.snapshot().vips) == 1 + len(edited)
 
 
-@pytest.mark.parametrize("seconds", [0.05, 0.15, 5])
+@pytest.mark.parametrize("has_own_groups", [False, True])
+async def test_standby_sleeps_between_batches_of_a_removal(rig, has_own_groups):
+    """A standby waits for no plugin, and virtual time passes only while all tasks sleep."""
+    vips = [evolve(vip, group=vip.name) if has_own_groups else vip for vip in MANY_VIPS[: 3 * STOP_BATCH]]
+    async with rig.running(rig.resolved(API, *vips)):
+        await sleep(5)
+        rig.wanted.set(rig.resolved(API))
+        counts = []
+        for _ in range(40):
+            counts.append(len(rig.context.stalls.addresses) + len(rig.store.groups))
+            await sleep(PAUSE_SECONDS / 2)
+    assert counts[-1] == 2
+    assert max(before - after for before, after in pairwise(counts)) == STOP_BATCH
+
+
+@pytest.mark.parametrize("seconds", [0.05, 0.11, 0.15, 5])
 async def test_group_is_released_after_its_last_address(rig, seconds):
     """Also if the node stops in the middle of the edit."""
     async with rig.running(rig.resolved(*MANY_VIPS)):

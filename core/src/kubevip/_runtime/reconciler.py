@@ -18,7 +18,15 @@ from anyio import CancelScope, Event, create_task_group, move_on_after, sleep
 from kubevip._contract.desired import Kind
 from kubevip._contract.health import Health, Level
 from kubevip._contract.toolbox.latest import Latest
-from kubevip._contract.toolbox.sizes import CHEAP_PER_TURN, MANY, PER_TURN, REST_SECONDS, STOP_BATCH, TASKS_PER_TURN
+from kubevip._contract.toolbox.sizes import (
+    CHEAP_PER_TURN,
+    MANY,
+    PAUSE_SECONDS,
+    PER_TURN,
+    REST_SECONDS,
+    STOP_BATCH,
+    TASKS_PER_TURN,
+)
 from kubevip._contract.toolbox.turns import in_turns
 from kubevip._plugins.abilities import supports
 from kubevip._runtime.leadership.rating import DRAIN
@@ -339,12 +347,17 @@ async def _stop_in_batches(keys: Iterable[Key], stop: Callable[[Key], Coroutine[
 
     Announcers and elections then handle many addresses in one step. A batch is limited, because each unit has only its
     grace period, however many others wait for the same plugin.
+
+    A pause follows each full batch, because short turns alone do not protect the leases. A real-time process that never
+    sleeps is throttled by the kernel and then loses its priority, so its heartbeats wait for a CPU.
     """
     for _, stage in groupby(keys, stop_stage):
         while batch := list(islice(stage, STOP_BATCH)):
             async with create_task_group() as tg:
                 async for key in in_turns(batch, TASKS_PER_TURN):
                     tg.start_soon(stop, key)
+            if len(batch) == STOP_BATCH:
+                await sleep(PAUSE_SECONDS)
 
 
 async def _transfer_groups_of(what: str, service: SupportsRelief) -> None:

@@ -22,7 +22,7 @@ BATCH = 128
 #: An edit stops this many units at a time. No client waits for that, and the leases of the others must not either.
 STOP_BATCH = 20
 
-#: The pause between two turns of deferred work, which leaves the CPU to the election.
+#: The pause between two turns of deferred work, or two batches of stopping units. It leaves the CPU to the election.
 PAUSE_SECONDS = 0.03
 
 #: A large failover arrives in batches that are closer together than this. Deferred work waits for the last batch.
