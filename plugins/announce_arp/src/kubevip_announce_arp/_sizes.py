@@ -16,5 +16,8 @@ BATCH = 128
 #: How many addresses have their lifetime renewed at a time, if a fence blocks abandoned addresses.
 RENEWED_AT_ONCE = 100
 
+#: The same for IPv6, for which a renewal costs the kernel ten times as much: 0.3 ms with 1,000 assigned addresses.
+IPV6_RENEWED_AT_ONCE = 20
+
 #: How many probes a standby node sends in a row. The holder answers each probe with an announcement.
 ASKED_AT_ONCE = 20

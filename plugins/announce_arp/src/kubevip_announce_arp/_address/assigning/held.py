@@ -15,7 +15,7 @@ from attrs import define, evolve
 
 from kubevip import Health, Level
 from kubevip_announce_arp._address.assigning.kernel import Failure
-from kubevip_announce_arp._sizes import RENEWED_AT_ONCE
+from kubevip_announce_arp._sizes import IPV6_RENEWED_AT_ONCE, RENEWED_AT_ONCE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable
@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from kubevip_announce_arp._address.assigning.addresses import Placement
 
 _logger = logging.getLogger("kubevip.address")
-#: The pause between the batches of one round of renewals.
-_PAUSE_SECONDS = 0.02
+#: The pause between the batches of one round of renewals, for each address of a batch.
+_PAUSE_SECONDS_PER_ADDRESS = 0.0002
 _NOT_ADDED = Failure("not up yet")
 
 
@@ -133,11 +133,18 @@ class Lifetimes:
         if not self._round:
             self._next_round = now + self._renew_seconds
             self._round = self._choose([each for each in held if not each.problem], now)
-        count = len(self._round) if self._ends_at is None else RENEWED_AT_ONCE
+        count = self._choose_batch_size()
         batch = self._round[:count]
         self._round = self._round[count:]
-        self.due_at = now + _PAUSE_SECONDS if self._round else self._next_round
+        self.due_at = now + _PAUSE_SECONDS_PER_ADDRESS * count if self._round else self._next_round
         return [each for each in batch if not each.problem]
+
+    def _choose_batch_size(self) -> int:
+        """Return how many addresses of the round the next job renews. A renewal of the fence waits for that job."""
+        if self._ends_at is None:
+            return len(self._round)
+        has_ipv6 = any(each.vip.address.version == 6 for each in self._round[:RENEWED_AT_ONCE])
+        return IPV6_RENEWED_AT_ONCE if has_ipv6 else RENEWED_AT_ONCE
 
     def _choose(self, up: list[Held], now: float) -> list[Held]:
         """Return the addresses that expire first, including all that might expire before the next round."""
