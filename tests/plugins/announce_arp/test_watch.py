@@ -561,7 +561,7 @@ async def test_pair_without_addresses_probes_only_its_own(open_switch, has_gatew
         holder, standby = await switch.start(2)
         client.send(frames.arp_request(VIP, client.mac, client.address))
         switch.cut(standby)
-        await assert_stays(20, lambda: holder.health == Health())
+        await assert_stays(20, lambda: holder.health == Health() and not standby.health.down_reason)
         switch.cut()
         await sleep(10)
         switch.cut(holder)
@@ -610,9 +610,14 @@ async def test_gateway_that_never_replied_does_not_decide(open_switch):
 
 
 @pytest.mark.parametrize("seed", range(6))
-async def test_two_links_that_fail_together_are_found_in_time(open_switch, seed):
+@pytest.mark.parametrize("has_other_holder", [False, True])
+async def test_two_links_that_fail_together_are_found_in_time(open_switch, has_other_holder, seed):
     async with open_switch() as switch:
         holder, *_ = await switch.start(3, seed=seed, vlans=2)
+        if has_other_holder:  # such as keepalived, which is asked with spare frames
+            holder.ports[1].addresses.remove(vip_in(1))
+            Neighbour(switch, 50, 1).addresses.add(vip_in(1))
+            await sleep(10)
         switch.cut(*holder.ports)
         began = current_time()
         for link in holder.healths:

@@ -38,7 +38,7 @@ class Answer(Enum):
     DOWN = auto()
 
 
-#: The state after a request without the holder's reply. A node that suspects its own link sends no such requests.
+#: The state after a request without the holder's reply.
 _AFTER_MISS = {
     Answer.UNKNOWN: Answer.MISSED_ONCE,
     Answer.ANSWERED: Answer.MISSED_ONCE,

@@ -4,7 +4,8 @@ Each slot calls `find_need`, `make_frames` and `record`. The link gets one frame
 `schedule.py` grants for its need. It spends them in this order:
 
 1. A greeting, if one is due. HELLO asks the peers to greet too, and HERE does not.
-2. A request for an address that no peer is known to answer for, usually by broadcast.
+2. A request for an address that no peer is known to answer for, usually by broadcast. Unless the address is
+   suspected, this needs an extra frame.
 3. Requests to the neighbours that the link check chooses. A peer is asked for a virtual IP that it holds, so at rest
    one request serves both checks.
 
@@ -26,12 +27,13 @@ from kubevip_announce_arp._address.watch.schedule import Need
 from kubevip_announce_arp._arp.marks import HELLO, HERE
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterator, Sequence
 
     from kubevip import IPAddress
     from kubevip_announce_arp._address.watch.holder_check import HolderCheck, Observed
     from kubevip_announce_arp._address.watch.neighbours import Neighbour, Neighbours
     from kubevip_announce_arp._address.watch.schedule import Turn
+    from kubevip_netfilter.frames import Claim
     from kubevip_netfilter.neighbours import Received
 
 _GREETING_TURNS = 8
@@ -52,6 +54,7 @@ class Link:
         self.holders = holders
         self.health = Health()
         self.requests = Requests(b"", ())
+        self._got_reply = False  # from any machine, in the last slot with requests
         self._may_ask = may_ask
         self._due_greeting: bytes | None = HELLO
         self._greeted_as: tuple[Requests, Turn] | None = None
@@ -90,8 +93,8 @@ class Link:
         has_room = extras or (is_turn and self.check.state is State.SEARCHING)
         if has_room and self._due_greeting and (has_changed or self.check.state not in _URGENT_NEEDS):
             frames.append(self._greet(self._due_greeting, turn, now))
-        # Only a suspected address may take the frame of the turn, so the link check pauses for two turns at most.
-        if unanswered and len(frames) < (count if unanswered.state in SUSPECTED else extras):
+        takes_turn = unanswered and unanswered.state in SUSPECTED and not self._needs_reply(unanswered)
+        if unanswered and len(frames) < (count if takes_turn else extras):
             frames.append(self._ask_for(unanswered, unanswered.holder if unanswered.state is Answer.ANSWERED else None))
         if left := count - len(frames):
             frames += map(self._ask, self.check.choose(left, self.requests.hardware_address, turn, slot))
@@ -114,16 +117,26 @@ class Link:
         if has_failed and self.check.state is State.WORKING:  # after a common fault, the peers should ask again at once
             self._due_greeting = HERE
             self._missed = None
+        if self._asked or self._asked_for:
+            self._record_answers(received.replies, asked_at)
+
+    def _record_answers(self, replies: Sequence[Claim], asked_at: float) -> None:
+        """Pass the result of this slot's requests to the holder check."""
         for neighbour in self._asked:
-            if neighbour.mac in self.neighbours.peers and not received.replies:
+            if neighbour.mac in self.neighbours.peers and not replies:
                 self.holders.note_miss(neighbour.mac, asked_at)
         for observed in self._asked_for:
             before = observed.state
-            if self._may_ask(observed.address):
-                self.holders.record(observed, received.replies, asked_at)
+            if self._may_ask(observed.address) and (replies or not self._needs_reply(observed)):
+                self.holders.record(observed, replies, asked_at)
             if observed.holder and (before, observed.state) == (Answer.MISSED_ONCE, Answer.MISSED_TWICE):
                 self._due_greeting = HERE
                 self._missed = observed
+        self._got_reply = bool(replies)
+
+    def _needs_reply(self, observed: Observed) -> bool:
+        """Return whether some machine has to reply before a second miss counts, because this link may be dead."""
+        return observed.state is Answer.MISSED_ONCE and not self._got_reply
 
     def _greet(self, mark: bytes, turn: Turn, now: float) -> bytes:
         greeting = Greeting(turn)
