@@ -123,6 +123,18 @@ async def test_outage_includes_the_time_without_a_holder(tmp_path):
         assert (vip.why, round(vip.last_outage.milliseconds, -3)) == ("the group had lost its holder", 12_000)
 
 
+@pytest.mark.parametrize(("named_seconds", "expected_ms"), [(0.01, 5000), (2, 0)])
+async def test_outage_begins_when_the_election_lost_contact(tmp_path, named_seconds, expected_ms):
+    async with standby_of_n2(tmp_path) as node:
+        node.report(Following(cause=Cause(why="", silent_since=current_time() - 3)))
+        await sleep(2)
+        node.report(Following(leader="n2"))
+        await sleep(named_seconds)
+        node.lead(silent())
+        await sleep(1)
+        assert round(node.status().vips[0].last_outage.milliseconds, -2) == expected_ms
+
+
 @pytest.mark.parametrize("seconds", [1, 8])
 async def test_announcer_corrects_the_start_of_an_outage(tmp_path, seconds):
     async with standby_of_n2(tmp_path) as node:

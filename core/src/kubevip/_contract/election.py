@@ -88,7 +88,10 @@ class Following:
     - Otherwise the core first stops all addresses of the group from answering, and withdraws them afterwards.
     """
     cause: Cause | None = field(default=None, eq=False)
-    """Why the node `leader` got the group. Only an election that knows the cause on every node sets this field."""
+    """Why the node `leader` got the group. Only an election that knows the cause on every node sets this field.
+
+    Without a `leader`, only `silent_since` counts: the time since which the group may have had none.
+    """
 
 
 Leadership = Leading | Following  #: An election's report on whether this node leads a group.

@@ -93,7 +93,7 @@ class Candidate:
         offset: float,
         lease: Lease,
         *,
-        is_in_touch: bool,
+        contact_lost_at: float | None,
         needs_probes: bool,
     ) -> None:
         """Report the state of the group: each change of the holder, and each renewal that `lease` does not cover.
@@ -101,7 +101,7 @@ class Candidate:
         :param holding: this node's holding of the group, if that has not run out.
         :param offset: by how much the event loop's time is ahead of the node's.
         :param lease: the lease shared by all groups held here, as their candidacies know it.
-        :param is_in_touch: whether a leader is heard; if not, the last known holder may no longer hold.
+        :param contact_lost_at: since when no leader is heard, so that the holder is unknown; None while one is heard.
         :param needs_probes: whether a tenure that begins now has to probe its addresses.
         """
         group = self.candidacy.group
@@ -119,7 +119,9 @@ class Candidate:
         placement = state.agreed.placements.get(served_as)
         leader = None
         cause = None if placement is None else _decode_cause(placement.why)
-        if placement is not None and placement.process.name != self.own and is_in_touch:
+        if contact_lost_at is not None:  # a holder may have kept its lease until now without a leader
+            cause = Cause(why="", silent_since=None if self.is_leading else contact_lost_at)
+        elif placement is not None and placement.process.name != self.own:
             leader = placement.process.name
             cause = self._note_holder(leader, served_as, offset) or cause
         valid_until = leaving.until + offset if leaving is not None else -math.inf
@@ -239,7 +241,7 @@ class Candidates:
         self._queue: dict[Candidate, None] = {}  # candidacies whose reports wait for a later loop iteration
         self._has_queue = Event()
         self._state = state
-        self._is_in_touch = False
+        self._contact_lost_at: float | None = current_time()
         self.probe_until = -math.inf
         """Until this time of the node's clock, a node of an earlier epoch might still answer for an address."""
 
@@ -292,9 +294,9 @@ class Candidates:
         self._renew(state)
         self._report(self._affected(before, state), state)
 
-    def set_contact(self, is_there: bool) -> None:
-        """Report to all candidacies whether this member is in contact with a leader, and so knows the holders."""
-        self._is_in_touch = is_there
+    def set_contact(self, lost_at: float | None) -> None:
+        """Report to all candidacies since when this member has heard no leader; None if it hears one."""
+        self._contact_lost_at = lost_at
         self._report(tuple(self.by_group.values()), self._state)
 
     def _affected(self, before: SoftState, state: SoftState) -> Sequence[Candidate]:
@@ -359,23 +361,25 @@ class Candidates:
                 holding,
                 anyio_now - now,
                 self._lease,
-                is_in_touch=self._is_in_touch,
+                contact_lost_at=self._contact_lost_at,
                 needs_probes=now < self.probe_until,
             )
 
 
 async def follow_contact(
-    state: Latest[SoftState], promise_seconds: Callable[[], float], changed: Callable[[bool], None]
+    state: Latest[SoftState], promise_seconds: Callable[[], float], changed: Callable[[float | None], None]
 ) -> None:
-    """Call `changed(True)` as soon as a leader is known, and `changed(False)` when none was for a while.
+    """Call `changed` with None as soon as a leader is known, and with the time of the loss if none was for a while.
 
     Only a member that is in touch with a leader knows the holders of groups. Runs until cancelled.
     """
     while True:
         await state.wait_until(lambda it: it.leader is not None)
-        changed(True)
+        changed(None)
+        lost_at = current_time()
         while state.value.leader is not None:
             await state.wait_until(lambda it: it.leader is None)
+            lost_at = current_time()
             with move_on_after(max(LEADERLESS_SECONDS, LEADERLESS_PROMISES * promise_seconds())):
                 await state.wait_until(lambda it: it.leader is not None)
-        changed(False)
+        changed(lost_at)

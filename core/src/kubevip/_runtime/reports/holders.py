@@ -7,6 +7,7 @@ node, or known to be down on the network. The log, the history and the outages i
 
 from __future__ import annotations
 
+import math
 from collections import defaultdict
 from typing import TYPE_CHECKING, Protocol
 
@@ -18,6 +19,9 @@ if TYPE_CHECKING:
 
     from kubevip._contract.tenure import Cause
     from kubevip._runtime.reports.moves import HolderChanged
+
+#: An election that catches up may name a past holder for a moment. That does not end an outage.
+_MIN_HELD_SECONDS = 0.1
 
 
 class Address(Protocol):
@@ -45,7 +49,9 @@ class GroupRecord:
     cause: Cause | None = None
     """Why `last_holder` got the group."""
     unheld_since: float | None = None
-    """When the group last lost its holder, unless another node has held it since."""
+    """When the group last lost its holder."""
+    other_holder_since: float = -math.inf
+    """When another node last got the group after it had no holder."""
 
     def find_holder(self, node: str) -> str | None:
         """Return the elected node, unless no address is up there. `node` is this node."""
@@ -119,10 +125,12 @@ class Holders:
 
     def _publish(self, record: GroupRecord, event: HolderChanged) -> None:
         holder = record.find_holder(self._node)
-        if holder is None and record.holder is not None:
-            record.unheld_since = current_time()
-        elif holder not in (None, self._node):
-            record.unheld_since = None
+        now = current_time()
+        if holder is None and record.holder is not None and now >= record.other_holder_since + _MIN_HELD_SECONDS:
+            noticed_late = event.cause.silent_since if event.cause and event.holder is None else None
+            record.unheld_since = now if noticed_late is None else noticed_late
+        elif record.holder is None and holder not in (None, self._node):
+            record.other_holder_since = now
         if holder is not None:
             record.cause = event.cause and _restate(event.cause, record.last_holder, event.withdraws_when_unfit)
             record.last_holder = holder
