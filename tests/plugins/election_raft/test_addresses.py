@@ -139,6 +139,23 @@ async def test_member_stops_when_its_address_changes(members):
 
 
 @pytest.mark.anyio
+@pytest.mark.process
+@pytest.mark.quick
+async def test_member_returns_to_an_address_that_comes_late(members, monkeypatch):
+    monkeypatch.setattr(address_watch, "has_address", lambda _: True)
+    async with members.open("n1", restore=True) as n1:
+        await wait_for_leader(n1)
+        async with members.open("n2", knows=["n1"]) as n2:
+            await until(lambda: "n2" in n2._driver.node.non_voters and n2._driver.node.raft.log.last_index > 1)
+    addresses = ["127.9.9.3/24"]
+    members.hosts["n2"] = evolve(members.hosts["n2"], machine=lambda: machine(eth0=addresses))
+    with pytest.RaisesGroup(address_watch.MovedError):
+        async with members.open("n2"):
+            addresses.append("127.0.0.12/24")
+            await until(lambda: False)
+
+
+@pytest.mark.anyio
 async def test_refused_first_machine_does_not_bootstrap(members, tmp_path):
     KeyStore(tmp_path / "backup").create(["n2"])
     copytree(tmp_path / "backup/n2", tmp_path / "keys/n2", dirs_exist_ok=True)

@@ -47,7 +47,7 @@ from kubevip_election_raft._membership.quorum_watch import watch_quorum
 from kubevip_election_raft._membership.rejoin import Rejoin, is_obsolete
 from kubevip_election_raft._membership.removals import remove_lost
 from kubevip_election_raft._membership.search import watch_for_others
-from kubevip_election_raft._membership.start_state import StartState, begin, own_member
+from kubevip_election_raft._membership.start_state import StartState, begin, find_saved_address, own_member
 from kubevip_election_raft._report.cluster_records import ClusterRecords
 from kubevip_election_raft._report.missing_members import MissingMembers
 from kubevip_election_raft._report.notices import Notices
@@ -191,7 +191,9 @@ class _Member:
             tg.start_soon(watch_for_others, hints.list_endpoints, identity, start.keys.keyring, node, self.rejoin)
             tg.start_soon(self._locator.run, hints.list_endpoints)
         if start.config.join is not None and start.config.address is None:
-            tg.start_soon(watch_address, start.host.machine, start.config.join, identity.own.address)
+            saved = find_saved_address(start.state.saved, node.process.name)
+            addresses = (start.config.join, identity.own.address, saved)
+            tg.start_soon(watch_address, start.host.machine, *addresses, lambda: node.state.leader is not None)
 
         name = node.process.name
         logger.info("member=%s of=%s term=%d", name, ",".join(it.name for it in start.state.listed), node.raft.term)

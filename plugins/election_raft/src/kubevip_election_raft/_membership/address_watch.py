@@ -12,7 +12,7 @@ from anyio import CapacityLimiter, sleep
 
 from kubevip import IPAddress, Machine, in_background
 from kubevip.errors import Awaited, ElectionError
-from kubevip_election_raft._membership.own_address import find_new_address, has_address
+from kubevip_election_raft._membership.own_address import find_new_address, has_address, read_own_address
 
 POLL_SECONDS = 1.0
 
@@ -21,20 +21,29 @@ class MovedError(Awaited, ElectionError):
     """The machine has another address than the one on which the member listens."""
 
 
-async def watch_address(read_machine: Callable[[], Machine], near: IPAddress, own: IPAddress) -> None:
+async def watch_address(
+    read_machine: Callable[[], Machine], near: IPAddress, own: IPAddress, saved: str, has_leader: Callable[[], bool]
+) -> None:
     """Wait until another address has replaced `own` on the network of `near`.
 
+    :param saved: the member's address before this start. If `own` is another one, the member may have started before
+        its DHCP lease arrived. It then repeats its choice for as long as it finds no leader.
     :raises MovedError: then.
     """
     thread = CapacityLimiter(1)
     before = await in_background(read_machine, thread)
+    is_confirmed = str(own) == saved
     while True:
         await sleep(POLL_SECONDS)
-        if has_address(own):
-            continue
+        is_confirmed = is_confirmed or has_leader()
         try:
-            new = await in_background(lambda: find_new_address(before, read_machine(), near, own), thread)
+            if not has_address(own):
+                new = await in_background(lambda: find_new_address(before, read_machine(), near, own), thread)
+            elif not is_confirmed:
+                new = await in_background(lambda: read_own_address(read_machine(), near, saved), thread)
+            else:
+                continue
         except OSError:  # out of descriptors, which must not end the member
             continue
-        if new is not None:
+        if new not in (None, own):
             raise MovedError(f"this machine's address has changed from {own} to {new}; the member continues there")

@@ -142,13 +142,18 @@ async def begin(
     return StartState(identity=evolve(identity, epoch=found.epoch), own=own, saved=saved, listed=found.members)
 
 
+def find_saved_address(saved: Saved, name: str) -> str:
+    """Return the address that the saved log has for a member; "" if it has none."""
+    state = saved.snapshot.state.after(saved.entries)
+    return next((it.address for it in (*state.members, *state.guests) if it.name == name), "")
+
+
 def _find_own_record(config: RaftConfig, host: Host, discovery: Discovery, saved: Saved) -> MemberRecord:
     """Return the member record of this machine, in a cluster whose configuration lists no members.
 
     :raises NoAddressError: when the machine has no address on the network of the virtual IP yet.
     """
-    state = saved.snapshot.state.after(saved.entries)
-    before = next((it.address for it in (*state.members, *state.guests) if it.name == host.node_name), "")
+    before = find_saved_address(saved, host.node_name)
     address = discovery.address or read_own_address(host.machine(), discovery.at[0], before)
     if address is None:
         raise NoAddressError(
