@@ -1,5 +1,6 @@
 """`kubevip apply` against three members."""
 
+import datetime
 import os
 import socket
 from contextlib import nullcontext
@@ -8,6 +9,7 @@ import anyio
 import pytest
 import yaml
 from attrs import evolve
+from cryptography import x509
 from tests.plugins.cluster.loopback import SITE, VIP
 from tests.plugins.proxy_http.authority import Authority
 from tests.users import outside_user_namespace
@@ -24,6 +26,7 @@ from kubevip_daemon._config.loading import load
 from kubevip_daemon._config.survey import ChangeValidator
 
 HEARS_N3 = {"elections": [{"members": [{"name": "n3", "address": "127.0.0.13:1", "state": "leader", "heard_ms": 5}]}]}
+N3_HOLDS = {"elections": [{"provider": "vrrp"}], "vips": [{"address": VIP, "holder": "127.0.0.13"}]}
 NO_INTERFACE = f"{SITE}virtualIPs: [{{name: web, address: {VIP}, interface: missing0}}]\n"
 
 
@@ -133,9 +136,11 @@ def test_dry_run_and_equal_file_change_nothing(machines):
     assert not machines[1].store.stage.exists()
 
 
-def test_apply_promises_nothing_to_a_running_member(machines):
+@pytest.mark.parametrize("shown", [HEARS_N3, N3_HOLDS])
+def test_apply_promises_nothing_to_a_running_member(machines, shown):
+    machines[0].compare()
     machines[2].stop()
-    machines[0].shown = {1: HEARS_N3}
+    machines[0].shown = {1: shown}
     refuse(machines, SITE)
 
 
@@ -196,13 +201,23 @@ def test_address_that_is_down_blocks_no_change(machines):
     assert list_versions(machines) == [2, 2, 2]
 
 
+def test_listener_that_is_down_hides_no_other_members(machines):
+    down = {"listeners": [{"on": "*:80"}]}
+    machines[2].shown = {1: down, 2: down}
+    machines[1].shown = {2: down}
+    with pytest.raises(IncompleteError):
+        machines[0].apply(SITE)
+
+
 def test_repeated_apply_fails_until_its_listener_is_up(machines):
-    down = {number: {"listeners": [{"on": "*:80"}]} for number in (2, 3)}
+    down = {number: {"listeners": [{"on": "*:80"}]} for number in range(2, 6)}
     machines[1].shown = down
     for words in (), (), ("--force",), ():
         with pytest.raises(IncompleteError):
             machines[0].apply(SITE, *words)
     machines[0].apply(SITE, "--dry-run")
+    with pytest.raises(IncompleteError):
+        machines[0].apply(SITE.replace("b:80", "c:80"))  # a repair that does not help
     machines[1].shown = {}
     machines[0].apply(SITE)
     machines[1].shown = down  # a later fault, which the version has not caused
@@ -274,6 +289,21 @@ def test_returning_member_fetches_before_it_may_apply(machines, outdated):
     assert list_versions(machines) == [2, 2, 2]
     outdated.run("apply", "--previous")
     assert machines[2].store.load_current().text == outdated.cluster.first_version.text
+
+
+def test_survivor_undoes_no_change_after_a_restore(machines):
+    n1, n2, n3 = machines
+    n1.apply(SITE)
+    n3.stop()
+    for machine in n1, n2:
+        machine.stop()
+        (machine.home / "cluster/current.json").unlink()
+        machine.start()
+    n1.apply(SITE + "# later\n")
+    n3.start()
+    for machine in machines:
+        machine.compare()
+        assert "# later" in machine.file.read_text()
 
 
 def test_member_fetches_no_older_version(machines, outdated):
@@ -368,6 +398,32 @@ def test_renewal_is_reported_until_it_is_applied(machines, directory):
     assert n1.problems == ["cluster-file-changed"]
     n1.run("apply")
     assert (n1.problems, read_served(n2)) == ([], certificate.read_bytes())
+
+
+@pytest.mark.parametrize("years", [(2020, 2021), (2021, 2020)])
+def test_later_certificate_counts_whatever_its_files_time(machines, tmp_path, monkeypatch, years):
+    n1, n2, _ = machines
+    certificate = tmp_path / "site.crt"
+    key = tmp_path / "site.key"
+    set_start = x509.CertificateBuilder.not_valid_before
+
+    def issue(year):
+        start = datetime.datetime(year, 1, 1, tzinfo=datetime.UTC)
+        monkeypatch.setattr(x509.CertificateBuilder, "not_valid_before", lambda self, _: set_start(self, start))
+        public, end, private = Authority(tmp_path).issue(f"y{year}.test").read_text().partition("END CERTIFICATE-----")
+        certificate.write_text(public + end)
+        key.write_text(private)
+
+    issue(years[0])
+    n1.apply(with_tls(f"{certificate}, keyFile: {key}"))
+    issue(years[1])
+    n1.run("apply")
+    n1.run("apply", "--previous")  # the copies are now newer files than the originals
+    n1.compare()
+    is_renewed = years[1] > years[0]
+    assert n1.problems == ["cluster-file-changed"] * is_renewed
+    n1.run("apply")
+    assert (read_served(n2) == certificate.read_bytes()) == is_renewed
 
 
 def test_renewal_on_every_member_is_no_problem(machines):

@@ -22,7 +22,7 @@ from kubevip_cluster._channel.client import Endpoint, ask
 from kubevip_cluster._channel.connection import ChannelError
 from kubevip_cluster._channel.tls import load_member_context
 from kubevip_cluster._commands import join
-from kubevip_cluster._config import ClusterConfig
+from kubevip_cluster._config import RENEW_COMMAND, ClusterConfig
 from kubevip_cluster._member.admission import Admission
 from kubevip_cluster._member.daemon import Daemon
 from kubevip_cluster._member.observer import open_member
@@ -376,6 +376,13 @@ def test_join_waits_for_no_more_than_max_voters(site, voters):
     site.write("n2/etc/config.yaml", text.replace("roleFile", f"maxVoters: {voters}\n    roleFile"))
     site.status = lambda _: make_status("n2", 5, voters=voters)
     assert (site.join(), site.seconds) == (0, 0)
+
+
+def test_only_a_replacement_is_told_to_replace_the_key(site):
+    site.start_n1()
+    for node, is_replacement in ("n2", False), ("n7", True):
+        assert site.join(node=node) == 0
+        assert (RENEW_COMMAND in site.output) == is_replacement
 
 
 # init --restore

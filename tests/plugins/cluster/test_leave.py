@@ -125,6 +125,29 @@ def test_member_is_not_shut_out_if_the_election_keeps_it(machines):
     assert n3.ask(n1, "fetch")
 
 
+def test_member_without_an_open_election_removes_nobody(machines):
+    n1, n2, n3 = machines
+    n2.compare()
+    n1.refused = {"remove"}
+    n2.shown = {1: {"elections": [{"name": "raft", "provider": "raft", "state": "failed"}]}}
+    n3.stop()
+    refuse(n1, "--lost", "n3")
+    assert n3.ask(n1, "fetch")
+
+
+def test_unsaved_removal_is_reported_and_saved_later(machines, capsys):
+    n1, n2, n3 = machines
+    file = n2.pki / "removed.json"
+    file.mkdir()
+    n3.stop()
+    n1.run("leave", "--lost", "n3")
+    assert str(file) in capsys.readouterr().out
+    assert n2.problems == ["cluster-removal-unsaved"]
+    file.rmdir()
+    n2.compare()
+    assert (n2.problems, file.is_file()) == ([], True)
+
+
 @pytest.fixture
 def removed(machines):
     """n3, which runs again after `leave --lost`. n2 was off at that time."""
@@ -228,6 +251,25 @@ def test_only_a_valid_token_lets_the_name_in_again(machines, removed, verb):
     assert removed.problems == []
     assert not removed.is_drained
     shake_hands(Keyring.load(n2.pki, "n2"), removed.keyring)
+
+
+def test_member_learns_of_a_join_from_the_machine_itself(machines, removed):
+    n1, n2, _ = machines
+    n2.stop()
+    removed.ask(n1, "rejoin", {"name": "n3", "token": make_token(survey(n1.options)).write()})
+    removed.compare()
+    n1.stop()
+    n2.start()
+    removed.compare()
+    assert removed.ask(n2, "fetch")
+
+
+def test_removed_machine_joins_when_the_address_is_down(machines, removed, monkeypatch):
+    n1 = machines[0]
+    monkeypatch.setattr(service, "start", lambda *_, is_wanted: False)
+    removed.compare()
+    removed.run("join", "127.0.0.75", "--port", n1.cluster.port, "--token", make_token(survey(n1.options)).write())
+    assert removed.ask(n1, "fetch")
 
 
 def test_removed_machine_joins_with_the_files_that_it_has(machines, removed, monkeypatch):

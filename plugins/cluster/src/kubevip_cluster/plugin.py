@@ -85,6 +85,7 @@ CLUSTER = Provider(
         "cluster-file-changed": "A file such as a certificate has changed here, and waits for `kubevip apply`.",
         "cluster-key-rotation": "The replacement of the cluster's key is not finished.",
         "cluster-removed": "`kubevip leave --lost` has removed this node, so the members refuse it.",
+        "cluster-removal-unsaved": "This node cannot save the list of removed members, which raft reads.",
     },
 )
 

@@ -30,6 +30,7 @@ from kubevip_cluster._commands.sessions import (
     read_statuses,
     refuse,
 )
+from kubevip_cluster._setup.installation import ROLE_NAME
 from kubevip_cluster._versions import effects
 from kubevip_cluster._versions.changes import list_changes
 from kubevip_cluster._versions.document import Document, decode_text
@@ -79,7 +80,7 @@ async def apply(members: Members, request: Request, client: Client) -> None:
         # Half is enough, so that one machine of a pair can be changed while the other is off.
         if len(sessions) < len(absent):
             raise refuse(merge_errors(absent), "fewer than half of the members answer")
-        running = await find_running(client, absent) if absent else []
+        running = await find_running(client, [members.peers[name] for name in absent]) if absent else []
         ranks = await lock_all(sessions)
         newest = max(ranks, key=ranks.__getitem__)
         current = Version.from_json(await sessions[newest].ask("fetch"))
@@ -88,8 +89,10 @@ async def apply(members: Members, request: Request, client: Client) -> None:
         if not request.is_forced:
             _check_all_off(absent, running)
             _check_up_to_date(members.own.name, ranks)
-        channel = read_channel(_parse(proposal.version, members))
-        old_channel = read_channel(_parse(current, members))
+        new = _parse(proposal.version, members)
+        old = _parse(current, members)
+        channel = read_channel(new)
+        old_channel = read_channel(old)
         if absent and channel != old_channel:
             remedy = "Start each of them first, or remove it with `kubevip leave --lost NAME`."
             raise refuse([*merge_errors(absent), remedy], "absent members could not fetch this `observers.cluster`")
@@ -97,9 +100,7 @@ async def apply(members: Members, request: Request, client: Client) -> None:
         is_moved = channel.port != old_channel.port and channel.port.isdecimal()
         await _prepare(sessions, proposal, request, before, int(channel.port) if is_moved else None)
         changes = list_changes(current, proposal.version, members.config_file.parent)
-        outcome = Outcome(client, before)
-        if not changes:
-            outcome.resume(current.number)
+        outcome = Outcome(client, before, current.number)
         if not changes and current.number and len(set(ranks.values())) == 1 and not request.is_forced:
             print(f"Nothing to change: {list_names(sessions)} already run version {current.number}.", flush=True)
             if not request.is_dry_run:
@@ -109,7 +110,8 @@ async def apply(members: Members, request: Request, client: Client) -> None:
         if request.is_dry_run:
             print("This was a dry run: nothing was changed.")
             return
-        undo = " To undo it: kubevip apply --previous" if channel.accepts_apply else ""
+        can_undo = channel.accepts_apply and not has_other_keys(new, old)
+        undo = " To undo it: kubevip apply --previous" if can_undo else ""
         await _commit(sessions, proposal.version, absent, running, undo)
     await outcome.wait(proposal.check_seconds)
     outcome.check(proposal.version.number, undo)
@@ -125,11 +127,21 @@ async def _propose(members: Members, request: Request, sessions: Mapping[str, Se
         proposal = propose(request.file, members, _parse(current, members), is_forced=request.is_forced)
     version = evolve(
         proposal.version,
-        number=current.number + 1,
+        number=_choose_number(current, members),
         time=time.time(),  # noqa: TID251 -- other machines compare it
         author=f"{_find_user()} on {members.own.name}",
     )
     return evolve(proposal, version=version)
+
+
+def _choose_number(current: Version, members: Members) -> int:
+    """Return the number of the next version.
+
+    A cluster that was restored from backups has lost its count. It continues with the date, like the serial of a DNS
+    zone, so that a surviving member that returns later cannot replace this version with its older one.
+    """
+    is_restored = not current.number and (members.config_file.parent / ROLE_NAME).exists()
+    return int(time.strftime("%Y%m%d01", time.gmtime())) if is_restored else current.number + 1
 
 
 def _parse(version: Version, members: Members) -> Document:

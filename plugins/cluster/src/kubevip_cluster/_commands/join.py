@@ -15,7 +15,8 @@ from kubevip_cluster._channel.connection import ChannelError
 from kubevip_cluster._channel.tls import make_joining_context
 from kubevip_cluster._commands.settling import wait_for_cluster
 from kubevip_cluster._commands.token import find_raft_port
-from kubevip_cluster._member.peers import save_peers
+from kubevip_cluster._config import RENEW_COMMAND
+from kubevip_cluster._member.peers import load_peers, save_peers
 from kubevip_cluster._setup import checks, service
 from kubevip_cluster._setup.installation import Authority, Installation, SetupError
 from kubevip_cluster._token import Token
@@ -88,6 +89,9 @@ def _set_up(installation: Installation, token: Token, parsed: argparse.Namespace
     print(f"Wrote {installation.config_file} and the cluster's keys, which came from {member}.")
     if answer.get("has_local_edits"):
         print(f"{member} also has a local edit. To pass it on, run `kubevip apply` there.")
+    if answer.get("is_replacement"):
+        print(f"The earlier {installation.node} has a valid certificate too, unless the key was replaced since.")
+        print(f"If its disk still exists, shut it out after this join: {RENEW_COMMAND}")
 
 
 async def ask_to_join(endpoint: Endpoint, token: Token, request: Message) -> tuple[str, Message]:
@@ -119,14 +123,21 @@ async def _present_token(endpoint: Endpoint, token: Token, request: Message) -> 
 
 
 async def _ask_to_return(endpoint: Endpoint, token: Token, installation: Installation) -> None:
-    """Present the token, in case `kubevip leave --lost` has removed this machine."""
+    """Present the token to any member, in case `kubevip leave --lost` has removed this machine."""
     context = make_joining_context(installation.read_ca_certificate())
-    try:
-        answer = await ask(endpoint, context, "rejoin", {"token": token.write(), "name": installation.node})
-    except KubevipError:  # the cluster may be down until this machine starts
+    request = {"token": token.write(), "name": installation.node}
+    peers = [
+        address for name, address in load_peers(installation.options.state_dir).items() if name != installation.node
+    ]
+    for address in dict.fromkeys([endpoint.address, *peers]):
+        try:
+            answer = await ask(Endpoint(address=address, port=endpoint.port), context, "rejoin", request)
+        except KubevipError:  # the cluster may be down until this machine starts
+            continue
+        if refusal := text(answer, "refusal"):
+            raise SetupError(f"{installation.node} was removed, and the cluster refuses it: {refusal}")
         return
-    if refusal := text(answer, "refusal"):
-        raise SetupError(f"{installation.node} was removed, and the cluster refuses it: {refusal}")
+    print(f"No member has confirmed the name {installation.node}. If it was removed, run this command again later.")
 
 
 def _check_same_cluster(installation: Installation, token: Token, *, is_witness: bool) -> None:

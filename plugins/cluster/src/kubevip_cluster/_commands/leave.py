@@ -20,7 +20,7 @@ from kubevip_cluster._channel.client import ask, strip_port
 from kubevip_cluster._channel.connection import ChannelError
 from kubevip_cluster._channel.tls import load_member_context
 from kubevip_cluster._commands.members import list_members
-from kubevip_cluster._commands.sessions import find_running, list_names, read_statuses
+from kubevip_cluster._commands.sessions import find_running, list_names, merge_errors, read_statuses
 from kubevip_cluster._config import RENEW_COMMAND
 from kubevip_cluster._setup import service
 from kubevip_cluster._setup.installation import CA_KEY_NAME, PKI_NAME, ROLE_NAME, Installation, SetupError
@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from kubevip_cluster._channel.client import Endpoint
     from kubevip_cluster._channel.connection import Message
     from kubevip_cluster._commands.members import Members
+    from kubevip_cluster._commands.sessions import Results
     from kubevip_cluster._versions.effects import Statuses
 
 MAX_FILES = 50
@@ -71,7 +72,8 @@ def run(parsed: argparse.Namespace, client: Client) -> None:
     service.stop(installation, client)
     failure = "no daemon ran here" if members is None else ""
     if members is not None and not original:
-        _, failure = anyio.run(_ask_for_removal, members, members.peers, {"name": node})
+        answers, errors = anyio.run(_ask_for_removal, members, members.peers, {"name": node})
+        failure = "" if answers else "; ".join(merge_errors(errors))
     files = _list_files(installation)
     kept = installation.uninstall()
     print(f"{subject} has left the cluster. kubevip is stopped, its keys are removed, and its configuration is {kept}.")
@@ -127,7 +129,7 @@ async def _remove_lost(client: Client, lost: str, is_forced: bool, is_dry_run: b
         with suppress(ChannelError):
             await ask(members.peers[lost], load_member_context(members.pki), "status")
             raise SetupError(f"{lost} still runs: run `kubevip leave` there")
-        if await find_running(client, [lost]):
+        if await find_running(client, [members.peers[lost]]):
             raise SetupError(f"{lost} still takes part in the election: switch it off, or run `kubevip leave` there")
     elif lost == members.own.name or not lost or not is_forced:
         names = ", ".join(members.peers) or "none"
@@ -136,9 +138,11 @@ async def _remove_lost(client: Client, lost: str, is_forced: bool, is_dry_run: b
         print(f"{lost} would be removed from the cluster. Nothing was changed.")
         return
     remaining = {name: it for name, it in {members.own.name: members.own, **members.peers}.items() if name != lost}
-    answers, failure = await _ask_for_removal(members, remaining, {"name": lost, "lost": True})
-    if failure:
-        raise SetupError(failure)
+    answers, errors = await _ask_for_removal(members, remaining, {"name": lost, "lost": True})
+    if not answers:
+        raise SetupError("\n".join(merge_errors(errors)))
+    for line in merge_errors(errors):
+        print(f"Not confirmed by {line}")
     admitting = [name for name, answer in answers.items() if not answer.get("is_refused")]
     if len(admitting) == len(answers):
         print(f"{lost} is removed from the cluster. Its certificate stays valid until you replace the CA.")
@@ -146,22 +150,18 @@ async def _remove_lost(client: Client, lost: str, is_forced: bool, is_dry_run: b
     print(f"{lost} is removed from the cluster. The members refuse it until it joins with a new token.")
     if admitting:
         print(f"{list_names(admitting)} can refuse it only after an upgrade of kubevip.")
+        print("Until then, run `kubevip join` with the address of an upgraded member.")
     print(f"{lost} still has the cluster's key. To replace that key without an outage, run:\n    {RENEW_COMMAND}")
 
 
-async def _ask_for_removal(
-    members: Members, remaining: Mapping[str, Endpoint], args: Message
-) -> tuple[Mapping[str, Message], str]:
-    """Tell every remaining member, because those of a pair keep their own lists.
-
-    Return the answers, and an error if none has obeyed.
-    """
+async def _ask_for_removal(members: Members, remaining: Mapping[str, Endpoint], args: Message) -> Results:
+    """Tell every remaining member, because those of a pair keep their own lists."""
     context = load_member_context(members.pki)
     answers: dict[str, Message] = {}
-    errors: list[str] = []
+    errors: dict[str, KubevipError] = {}
     for name, endpoint in remaining.items():
         try:
             answers[name] = await ask(endpoint, context, "leave", args)
         except KubevipError as error:
-            errors.append(f"{name}: {error}")
-    return answers, errors[0] if errors and not answers else ""
+            errors[name] = error
+    return answers, errors

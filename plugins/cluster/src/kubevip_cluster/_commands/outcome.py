@@ -1,7 +1,7 @@
 """Waits for the effects of `kubevip apply`, and decides whether the command has failed.
 
 The command fails only for an address or a listener that was not down before, so that an unrelated fault breaks no
-script. It saves those that it has failed for, because a retry of the same file has to fail too.
+script. It saves those that it has failed for, because a retry or a wrong repair has to fail too.
 """
 
 from __future__ import annotations
@@ -34,17 +34,14 @@ POLL_SECONDS = 0.5
 
 
 class Outcome:
-    """Compares the members' statuses with those from `before` the change."""
+    """Compares the members' statuses with those from `before` the change, when they ran `version`."""
 
-    def __init__(self, client: Client, before: Statuses) -> None:
+    def __init__(self, client: Client, before: Statuses, version: int) -> None:
         self._client = client
         self._before = before
         self._after = before
         self._unrelated = effects.list_down(before)
         self._file = client.path.parent / STATE_NAME / "failed.json"
-
-    def resume(self, version: int) -> None:
-        """Count the failures of the command that has applied this version as failures of this command."""
         with suppress(OSError, ValueError):
             saved = decode(self._file.read_bytes())
             if saved.get("version") == version:

@@ -11,6 +11,7 @@ from kubevip.status import list_some, printable, read_status
 from kubevip_cluster._channel.client import ask, connect
 from kubevip_cluster._channel.connection import ChannelError
 from kubevip_cluster._channel.tls import load_member_context
+from kubevip_cluster._setup.resilience import Cluster
 from kubevip_cluster._versions.version import Rank
 
 if TYPE_CHECKING:
@@ -54,15 +55,22 @@ async def connect_all(members: Members, stack: AsyncExitStack) -> tuple[Mapping[
     return dict(sorted(sessions.items())), absent
 
 
-async def find_running(client: Client, names: Collection[str]) -> list[str]:
+async def find_running(client: Client, members: Collection[Endpoint]) -> list[str]:
     """Return those of these members that the election keeps hearing, although their channel does not answer."""
     deadline = anyio.current_time() + NOTICE_SECONDS
     while True:
-        rows = (row for election in read_status(client.request("status")).elections for row in election.members)
-        heard = [row.name for row in rows if row.name in names and row.is_heard and row.heard_ms is not None]
+        status = read_status(client.request("status"))
+        heard = [member.name for member in members if _is_heard(member, status)]
         if not heard or anyio.current_time() >= deadline:
             return heard
         await anyio.sleep(NOTICE_SECONDS / 10)
+
+
+def _is_heard(member: Endpoint, status: Status) -> bool:
+    if Cluster(status).is_pair:  # in VRRP, only a holder sends anything
+        return any(vip.holder in (member.name, member.address) for vip in status.vips)
+    rows = (row for election in status.elections for row in election.members)
+    return any(row.name == member.name and row.is_heard and row.heard_ms is not None for row in rows)
 
 
 async def lock_all(sessions: Mapping[str, Session]) -> Mapping[str, Rank]:

@@ -107,6 +107,7 @@ class Admission:
             "peers": {other: it.address for other, it in self._peers.endpoints.items() if other != name},
             "ca_key": ca_key.decode(errors="replace"),
             "version": await self._updates.fetch(),
+            "is_replacement": name in self._peers.endpoints or name in self._peers.removed,
             "has_local_edits": await self._updates.has_local_edits(),
         }
 

@@ -150,6 +150,7 @@ class Member:
         if caller.name not in self._peers.removed:
             return await self._answer_member(caller, verb, args)
         if verb == "removals":  # so that its status can say why it is refused
+            await self.removals.note_return(caller.name, args)
             return self.removals.to_json()
         raise ControlError(explain_removal(caller.name))
 
@@ -205,12 +206,16 @@ class Member:
 
     async def _remove(self, name: str, *, is_lost: bool) -> Message:
         """Remove a member that has stopped for good from each election that lists it, and refuse a lost one."""
-        await self._peers.forget(name)
         await self._peers.refresh()
+        if self._peers.is_raft_closed:  # the name would be refused, and yet keep its vote
+            raise ControlError("its election is not open; see `kubevip status` there")
+        await self._peers.forget(name)
         for election in self._peers.elections:
             if any(member.name == name for member in election.members):
                 await self._daemon.request("remove", {"name": name}, ("election", election.name))
         # Only now, because the election may still need its vote. Without `caKey`, only listed members are accepted.
         if is_lost and self._config.ca_key is not None:
             await self.removals.change(name, is_removed=True)
+            if self.removals.save_error:
+                raise ControlError(self.removals.save_error)
         return {"is_refused": name in self._peers.removed}

@@ -70,6 +70,11 @@ class Peers:
         return [election for election in self._elections if any(_list_addresses([election]))]
 
     @property
+    def is_raft_closed(self) -> bool:
+        """Whether an election `raft` was not open at the last `refresh`, and so could not name its members."""
+        return any(it.provider == "raft" and it.state != "open" for it in self._elections)
+
+    @property
     def addresses(self) -> Mapping[str, str]:
         """The IP addresses of the members by name, as of the last `refresh`. This node may be among them."""
         known = {**dict(_list_addresses(self._elections)), **self._listed} or self._recorded

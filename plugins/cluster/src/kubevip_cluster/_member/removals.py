@@ -47,9 +47,10 @@ class Entry(NamedTuple):
 
 
 class Removals:
-    """This member's list. It keeps `peers.removed` up to date."""
+    """This member's list. It keeps `peers.removed` up to date. `save_error` says why the file is outdated."""
 
     def __init__(self, pki: Path, host: Host, peers: Peers) -> None:
+        self.save_error = ""
         self._file = pki / REMOVED_FILE
         self._host = host
         self._peers = peers
@@ -58,8 +59,10 @@ class Removals:
 
     @property
     def problem(self) -> ProblemDetail | None:
-        """Says if this node itself is removed."""
+        """Says if this node itself is removed, or cannot save the list."""
         node = self._host.node_name
+        if self.save_error:
+            return ProblemDetail("cluster-removal-unsaved", (node,), self.save_error, "raft uses an outdated list")
         if node not in self._peers.removed:
             return None
         return ProblemDetail(
@@ -92,6 +95,9 @@ class Removals:
 
     async def exchange(self) -> None:
         """Send the list to the other members, and merge theirs."""
+        if self.save_error:
+            async with self._saving:
+                await self._save(self._entries)
         answers = await self._peers.ask(self._peers.endpoints, "removals", self.to_json(), EXCHANGE_SECONDS)
         for name, answer in answers.items():
             if not isinstance(answer, KubevipError) and name not in self._peers.removed:
@@ -103,12 +109,7 @@ class Removals:
             entries = self._add(others)
             if entries == self._entries:
                 return
-            try:
-                await to_thread.run_sync(save_file, self._file, encode(_to_json(entries)))
-            except OSError as error:
-                logger.warning(
-                    "cannot save the removed members, so raft admits them: %s: %s", error.filename, error.strerror
-                )
+            await self._save(entries)
             before = self._peers.removed
             self._use(entries)
             for name in sorted(before ^ self._peers.removed):
@@ -116,6 +117,27 @@ class Removals:
                 message = f"{printable(name)} {news}"
                 logger.info("%s", message)
                 self._host.record(HistoryRow(kind="member", message=message, member=name))
+
+    async def note_return(self, name: str, its_list: Message) -> None:
+        """Believe a removed machine that it has joined again, because no member that saw the join may be running.
+
+        Only a member that has verified a token writes that entry. A machine that was merely switched on lacks it, and
+        an attacker on that machine could make a token anyway.
+        """
+        returned = Entry(self._entries[name].changes + 1, is_removed=False)
+        if Entry.from_json(part(its_list, name)) == returned:
+            await self.merge(_to_json({name: returned}))
+
+    async def _save(self, entries: Mapping[str, Entry]) -> None:
+        try:
+            await to_thread.run_sync(save_file, self._file, encode(_to_json(entries)))
+        except OSError as error:
+            message = f"cannot save {self._file}: {error.strerror}; check the directory's owner, and ReadWritePaths"
+            if message != self.save_error:
+                logger.warning("%s", message)
+            self.save_error = message
+        else:
+            self.save_error = ""
 
     def _add(self, others: Message) -> Mapping[str, Entry]:
         newest = {name: max(Entry.from_json(part(others, name)), self._entries.get(name, Entry())) for name in others}

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from kubevip import Problem
 from kubevip.errors import ConfigError
 from kubevip_cluster._versions.version import COPIES, MAX_BYTES, Version, VersionError, make_portable
+from kubevip_keeper.x509 import read_certificates
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping
@@ -37,9 +38,10 @@ def collect(document: Document, named: Iterable[ConfiguredFile], directory: Path
     values: dict[Node, str] = {}
     names: dict[str, None] = {}
     files: dict[str, bytes] = {}
-    for file in named:
-        if not _is_shared(file, directory, private):
-            continue
+    shared = [file for file in named if _is_shared(file, directory, private)]
+    # A certificate takes its `keyFile` along, which has no date of its own.
+    renewed = {file.place.path[:-1] for file in shared if _is_renewed(file.path, directory)}
+    for file in shared:
         path = file.path
         if not path.is_absolute() or ".." in path.parts or path == directory:
             message = f"{path} cannot be copied to the other members: name a file or a subdirectory by its full path"
@@ -54,7 +56,7 @@ def collect(document: Document, named: Iterable[ConfiguredFile], directory: Path
             continue
         names[name] = None
         try:
-            files |= _read_all(_find_source(path, directory), name)
+            files |= _read_all(_find_source(path, directory, is_renewed=file.place.path[:-1] in renewed), name)
         except OSError as error:
             raise ConfigError([Problem(place=file.place, message=f"{error.filename}: {error.strerror}")]) from None
         if len(document.text) + sum(map(len, files.values())) > MAX_BYTES:
@@ -93,7 +95,8 @@ def read_newest(name: str, directory: Path) -> tuple[Path, Mapping[str, bytes]]:
 
     :raises OSError: when a file cannot be read.
     """
-    source = _find_source(directory / name, directory)
+    path = directory / name
+    source = _find_source(path, directory, is_renewed=_is_renewed(path, directory))
     return source, _read_all(source, name)
 
 
@@ -104,12 +107,42 @@ def _is_shared(file: ConfiguredFile, directory: Path, private: Collection[Path])
     return section == ("loadBalancers",) or file.path.is_relative_to(directory)
 
 
-def _find_source(path: Path, directory: Path) -> Path:
+def _find_source(path: Path, directory: Path, *, is_renewed: bool) -> Path:
     """Return the original of a copy if this machine has a newer one, as after certbot has renewed a certificate."""
-    if not path.is_relative_to(directory / COPIES):
+    original = _find_original(path, directory)
+    if original is None:
         return path
+    return original if is_renewed or _find_last_change(original) > _find_last_change(path) else path
+
+
+def _find_original(path: Path, directory: Path) -> Path | None:
+    """Return the original of a copy, if this machine has it."""
+    if not path.is_relative_to(directory / COPIES):
+        return None
     original = Path("/") / path.relative_to(directory / COPIES)
-    return original if _find_last_change(original) > _find_last_change(path) else path
+    return original if os.path.exists(original) else None
+
+
+def _is_renewed(path: Path, directory: Path) -> bool:
+    """Return whether the original of a copy has a later certificate.
+
+    The times of the files miss that after `apply --previous`, a restore, or `rsync -a`.
+    """
+    original = _find_original(path, directory)
+    if original is None:
+        return False
+    try:
+        originals = _read_all(original, "")
+        copies = _read_all(path, "")
+    except OSError:
+        return False
+    return originals != copies and _find_last_issue(originals) > _find_last_issue(copies)
+
+
+def _find_last_issue(files: Mapping[str, bytes]) -> float:
+    """Return when the latest certificate in these files became valid; 0 if they have none."""
+    certificates = read_certificates(b"".join(files.values()).decode(errors="replace"))
+    return max((it.not_before for it in certificates), default=0.0)
 
 
 def _find_last_change(path: Path) -> float:

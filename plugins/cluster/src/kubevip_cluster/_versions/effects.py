@@ -41,12 +41,14 @@ def list_down(statuses: Statuses) -> set[str]:
     """Return the addresses that nobody holds, and ADDRESS:PORT of each listener that should listen and does not."""
     held = _list_held(statuses)
     down: set[str] = set()
-    for status in statuses.values():
+    for name, status in statuses.items():
         elsewhere = {vip.address for vip in status.vips if not vip.is_held}
         down |= elsewhere - held
         for listener in status.listeners:
-            if not listener.is_listening and strip_port(listener.on) not in elsewhere:
-                down.add(listener.on)
+            address = strip_port(listener.on)
+            if not listener.is_listening and address not in elsewhere:
+                # The listener of a virtual IP stays the same one when the address moves.
+                down.add(listener.on if address in held else f"{listener.on} ({name})")
     return down
 
 
