@@ -100,7 +100,11 @@ def find_missing_member(subject: Kubevip) -> str:
     nodes = sorted(subject.state)
     voters = 1 if len(nodes) < _FEWEST_VOTERS else min(len(nodes) - (len(nodes) + 1) % 2, _MOST_VOTERS)
     for node in nodes:
-        for election in subject.read_status(node).elections:
+        try:
+            status = subject.read_status(node)
+        except KubevipError as error:  # a daemon that is starting may answer late
+            return f"{node}: {error}"
+        for election in status.elections:
             listed = sorted(member.name for member in election.members)
             if (listed, election.voters) != (nodes, voters):
                 return (
