@@ -92,6 +92,30 @@ def test_backups_restore_a_cluster_without_its_first_machine():
 
 
 @pytest.mark.long
+def test_survivor_joins_a_restored_cluster():
+    def body():
+        with open_cluster(n2="", n3="") as machines:
+            machines.check("n1", f"echo '# earlier' >>{CONFIG}; kubevip apply")
+            for name in NODES:
+                machines.power_off(name)
+            for name in "n1", "n2":
+                machines.check(name, "rm -r state")
+                machines.power_on(name)
+            machines.check("n2", "systemctl start kubevip; kubevip init --restore")
+            machines.check("n1", "systemctl start kubevip")
+            wait_until(lambda: "n1" in machines.check("n2", "kubevip raft list"))
+            machines.check("n2", f"echo '# later' >>{CONFIG}; kubevip apply")
+            machines.power_on("n3")
+            machines.check("n3", "systemctl start kubevip")
+            wait_for_three_voters(machines)
+            wait_until(lambda: all(read_config(machines, name).endswith("# later\n") for name in NODES))
+            machines.power_off("n2")
+            wait_for_ping(machines)
+
+    sandbox.call(body)
+
+
+@pytest.mark.long
 def test_clone_at_another_address_takes_nothing():
     def body():
         with open_cluster(n2="", n3="") as machines:

@@ -122,6 +122,7 @@ async def test_member_bootstraps_only_once_for_each_order(members, tmp_path):
     for _ in range(2):  # the second order finds saved state
         async with members.open("n1", restore=True) as n1:
             await wait_for_leader(n1)
+            assert n1.status()["epoch"] == 1
     (tmp_path / "n1/raft/state").unlink()
     with pytest.raises(search.NoClusterError, match="init --restore"):
         await AsyncExitStack().enter_async_context(members.open("n1"))

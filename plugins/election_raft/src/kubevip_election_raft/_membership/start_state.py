@@ -26,7 +26,7 @@ from kubevip_election_raft._consensus.values.entries import (
     Process,
     Saved,
 )
-from kubevip_election_raft._consensus.values.epoch import members_of
+from kubevip_election_raft._consensus.values.epoch import draw_next_epoch, members_of
 from kubevip_election_raft._consensus.values.ready import Ready
 from kubevip_election_raft._disk.reset import reset_state
 from kubevip_election_raft._disk.storage import Storage
@@ -137,6 +137,9 @@ async def begin(
         needs_silence=config.is_from_init and discovery.is_first and not is_restore,
         remedy=_RESTORE if config.is_from_init else "",
     )
+    is_restore |= hints.take_restore_order()  # the first machine may have been searching already
+    if is_restore and not found.answered_by:  # a survivor's log has nothing in common with the new one
+        found = evolve(found, epoch=draw_next_epoch(identity.epoch, rng))
     if found.epoch != identity.epoch:
         saved = await _save(storage, saved, evolve(saved.hard_state, epoch=found.epoch))
     return StartState(identity=evolve(identity, epoch=found.epoch), own=own, saved=saved, listed=found.members)

@@ -32,6 +32,11 @@ def count_of(epoch: int) -> int:
     return epoch // EPOCH_STEP
 
 
+def draw_next_epoch(epoch: int, rng: Random) -> int:
+    """Return an epoch that follows `epoch`."""
+    return (count_of(epoch) + 1) * EPOCH_STEP + rng.randrange(EPOCH_STEP)
+
+
 def members_of(saved: Saved) -> tuple[MemberRecord, ...]:
     """Return the newest voters in a saved state, committed or not; empty if the state has none."""
     state = saved.snapshot.state.after(saved.entries)
@@ -66,7 +71,7 @@ def recovered(saved: Saved, *, own: str, keep: Collection[str], rng: Random) -> 
     index = last_index + 1
     term = max(saved.hard_state.term, last_term) + 1
     state = evolve(before, members=kept, members_index=index, guests=guests)
-    epoch = (count_of(saved.hard_state.epoch) + 1) * EPOCH_STEP + rng.randrange(EPOCH_STEP)
+    epoch = draw_next_epoch(saved.hard_state.epoch, rng)
     return Saved(
         hard_state=evolve(saved.hard_state, term=term, vote=None, epoch=epoch),
         snapshot=Snapshot(index=index, term=term, state=state),
