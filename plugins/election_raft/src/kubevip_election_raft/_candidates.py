@@ -77,6 +77,7 @@ class Candidate:
     _permitted: frozenset[str] | None = None  # the addresses that were last permitted
     _until: float = -math.inf  # the end that was last reported; infinity while the shared lease decides the end
     _cause: Cause | None = None
+    _cause_tenure: int = 0  # the tenure that `_cause` belongs to
     _following: Following | None = None
     _offer: Offer | None = None
     _needs_probes: bool = False
@@ -148,6 +149,8 @@ class Candidate:
             self._tenure = holding.tenure
             self._following = None
             self.term = max(self.term + 1, holding.grant.index)
+        if holding.tenure != self._cause_tenure:
+            self._cause_tenure = holding.tenure
             regrouping = self._note_holder(self.own, self.candidacy.group, offset)
             self._cause = regrouping or _cause_of(holding.failover, offset)
         follows_lease = lease is not None and holding.lease.is_shared
@@ -163,10 +166,11 @@ class Candidate:
             end = math.inf if follows_lease else valid_until
             self.candidacy.report(leading(valid_until=end))
 
-    def renew_term(self) -> None:
+    def renew_term(self, ended: float) -> None:
         """Let the next report begin a new term, if the last report named the shared lease, which has run out."""
         if self.candidacy.shares_lease:
             self._tenure = 0
+            self._cause = Cause(why="its lease had expired", kind="returned", silent_since=ended, stood_at=ended)
 
     def offer(self) -> Offer:
         """Return the message that tells the leader how well this member could serve the group.
@@ -320,9 +324,10 @@ class Candidates:
         until = state.until + now - self._clock.now()
         if until <= now or self._lease.renew(until):
             return
+        ended = self._lease.valid_until
         self._lease = Lease(until)
         for candidate in self._candidates_of(state.holdings):
-            candidate.renew_term()
+            candidate.renew_term(ended if math.isfinite(ended) else now)
         self._report(self._candidates_of(state.holdings), state)
 
     def _candidates_of(self, groups: Iterable[str]) -> Sequence[Candidate]:
