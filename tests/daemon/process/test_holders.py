@@ -175,6 +175,17 @@ async def test_standby_skips_a_holder_that_never_answered(tmp_path):
     ]
 
 
+@pytest.mark.parametrize(("seconds", "holders"), [(0.05, ["n4"]), (1, ["n3", "n4"])])
+async def test_standby_that_cannot_tell_skips_a_brief_holder(tmp_path, seconds, holders):
+    async with standby_of_n2(tmp_path) as node:
+        node.announcer.has_answered = lambda vip, since: None
+        node.report(Following(leader="n3", cause=silent()))
+        await sleep(seconds)
+        node.report(Following(leader="n4", cause=Cause(why="n3 stopped", kind="stopped")))
+        await sleep(5)
+        assert [holder for _, holder in node.moves()] == holders
+
+
 async def test_fault_stays_the_cause_if_its_successor_is_skipped(tmp_path):
     async with standby_of_n2(tmp_path) as node:
         node.report(Following(leader="n3", cause=silent()))

@@ -72,11 +72,13 @@ class _Batch:
 class FailoverLog:
     """Tracks the holder of each group, and logs the changes while `run` runs. `notify` sends an event.
 
-    :param may_have_answered: as in `Holders`.
+    :param find_answer: as in `Holders`.
     """
 
-    def __init__(self, node: str, notify: Callable[..., None], may_have_answered: Callable[[str, float], bool]) -> None:
-        self._may_have_answered = may_have_answered
+    def __init__(
+        self, node: str, notify: Callable[..., None], find_answer: Callable[[str, float], bool | None]
+    ) -> None:
+        self._find_answer = find_answer
         self._node = node
         self._notify_plugins = notify
         self._holders: dict[str, str] = {}
@@ -169,8 +171,13 @@ class FailoverLog:
         batch.due_at = min(current_time() + QUIET_SECONDS, batch.began_at + MAX_SECONDS)
 
     def _has_answered(self, group: str, failover: Failover) -> bool:
-        since = self._batches[failover].began_at - _EARLY_SECONDS
-        return failover.holder == self._node or self._may_have_answered(group, since)
+        if failover.holder == self._node:
+            return True
+        began_at = self._batches[failover].began_at
+        answer = self._find_answer(group, began_at - _EARLY_SECONDS)
+        if answer is None:  # trust the election, unless it has replaced that node at once
+            return current_time() >= began_at + QUIET_SECONDS
+        return answer
 
     def _write_if_answered(self, failover: Failover) -> None:
         """Log a failover if one of its groups has answered; otherwise look again later, at growing intervals."""
