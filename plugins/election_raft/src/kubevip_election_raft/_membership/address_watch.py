@@ -14,7 +14,8 @@ from kubevip import IPAddress, Machine, in_background
 from kubevip.errors import Awaited, ElectionError
 from kubevip_election_raft._membership.own_address import find_new_address, has_address, read_own_address
 
-POLL_SECONDS = 1.0
+#: If all members move at once, the history dates the outage from the stop of the member, so it can be this much short.
+POLL_SECONDS = 0.5
 
 
 class MovedError(Awaited, ElectionError):

@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from kubevip_lab._chaos.rounds import Round
 
 _COMMAND_SECONDS = 120.0
-_RECORD_SECONDS = 2.0  # the members have recorded a failover by then
 _ROTATION_SECONDS = 20.0  # a rotation of the key takes at least this long
 
 
@@ -153,10 +152,6 @@ def _change_addresses(cluster: Cluster, planned: Round) -> None:
     if not cluster.list_others(planned.nodes):
         for node in cluster.list_others([voter]):
             cluster.run_until_accepted(node, "raft", "locate", str(cluster.plan.nodes[voter]))
-        # Every election has opened again during the outage. As after a start, no node knows when the outage began.
-        cluster.wait_until_ready()
-        cluster.watch(_RECORD_SECONDS)
-        cluster.audited_since = monotonic()
     cluster.wait_for(lambda: find_missing_member(cluster.kubevip) or _find_old_address(cluster))
 
 
