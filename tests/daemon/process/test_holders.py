@@ -176,9 +176,10 @@ async def test_standby_skips_a_holder_that_never_answered(tmp_path):
 
 
 @pytest.mark.parametrize(("seconds", "holders"), [(0.05, ["n4"]), (1, ["n3", "n4"])])
-async def test_standby_that_cannot_tell_skips_a_brief_holder(tmp_path, seconds, holders):
+@pytest.mark.parametrize("answer", [None, True])
+async def test_standby_skips_a_node_that_is_replaced_at_once(tmp_path, answer, seconds, holders):
     async with standby_of_n2(tmp_path) as node:
-        node.announcer.has_answered = lambda vip, since: None
+        node.announcer.has_answered = lambda vip, since: answer
         node.report(Following(leader="n3", cause=silent()))
         await sleep(seconds)
         node.report(Following(leader="n4", cause=Cause(why="n3 stopped", kind="stopped")))

@@ -104,13 +104,10 @@ class Holders:
             record.down[address] = down_reason
         self._publish_change(record)
 
-    def find_answer(self, group: str, since: float) -> bool | None:
-        """Return whether another node has answered for any address of a group after `since`; None if unknown."""
+    def may_have_answered(self, group: str, since: float) -> bool:
+        """Return False if this node watches all addresses of a group, and no other node has answered after `since`."""
         addresses = self._groups[group].addresses if group in self._groups else ()
-        answers = {address.has_answered(since) for address in addresses}
-        if True in answers:
-            return True
-        return False if answers == {False} else None
+        return not addresses or any(address.has_answered(since) is not False for address in addresses)
 
     def end_candidacy(self, group: str) -> None:
         """Forget the holders of a group."""

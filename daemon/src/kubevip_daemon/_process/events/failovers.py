@@ -72,13 +72,11 @@ class _Batch:
 class FailoverLog:
     """Tracks the holder of each group, and logs the changes while `run` runs. `notify` sends an event.
 
-    :param find_answer: as in `Holders`.
+    :param may_have_answered: as in `Holders`.
     """
 
-    def __init__(
-        self, node: str, notify: Callable[..., None], find_answer: Callable[[str, float], bool | None]
-    ) -> None:
-        self._find_answer = find_answer
+    def __init__(self, node: str, notify: Callable[..., None], may_have_answered: Callable[[str, float], bool]) -> None:
+        self._may_have_answered = may_have_answered
         self._node = node
         self._notify_plugins = notify
         self._holders: dict[str, str] = {}
@@ -111,7 +109,8 @@ class FailoverLog:
         """Note the holder of `group`."""
         if cause is not None and cause.kind == "unserved":  # the node that was elected before never had the group
             self._retract(group)
-        self._settle(group)
+        if holder == self._node or holder != self._holders.get(group):
+            self._settle(group)
         previous = self._holders.get(group)
         unseen = self._unseen.pop(group, None)
         if unseen is not None and cause is not None:
@@ -174,10 +173,9 @@ class FailoverLog:
         if failover.holder == self._node:
             return True
         began_at = self._batches[failover].began_at
-        answer = self._find_answer(group, began_at - _EARLY_SECONDS)
-        if answer is None:  # trust the election, unless it has replaced that node at once
-            return current_time() >= began_at + QUIET_SECONDS
-        return answer
+        # If the election names several nodes in a row, as when all stop, an answer may be that of any of them.
+        is_brief = current_time() < began_at + _EARLY_SECONDS
+        return not is_brief and self._may_have_answered(group, began_at - _EARLY_SECONDS)
 
     def _write_if_answered(self, failover: Failover) -> None:
         """Log a failover if one of its groups has answered; otherwise look again later, at growing intervals."""

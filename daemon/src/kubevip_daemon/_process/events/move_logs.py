@@ -26,7 +26,7 @@ async def logging_moves(context: Context) -> AsyncGenerator[None]:
     """Log failovers, groups without a holder, and summaries of large moves, while the body runs."""
     store = context.store
     observers = context.observers
-    failovers = FailoverLog(store.node, observers.notify, context.holders.find_answer)
+    failovers = FailoverLog(store.node, observers.notify, context.holders.may_have_answered)
     unheld_groups = UnheldGroupsLog(store.addresses, store.node, observers.notify)
     summary = Summary()
     observers.move_observers = (failovers, unheld_groups, summary)
