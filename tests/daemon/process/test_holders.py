@@ -123,12 +123,16 @@ async def test_outage_includes_the_time_without_a_holder(tmp_path):
         assert (vip.why, round(vip.last_outage.milliseconds, -3)) == ("the group had lost its holder", 12_000)
 
 
-@pytest.mark.parametrize(("named_seconds", "expected_ms"), [(0.01, 5000), (2, 0)])
-async def test_outage_begins_when_the_election_lost_contact(tmp_path, named_seconds, expected_ms):
+@pytest.mark.parametrize(
+    ("named", "named_seconds", "answers", "expected_ms"),
+    [("n2", 0.01, False, 5000), ("n2", 2, False, 0), ("n3", 2, False, 7000), ("n3", 2, True, 0)],
+)
+async def test_outage_begins_when_the_election_lost_contact(tmp_path, named, named_seconds, answers, expected_ms):
     async with standby_of_n2(tmp_path) as node:
         node.report(Following(cause=Cause(why="", silent_since=current_time() - 3)))
         await sleep(2)
-        node.report(Following(leader="n2"))
+        node.report(Following(leader=named))
+        node.announcer.has_answered = lambda vip, since: answers
         await sleep(named_seconds)
         node.lead(silent())
         await sleep(1)

@@ -50,6 +50,8 @@ class GroupRecord:
     """Why `last_holder` got the group."""
     unheld_since: float | None = None
     """When the group last lost its holder."""
+    lost_holder: str | None = None
+    """The holder until `unheld_since`."""
     other_holder_since: float = -math.inf
     """When another node last got the group after it had no holder."""
 
@@ -123,10 +125,21 @@ class Holders:
         if record.elected is not None and record.find_holder(self._node) != record.holder:
             self._publish(record, record.elected._replace(is_lost=False))
 
+    def _has_served(self, group: str, record: GroupRecord) -> bool:
+        """Return whether the holder has ended the group's previous outage. If not, that outage goes on."""
+        if record.unheld_since is None or record.holder == self._node:
+            return True
+        if current_time() < record.other_holder_since + _MIN_HELD_SECONDS:
+            return False
+        # A new holder announces its addresses. The same holder does not, if only this node was out of touch.
+        since = record.unheld_since - _MIN_HELD_SECONDS  # the announcement may be read before the election's report
+        return record.holder == record.lost_holder or self.may_have_answered(group, since)
+
     def _publish(self, record: GroupRecord, event: HolderChanged) -> None:
         holder = record.find_holder(self._node)
         now = current_time()
-        if holder is None and record.holder is not None and now >= record.other_holder_since + _MIN_HELD_SECONDS:
+        if holder is None and record.holder is not None and self._has_served(event.group, record):
+            record.lost_holder = record.holder
             noticed_late = event.cause.silent_since if event.cause and event.holder is None else None
             record.unheld_since = now if noticed_late is None else noticed_late
         elif record.holder is None and holder not in (None, self._node):
