@@ -421,6 +421,17 @@ async def test_two_holders_that_fail_together_are_noticed(open_switch, nodes, is
         assert max(node.count_peak() for node in others) <= 10
 
 
+@pytest.mark.parametrize("seed", range(3))
+async def test_former_holder_soon_finds_all_addresses_down(open_switch, seed):
+    async with open_switch() as switch:
+        holder, *_ = nodes = await switch.start(5, [VIP, VIP + 1, VIP + 2], seed=seed, vlans=2)
+        for port in holder.ports:
+            port.addresses.difference_update(holder.vips)
+        await sleep(9)
+        assert all(health.value.down_reason for health in holder.healths[:3])
+        assert max(node.count_peak() for node in nodes) <= 10
+
+
 @pytest.mark.parametrize(("marks", "level"), [(("n",), Level.GOOD), ((), Level.FAILED)], ids=["raft", "vrrp"])
 async def test_standby_tells_a_stranger_from_a_holder(open_switch, marks, level):
     async with open_switch() as switch:
