@@ -125,7 +125,7 @@ async def test_outage_includes_the_time_without_a_holder(tmp_path):
 
 @pytest.mark.parametrize(
     ("named", "named_seconds", "answers", "expected_ms"),
-    [("n2", 0.01, False, 5000), ("n2", 2, False, 0), ("n3", 2, False, 7000), ("n3", 2, True, 0)],
+    [("n2", 0.01, False, 5000), ("n2", 2, False, 0), ("n3", 2, False, 7000), ("n3", 2, True, 0), ("n3", 10, False, 0)],
 )
 async def test_outage_begins_when_the_election_lost_contact(tmp_path, named, named_seconds, answers, expected_ms):
     async with standby_of_n2(tmp_path) as node:

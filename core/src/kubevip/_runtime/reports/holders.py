@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 
 #: An election that catches up may name a past holder for a moment. That does not end an outage.
 _MIN_HELD_SECONDS = 0.1
+#: After this time a holder is presumed to serve, because this node may have missed its announcements.
+_MAX_UNSEEN_SECONDS = 3.0
 
 
 class Address(Protocol):
@@ -127,9 +129,10 @@ class Holders:
 
     def _has_served(self, group: str, record: GroupRecord) -> bool:
         """Return whether the holder has ended the group's previous outage. If not, that outage goes on."""
-        if record.unheld_since is None or record.holder == self._node:
+        seconds = current_time() - record.other_holder_since
+        if record.unheld_since is None or record.holder == self._node or seconds > _MAX_UNSEEN_SECONDS:
             return True
-        if current_time() < record.other_holder_since + _MIN_HELD_SECONDS:
+        if seconds < _MIN_HELD_SECONDS:
             return False
         # A new holder announces its addresses. The same holder does not, if only this node was out of touch.
         since = record.unheld_since - _MIN_HELD_SECONDS  # the announcement may be read before the election's report
