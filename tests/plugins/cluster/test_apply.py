@@ -59,6 +59,13 @@ def test_members_keep_their_sections_and_addresses(machines, words):
     assert [yaml.safe_load(it.file.read_text()) for it in machines] == [it | yaml.safe_load(SITE) for it in before]
 
 
+def test_refusal_says_that_force_would_drop_the_addresses(machines, capsys):
+    settings = yaml.safe_load(machines[0].file.read_text())
+    machines[1].file.write_text("mine")
+    refuse(machines, yaml.safe_dump({key: settings[key] for key in ("apiVersion", "elections")}))
+    assert "(virtualIPs)" in capsys.readouterr().out
+
+
 def test_force_adds_nothing_to_a_file_with_elections(machines, capsys):
     settings = yaml.safe_load(machines[0].file.read_text())
     del settings["observers"]
@@ -401,7 +408,7 @@ def test_renewal_is_reported_until_it_is_applied(machines, directory):
 
 
 @pytest.mark.parametrize("years", [(2020, 2021), (2021, 2020)])
-def test_later_certificate_counts_whatever_its_files_time(machines, tmp_path, monkeypatch, years):
+def test_rollback_of_a_certificate_lasts_and_is_reported(machines, tmp_path, monkeypatch, years):
     n1, n2, _ = machines
     certificate = tmp_path / "site.crt"
     key = tmp_path / "site.key"
@@ -422,8 +429,12 @@ def test_later_certificate_counts_whatever_its_files_time(machines, tmp_path, mo
     n1.compare()
     is_renewed = years[1] > years[0]
     assert n1.problems == ["cluster-file-changed"] * is_renewed
+    n1.run("apply")  # as for an unrelated edit, which must not undo the rollback
+    assert read_served(n2) != certificate.read_bytes()
+    for original in certificate, key:
+        os.utime(original, (2**31, 2**31))
     n1.run("apply")
-    assert (read_served(n2) == certificate.read_bytes()) == is_renewed
+    assert read_served(n2) == certificate.read_bytes()
 
 
 def test_renewal_on_every_member_is_no_problem(machines):

@@ -88,6 +88,8 @@ def propose(found: Survey, members: Members, current: Document, *, is_forced: bo
     needs_force = bool(losses)
     if kept and can_stand_alone:
         losses += sections.list_channel_losses(original, current)
+        if "virtualIPs" in kept:
+            losses.append(sections.Loss("virtualIPs", "all virtual IPs"))
     if needs_force and not is_forced:
         effects = "".join(f"\n    {loss.effect} ({loss.key})" for loss in losses)
         remedy = "Leave these sections out of the file that you apply" if is_set_up else "Keep these keys as they are"

@@ -64,6 +64,7 @@ class Search:
         """Let the election bootstrap the cluster if it has no state, and no member answers it."""
         await self._peers.refresh()
         await self.ask_all()
+        await self._peers.refresh()
         if not self._peers.elections:  # an election that runs would keep the order for some later start
             self._restore.set({"is_ordered": True})
 

@@ -102,9 +102,7 @@ class Cluster:
             return f"{start} does not survive the loss of {self.holders[0]}, the only one that is not a witness."
         voters = self.election.voters or 1
         if voters < FEWEST_VOTERS:
-            remedy = (
-                "Join a third machine. A small one will do, with --witness." if count == 2 else "Raise `maxVoters`."
-            )
+            remedy = _JOIN_THIRD if count == 2 else "Raise `maxVoters`."
             return (
                 f"{start} does not survive a crash or power failure of {self.election.leader}, which has the only "
                 f"vote. {remedy}"

@@ -38,10 +38,9 @@ def collect(document: Document, named: Iterable[ConfiguredFile], directory: Path
     values: dict[Node, str] = {}
     names: dict[str, None] = {}
     files: dict[str, bytes] = {}
-    shared = [file for file in named if _is_shared(file, directory, private)]
-    # A certificate takes its `keyFile` along, which has no date of its own.
-    renewed = {file.place.path[:-1] for file in shared if _is_renewed(file.path, directory)}
-    for file in shared:
+    for file in named:
+        if not _is_shared(file, directory, private):
+            continue
         path = file.path
         if not path.is_absolute() or ".." in path.parts or path == directory:
             message = f"{path} cannot be copied to the other members: name a file or a subdirectory by its full path"
@@ -56,7 +55,7 @@ def collect(document: Document, named: Iterable[ConfiguredFile], directory: Path
             continue
         names[name] = None
         try:
-            files |= _read_all(_find_source(path, directory, is_renewed=file.place.path[:-1] in renewed), name)
+            files |= _read_all(_find_source(path, directory), name)
         except OSError as error:
             raise ConfigError([Problem(place=file.place, message=f"{error.filename}: {error.strerror}")]) from None
         if len(document.text) + sum(map(len, files.values())) > MAX_BYTES:
@@ -107,7 +106,7 @@ def _is_shared(file: ConfiguredFile, directory: Path, private: Collection[Path])
     return section == ("loadBalancers",) or file.path.is_relative_to(directory)
 
 
-def _find_source(path: Path, directory: Path, *, is_renewed: bool) -> Path:
+def _find_source(path: Path, directory: Path, *, is_renewed: bool = False) -> Path:
     """Return the original of a copy if this machine has a newer one, as after certbot has renewed a certificate."""
     original = _find_original(path, directory)
     if original is None:
@@ -126,7 +125,8 @@ def _find_original(path: Path, directory: Path) -> Path | None:
 def _is_renewed(path: Path, directory: Path) -> bool:
     """Return whether the original of a copy has a later certificate.
 
-    The times of the files miss that after `apply --previous`, a restore, or `rsync -a`.
+    The times of the files miss that after `apply --previous`, a restore, or `rsync -a`. Only the status asks this,
+    because `apply` must not undo the rollback of a bad certificate.
     """
     original = _find_original(path, directory)
     if original is None:
