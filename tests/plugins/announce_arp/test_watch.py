@@ -10,7 +10,7 @@ from random import Random
 from types import SimpleNamespace
 
 import pytest
-from anyio import create_task_group, current_time, sleep
+from anyio import create_task_group, current_time, fail_after, sleep
 from attrs import evolve
 from tests.stages import long_except
 
@@ -427,9 +427,19 @@ async def test_former_holder_soon_finds_all_addresses_down(open_switch, seed):
         holder, *_ = nodes = await switch.start(5, [VIP, VIP + 1, VIP + 2], seed=seed, vlans=2)
         for port in holder.ports:
             port.addresses.difference_update(holder.vips)
-        await sleep(9)
+        with fail_after(15):
+            await holder.healths[0].wait_until(lambda it: it.down_reason)
+        await sleep(4)
         assert all(health.value.down_reason for health in holder.healths[:3])
         assert max(node.count_peak() for node in nodes) <= 10
+
+
+async def test_address_that_is_down_dates_no_outage_of_another(open_switch):
+    async with open_switch() as switch:
+        holder, *_ = await switch.start(3, [VIP, VIP + 1])
+        holder.addresses.remove(VIP)
+        await sleep(20)
+        assert holder.watch.end_outage(VIP + 1, current_time()) == current_time()
 
 
 @pytest.mark.parametrize(("marks", "level"), [(("n",), Level.GOOD), ((), Level.FAILED)], ids=["raft", "vrrp"])

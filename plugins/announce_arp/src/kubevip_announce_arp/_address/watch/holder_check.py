@@ -128,22 +128,12 @@ class HolderCheck:
         else:
             if observed.holder:
                 self.note_miss(observed.holder, asked_at)
-            if observed.state is Answer.MISSED_TWICE:
-                self._suspect_next(observed.holder, asked_at)
             observed.state = _AFTER_MISS[observed.state]
             observed.missed_at = min(observed.missed_at, asked_at)
             observed.stranger = next(iter(repliers), None)
             self._changed(address)
         if observed.state not in SUSPECTED:
             self.observed[address] = self.observed.pop(address)
-
-    def _suspect_next(self, holder: bytes | None, at: float) -> None:
-        """Suspect the next address of a holder that has lost one, so that it does not wait for its turn."""
-        for observed in self.observed.values():
-            if observed.holder == holder and observed.state in (Answer.UNKNOWN, Answer.ANSWERED):
-                observed.state = Answer.MISSED_ONCE
-                observed.missed_at = at
-                return
 
     def estimate_outage_start(self, observed: Observed, presumed: float | None, now: float, turn: Turn) -> float | None:
         """Return when an address stopped answering: `presumed`, unless the replies contradict it."""

@@ -132,7 +132,16 @@ class Link:
             if observed.holder and (before, observed.state) == (Answer.MISSED_ONCE, Answer.MISSED_TWICE):
                 self._due_greeting = HERE
                 self._missed = observed
+            if (before, observed.state) == (Answer.MISSED_TWICE, Answer.DOWN):
+                self._suspect_next(observed.holder, asked_at)
         self._got_reply = bool(replies)
+
+    def _suspect_next(self, holder: bytes | None, at: float) -> None:
+        """Suspect the next address of a holder that has lost one, so that it does not wait for its turn."""
+        others = self._find(lambda it: it.holder == holder and it.state in (Answer.UNKNOWN, Answer.ANSWERED))
+        if observed := next(others, None):
+            observed.state = Answer.MISSED_ONCE
+            observed.missed_at = at
 
     def _needs_reply(self, observed: Observed) -> bool:
         """Return whether some machine has to reply before a second miss counts, because this link may be dead."""
