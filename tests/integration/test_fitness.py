@@ -339,6 +339,7 @@ def test_table_has_a_fault_for_every_kind_of_problem():
     shown = set().union(*UNFIT.values(), *(kinds for kinds, _ in OF_THE_HOLDER.values()))
     # These need a cluster from `init`; see tests/plugins/cluster.
     shown |= {"cluster-outdated", "cluster-file-changed", "cluster-key-rotation", "cluster-removed"}
+    shown.add("cluster-removal-unsaved")
     assert shown == {*ProblemKind, *declared}
 
 
