@@ -388,6 +388,8 @@ def test_router_keeps_routes_for_a_graceful_restart(lab):
     with watching_routes(router.host) as changes:
         configure(node, [peer("calm", "10.0.1.8", gracefulRestart="40s")], [vip("192.0.2.1"), vip("192.0.2.2")])
         node.wait_for(lambda: len(router.routes()) == 2)
+        # The session's restart may demote the routes for a moment, and a stop withdraws demoted routes.
+        node.wait_for(lambda: not router.paths("192.0.2.2/32")["10.0.1.8"].communities)
         node.stop()
         assert len(router.routes()) == 2
         configure(node, [peer("calm", "10.0.1.8", gracefulRestart="40s")], [vip("192.0.2.1")])

@@ -177,7 +177,8 @@ class BgpAnnouncer(RouteAnnouncer):
     async def relieve(self) -> None:
         """Let routers with graceful restart keep the routes while this node stops; see `kubevip.abc.SupportsRelief`."""
         # A group with a rank (from an election) or with probes (VRRP) has a single holder. Such a group moves to
-        # another node when this node stops, so its routes are withdrawn. Only the other groups keep their routes.
+        # another node when this node stops, so its routes are withdrawn. So are those of a demoted anycast group,
+        # which has a rank too. Only the other groups keep their routes.
         staying = [it.number for it in self._held_tenures.values() if not it.tenure.rank and not it.tenure.needs_probes]
         self._worker.send({"do": "retain", "tenures": staying})
 
