@@ -19,7 +19,7 @@ TASKS_PER_TURN = 10
 #: During a failover, the plugins that assign and announce addresses get this many addresses in one call.
 BATCH = 128
 
-#: An edit stops this many units at a time. No client waits for that, and the leases of the others must not either.
+#: An edit stops this many units at a time. Small batches protect the others' leases, but delay units that restart.
 STOP_BATCH = 20
 
 #: The pause between two turns of deferred work, or two batches of stopping units. It leaves the CPU to the election.
