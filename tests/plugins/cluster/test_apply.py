@@ -72,9 +72,9 @@ def test_force_adds_nothing_to_a_file_with_elections(machines, capsys):
     text = yaml.safe_dump(settings)
     machines[0].apply(text)
     assert "observers" in yaml.safe_load(machines[0].file.read_text())
+    assert "--force" not in capsys.readouterr().out
 
     machines[1].file.write_text("mine")
-    capsys.readouterr()
     refuse(machines, text)
     assert "observers.cluster.acceptApply" in capsys.readouterr().out  # the refusal advises --force
     machines[0].apply(text, "--force")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import pwd
 import time
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -20,6 +20,7 @@ from kubevip_cluster._commands.outcome import MAX_LINES, Outcome
 from kubevip_cluster._commands.proposal import Proposal, propose, read_file
 from kubevip_cluster._commands.sessions import (
     IncompleteError,
+    UnchangedError,
     ask_all,
     connect_all,
     find_running,
@@ -40,7 +41,7 @@ from kubevip_cluster._versions.version import COPIES, Rank, Version
 
 if TYPE_CHECKING:
     import argparse
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Generator, Mapping, Sequence
 
     from kubevip.cli import Survey
     from kubevip.control import Client
@@ -85,8 +86,12 @@ async def apply(members: Members, request: Request, client: Client) -> None:
         newest = max(ranks, key=ranks.__getitem__)
         current = Version.from_json(await sessions[newest].ask("fetch"))
         proposal = await _propose(members, request, sessions, current)
-        _print_sections(proposal)  # before any refusal that advises --force
-        if not request.is_forced:
+        if proposal.kept:
+            print(f"Keeping the cluster's {', '.join(proposal.kept)}.", flush=True)
+        if request.is_forced:
+            _print_losses(proposal)
+        else:
+            stack.enter_context(_print_losses_on_refusal(proposal))
             _check_all_off(absent, running)
             _check_up_to_date(members.own.name, ranks)
         new = _parse(proposal.version, members)
@@ -193,9 +198,17 @@ async def _prepare(
             print(f"{name}: the local edit or symbolic link {path} will be kept as {path}{EDIT_SUFFIX}")
 
 
-def _print_sections(proposal: Proposal) -> None:
-    if proposal.kept:
-        print(f"Keeping the cluster's {', '.join(proposal.kept)}.", flush=True)
+@contextmanager
+def _print_losses_on_refusal(proposal: Proposal) -> Generator[None]:
+    """Say what else `--force` would do, because most refusals advise it."""
+    try:
+        yield
+    except UnchangedError:
+        _print_losses(proposal)
+        raise
+
+
+def _print_losses(proposal: Proposal) -> None:
     for loss in proposal.losses:
         print(f"With --force, this file ends {loss.effect} ({loss.key}).", flush=True)
 
