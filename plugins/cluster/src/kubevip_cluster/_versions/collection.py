@@ -90,13 +90,22 @@ def _list_paths(section: Node, directory: Path) -> list[Path]:
 
 
 def read_newest(name: str, directory: Path) -> tuple[Path, Mapping[str, bytes]]:
-    """Return where the next version would take one of its `named` entries from, and the files there.
+    """Return the newest source of one of a version's `named` entries, and the files there.
+
+    Unlike `collect`, which must not undo the rollback of a bad certificate, this also compares the certificates. The
+    times of the files miss a renewal after `apply --previous`, a restore, or `rsync -a`.
 
     :raises OSError: when a file cannot be read.
     """
     path = directory / name
-    source = _find_source(path, directory, is_renewed=_is_renewed(path, directory))
-    return source, _read_all(source, name)
+    source = _find_source(path, directory)
+    files = _read_all(source, name)
+    if original := _find_original(source, directory):
+        with suppress(OSError):
+            originals = _read_all(original, name)
+            if originals != files and _find_last_issue(originals) > _find_last_issue(files):
+                return original, originals
+    return source, files
 
 
 def _is_shared(file: ConfiguredFile, directory: Path, private: Collection[Path]) -> bool:
@@ -106,12 +115,12 @@ def _is_shared(file: ConfiguredFile, directory: Path, private: Collection[Path])
     return section == ("loadBalancers",) or file.path.is_relative_to(directory)
 
 
-def _find_source(path: Path, directory: Path, *, is_renewed: bool = False) -> Path:
+def _find_source(path: Path, directory: Path) -> Path:
     """Return the original of a copy if this machine has a newer one, as after certbot has renewed a certificate."""
     original = _find_original(path, directory)
     if original is None:
         return path
-    return original if is_renewed or _find_last_change(original) > _find_last_change(path) else path
+    return original if _find_last_change(original) > _find_last_change(path) else path
 
 
 def _find_original(path: Path, directory: Path) -> Path | None:
@@ -120,23 +129,6 @@ def _find_original(path: Path, directory: Path) -> Path | None:
         return None
     original = Path("/") / path.relative_to(directory / COPIES)
     return original if os.path.exists(original) else None
-
-
-def _is_renewed(path: Path, directory: Path) -> bool:
-    """Return whether the original of a copy has a later certificate.
-
-    The times of the files miss that after `apply --previous`, a restore, or `rsync -a`. Only the status asks this,
-    because `apply` must not undo the rollback of a bad certificate.
-    """
-    original = _find_original(path, directory)
-    if original is None:
-        return False
-    try:
-        originals = _read_all(original, "")
-        copies = _read_all(path, "")
-    except OSError:
-        return False
-    return originals != copies and _find_last_issue(originals) > _find_last_issue(copies)
 
 
 def _find_last_issue(files: Mapping[str, bytes]) -> float:
