@@ -56,6 +56,17 @@ async def test_running_election_gets_no_order_to_restore(member):
     assert (await search(*member("n2", elections=[RAFT])))[1] == {}
 
 
+async def test_election_that_starts_meanwhile_gets_no_order(member, monkeypatch):
+    elections = []
+
+    async def start_election(_):
+        elections.append(RAFT)
+
+    monkeypatch.setattr(Search, "ask_all", start_election)
+    monkeypatch.setattr("kubevip_cluster._member.peers.CACHE_FACTOR", 0)
+    assert (await search(*member("n2", elections=elections)))[1] == {}
+
+
 async def test_partner_moves_only_if_its_old_address_is_silent(member):
     peers = Peers(*member("n2"), {"n1": "127.0.0.2"})
     async with open_member(*member("n1")):
