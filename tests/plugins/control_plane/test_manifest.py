@@ -475,7 +475,7 @@ def test_rights_name_the_lease_and_the_config_map() -> None:
     assert granted["leases", "update"] == ["plunder-lock"]
     assert granted["configmaps", "watch"] == ["plndr"]
     assert granted["leases", "create"] is None
-    resources = {"leases", "configmaps", "services", "endpoints", "endpointslices", "events"}
+    resources = {"leases", "configmaps", "services", "services/status", "endpoints", "endpointslices", "events"}
     assert {resource for resource, _ in granted} == resources
 
 
@@ -527,7 +527,7 @@ def test_deployment_has_one_pod_a_node() -> None:
         (("daemonset", "--services", "--share", "api"), "--share: expected an IPv4 or IPv6 address"),
         (("daemonset", "--local-policy"), "--local-policy: use it together with --services"),
         (("rbac", "--election", "raft", "--local-policy"), "--local-policy: leave it out; it grants permissions"),
-        (("deployment", "--election", "raft"), "they elect by the Lease default/plunder-lock"),
+        (("deployment", "--election", "raft"), "plunder-lock"),
         (("daemonset", "--members", "n1=10.0.0.1"), "--members: belongs to --election raft together with --vip"),
         (("daemonset", "--vip", "10.0.0.9", "--members", "n1"), "--members: expected NAME=ADDRESS,..., got 'n1'"),
         (("pod", "--namespace", "Kube System"), "--namespace: expected up to 63"),

@@ -44,7 +44,7 @@ def kubectl(server: ApiServer, cache: Path, text: str, *arguments: str) -> subpr
     return done
 
 
-@pytest.mark.parametrize("arguments", EVERY, ids=words)
+@pytest.mark.parametrize("arguments", [*EVERY, ("per-namespace", "--pool", "shop=192.168.0.200/29")], ids=words)
 def test_server_accepts_every_manifest(
     arguments: tuple[str, ...], api_server: ApiServer, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -18,6 +18,7 @@ from kubevip_k8s import (
     ENDPOINTS,
     EVENTS,
     LEASES,
+    NAMESPACES,
     NODES,
     SECRETS,
     SERVICES,
@@ -86,6 +87,7 @@ DEPLOYMENT = [
     *standing("shop", "plunder-lock"),
     *following(CONFIG_MAPS, "shop", "plndr"),
     *following(SERVICES, "shop"),
+    Call(verb="patch", resource=SERVICES, namespace="shop", name="web", subresource="status"),
     *following(ENDPOINT_SLICES, "shop"),
     *following(ENDPOINTS, "shop"),  # in their place, where a cluster has no slices
     Call(verb="create", resource=EVENTS, namespace="shop"),
@@ -114,11 +116,30 @@ RBAC_LOCAL = [
     *following(LEASES, "shop"),  # one watch for the Leases of all addresses
     Call(verb="delete", resource=LEASES, namespace="shop", name="plndr-svcs-lock-192.168.0.80"),  # of one that is gone
 ]
+READING_POOLS = [
+    *(call for name in ("kubevip-pools", "plndr", "kubevip") for call in following(CONFIG_MAPS, "shop", name)),
+    *following(NAMESPACES, None),
+]
+ALLOCATING = [
+    *standing("shop", "kubevip-cloud-provider"),
+    *READING_POOLS,
+    *(Call(verb=it, resource=CONFIG_MAPS, namespace="shop", name="kubevip-reservations") for it in ("get", "update")),
+    *following(SERVICES, None),
+    *following(NODES, None),
+    *following(CONFIG_MAPS, None, "plndr"),
+    *(Call(verb=it, resource=CONFIG_MAPS, namespace="elsewhere", name="plndr") for it in ("get", "patch")),
+    *(Call(verb="create", resource=CONFIG_MAPS, namespace=it) for it in ("shop", "elsewhere")),
+    Call(verb="patch", resource=SERVICES, namespace="elsewhere", name="web", subresource="status"),
+    Call(verb="create", resource=EVENTS, namespace="elsewhere"),
+]
 WANTED = ManifestOptions(namespace="shop", image="kubevip")
 BY_LEASE = evolve(WANTED, election=ElectionKind.K8S)
 FOR_SERVICES = evolve(WANTED, is_services=True)
 BESIDE_VIPS = evolve(FOR_SERVICES, election=ElectionKind.K8S, vips=(ip_address("192.168.0.75"),))
+PER_NAMESPACE = _objects.per_namespace(evolve(BY_LEASE, is_services=True, uses_existing_pools=True))
 PRINTED = {
+    "cloud provider": ([it for it in PER_NAMESPACE if "cloud-provider" in it["metadata"]["name"]], ALLOCATING),
+    "starboard": ([it for it in PER_NAMESPACE if "starboard" in it["metadata"]["name"]], READING_POOLS),
     "deployment": (_objects.deployment(WANTED), DEPLOYMENT),
     "daemonset": (_objects.daemonset(BY_LEASE), standing("shop", "plndr-cp-lock")),
     "daemonset for Services": (_objects.daemonset(FOR_SERVICES), FINDING),
@@ -191,7 +212,7 @@ async def test_manifest_grants_no_right_that_is_not_used(kind: str) -> None:
         Call(verb="update", resource=CONFIG_MAPS, namespace="shop", name="plndr"),
         Call(verb="list", resource=SERVICES),
         Call(verb="patch", resource=SERVICES, namespace="shop", name="web"),
-        Call(verb="patch", resource=SERVICES, namespace="shop", name="web", subresource="status"),
+        Call(verb="patch", resource=SERVICES, namespace="elsewhere", name="web", subresource="status"),
     ],
     ids=str,
 )

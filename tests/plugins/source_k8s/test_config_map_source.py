@@ -184,3 +184,81 @@ async def test_first_snapshot_has_all_entries(cluster: FakeCluster) -> None:
     async with follow(cluster) as running:
         await running.until(lambda: True)
         assert running.balancers == {"shop/web:80/tcp": ["10.0.0.1:8080"]}
+
+
+def ingress(cluster, name="web"):
+    (found,) = (it for it in cluster.list(SERVICES) if it["metadata"]["name"] == name)
+    return found.get("status", {}).get("loadBalancer", {}).get("ingress") or []
+
+
+async def test_only_the_holder_writes_each_address_once(cluster):
+    both = (WEB["vip"], "2001:db8::80")
+    cluster.put(SERVICES, service(ip="", annotations={"loadbalancerIPs": ",".join(both)}))
+    put(cluster, WEB, {**WEB, "port": 443, "uid": "u1:443"}, {**WEB, "vip": both[1], "uid": "u1:6"})
+    async with follow(cluster) as running:
+        await sleep(5)
+        assert ingress(cluster) == []
+        running.hold(*both)
+        await sleep(5)
+        assert ingress(cluster) == [{"ip": it, "ipMode": "Proxy"} for it in both]
+
+
+@pytest.mark.parametrize(("written", "addresses"), [("{", 1), ('{"services": []}', 0)])
+async def test_new_pod_clears_a_status_only_by_a_valid_list(cluster, written, addresses):
+    cluster.put(SERVICES, service())
+    put(cluster, WEB)
+    async with follow(cluster) as running:
+        running.hold(WEB["vip"])
+        await sleep(5)
+    assert len(ingress(cluster)) == 1
+    put(cluster, written=written)
+    async with follow(cluster):
+        await sleep(30)
+    assert len(ingress(cluster)) == addresses
+
+
+async def test_status_follows_an_entry_to_another_service(cluster):
+    for name in ("web", "other"):
+        cluster.put(SERVICES, service(name))
+    async with follow(cluster) as running:
+        running.hold(WEB["vip"])
+        for name, other in (("web", "other"), ("other", "web")):
+            put(cluster, {**WEB, "serviceName": name})
+            await sleep(5)
+            assert (len(ingress(cluster, name)), ingress(cluster, other)) == (1, [])
+
+
+@pytest.mark.parametrize(
+    ("found", "config"),
+    [
+        (service(), {"write_status": False}),
+        (service(ip="192.168.0.99"), {}),
+        (service() | {"spec": service()["spec"] | {"type": "ClusterIP"}}, {}),
+        (service() | {"status": {"loadBalancer": {"ingress": [{"ip": WEB["vip"]}]}}}, {}),
+        (service(ip="") | {"status": {"loadBalancer": {"ingress": [{"ip": "192.168.0.99"}]}}}, {}),
+    ],
+    ids=["turned off", "another address", "another type", "written by the provider", "another load balancer"],
+)
+async def test_holder_leaves_other_statuses_alone(cluster, found, config):
+    cluster.put(SERVICES, found)
+    before = cluster.list(SERVICES)
+    put(cluster, WEB)
+    async with follow(cluster, **config) as running:
+        running.hold(WEB["vip"])
+        await sleep(30)
+    assert cluster.list(SERVICES) == before
+
+
+@pytest.mark.computing
+async def test_holder_writes_a_thousand_statuses_once_each(cluster):
+    addresses = {f"web{it}": f"10.1.{it // 250}.{it % 250 + 1}" for it in range(1000)}
+    for name, address in addresses.items():
+        cluster.put(SERVICES, service(name, ip=address))
+    put(cluster, *({"vip": address, "port": 80, "serviceName": name} for name, address in addresses.items()))
+    async with follow(cluster) as running:
+        await sleep(5)
+        before = running.source.status()["requests"]
+        running.hold(*addresses.values())
+        await sleep(20)
+        assert running.source.status()["requests"] - before == 1000
+    assert all(it["status"]["loadBalancer"]["ingress"] for it in cluster.list(SERVICES))

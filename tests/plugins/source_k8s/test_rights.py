@@ -74,9 +74,10 @@ async def what_is_forbidden(rights: Sequence[Right], **config: Any) -> set[str]:
         await sleep(10)
         running.hold("192.168.0.80")
         await sleep(30)
-        if not api.forbidden:
+        if all(it.endswith("/status") for it in api.forbidden):
             assert running.addresses == ["192.168.0.80"]
             assert len(cluster.list(EVENTS)) == 1
+            assert config["mode"] is Mode.SERVICES or running.source.status()["problems"] == []  # as with an older Role
     return api.forbidden
 
 

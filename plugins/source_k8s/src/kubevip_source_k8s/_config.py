@@ -307,6 +307,7 @@ class K8sSourceConfig(ApiOptions):
     """
     write_holder: bool = False
     """If true, the holder writes its node name into each Service's annotation `kube-vip.io/vipHost`, as kube-vip does.
+    This key applies only with `mode: services`.
     """
     may_patch: bool = True
     """Set this key to false if kubevip's role allows the RBAC verb `update` on the status of Services, but not the verb

@@ -48,7 +48,10 @@ MAX_ATTEMPTS = 5
 _MANAGER = "kubevip-uninstall"
 _DAEMON_SETS = Resource(group="apps", plural="daemonsets", kind="DaemonSet")
 #: The workloads of the manifests for Services. Any other manifest serves them only if it has a ClusterRole.
-_FOR_SERVICES = "app.kubernetes.io/name=kubevip,app.kubernetes.io/instance in (kubevip-services,kubevip-configmap)"
+_FOR_SERVICES = (
+    "app.kubernetes.io/name=kubevip,"
+    "app.kubernetes.io/instance in (kubevip-services,kubevip-configmap,kubevip-cloud-provider)"
+)
 _ROLES = Resource(group="rbac.authorization.k8s.io", plural="clusterroles", kind="ClusterRole", is_namespaced=False)
 
 

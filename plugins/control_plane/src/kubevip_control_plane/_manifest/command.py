@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from kubevip_control_plane._installers import INSTALLERS, TALOS
 from kubevip_control_plane._manifest.cloud import add_cloud_options, read_cloud
-from kubevip_control_plane._manifest.parts import NAMESPACE_LEASE
+from kubevip_control_plane._manifest.parts import INSTANCES, NAMESPACE_LEASE
 from kubevip_control_plane._manifest.pools import Network, read_pool
 from kubevip_control_plane._manifest.routing import add_options, read_routing
 from kubevip_control_plane._manifest.wanted import (
@@ -46,6 +46,7 @@ _PURPOSES: Mapping[str, str] = {
     "pod": "print a static Pod for a control plane node; the Pod starts without an API server",
     "daemonset": "print a DaemonSet for the control plane nodes, or with --services for Services on all nodes",
     "deployment": "print a Deployment that serves the addresses listed in the ConfigMap of one namespace",
+    "per-namespace": "print the cloud provider, the DaemonSet starboard, and a Deployment for each pool's namespace",
     "rbac": "print a service account with the permissions for a kubevip that runs outside the cluster",
 }
 
@@ -54,6 +55,7 @@ _DEFAULT_ELECTIONS: Mapping[str, ElectionKind] = {
     "pod": ElectionKind.RAFT,
     "daemonset": ElectionKind.RAFT,
     "deployment": ElectionKind.K8S,
+    "per-namespace": ElectionKind.K8S,
     "rbac": ElectionKind.K8S,
 }
 #: Every kube-vip manifest needs one of these flags and this command has none of them, so they identify kube-vip's
@@ -71,6 +73,10 @@ def configure(parser: argparse.ArgumentParser) -> None:
             _add_policy(kind_parser)
         elif kind == "deployment":
             _add_deployment(kind_parser)
+        elif kind == "per-namespace":
+            _add_pools(kind_parser)
+            _add_replicas(kind_parser)
+            _add_interface(kind_parser)
         else:
             _add_metrics(kind_parser)
             _add_cluster(kind_parser)
@@ -90,14 +96,18 @@ def _add_deployment(parser: argparse.ArgumentParser) -> None:
         default="plndr",
         help="the ConfigMap that lists the addresses to serve (default: plndr)",
     )
+    _add_replicas(parser)
+    _add_interface(parser)
+
+
+def _add_replicas(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--replicas",
         metavar="N",
         type=int,
         default=3,
-        help="the number of Pods; each Pod runs on a different node (default: 3)",
+        help="the number of Pods of a Deployment; each Pod runs on a different node (default: 3)",
     )
-    _add_interface(parser)
 
 
 def _add_static_pod(parser: argparse.ArgumentParser) -> None:
@@ -116,6 +126,7 @@ def _add_static_pod(parser: argparse.ArgumentParser) -> None:
 
 def _add_common(parser: argparse.ArgumentParser, kind: str) -> None:
     namespace = "default" if kind == "deployment" else "kube-system"
+    printed = "the cloud provider, starboard and the pools" if kind == "per-namespace" else "the printed objects"
     default = _DEFAULT_ELECTIONS[kind].value
     with_bgp = (
         "; with --bgp-as: anycast, in which every healthy node announces the addresses"
@@ -126,7 +137,7 @@ def _add_common(parser: argparse.ArgumentParser, kind: str) -> None:
         "--namespace",
         metavar="NAME",
         default=namespace,
-        help=f"the namespace of the printed objects (default: {namespace})",
+        help=f"the namespace of {printed} (default: {namespace})",
     )
     parser.add_argument(
         "--election",
@@ -279,8 +290,7 @@ def _add_daemonset(parser: argparse.ArgumentParser) -> None:
     _add_policy(parser, ". With raft you need this option only while you switch from --election k8s")
 
 
-def _add_policy(parser: argparse.ArgumentParser, local_policy_note: str = "") -> None:
-    """Add the options that need extra permissions: which Services are served, and how."""
+def _add_pools(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--pool",
         action="append",
@@ -298,6 +308,11 @@ def _add_policy(parser: argparse.ArgumentParser, local_policy_note: str = "") ->
             "does not change that ConfigMap"
         ),
     )
+
+
+def _add_policy(parser: argparse.ArgumentParser, local_policy_note: str = "") -> None:
+    """Add the options that need extra permissions: which Services are served, and how."""
+    _add_pools(parser)
     parser.add_argument(
         "--metallb",
         metavar="NAMESPACE",
@@ -337,6 +352,7 @@ def run(args: argparse.Namespace, client: Client) -> int:
         "pod": objects.pod,
         "daemonset": objects.daemonset,
         "deployment": objects.deployment,
+        "per-namespace": objects.per_namespace,
         "rbac": objects.rbac,
     }
     try:
@@ -365,14 +381,16 @@ def read_options(args: argparse.Namespace) -> ManifestOptions:
         raise ValueError("--local-policy: use it together with --services")
     if args.kind == "daemonset" and args.balance and not args.services:
         raise ValueError("--balance: use it together with --services")
+    if args.kind == "per-namespace":
+        _check_namespace_pools(args)
     routing = read_routing(args)
     interface = getattr(args, "interface", "auto")
     default_election = _DEFAULT_ELECTIONS[args.kind] if routing is None else ElectionKind.ANYCAST
     election = ElectionKind(args.election) if args.election is not None else default_election
-    if args.kind == "deployment" and election is ElectionKind.RAFT:
+    if args.kind in ("deployment", "per-namespace") and election is ElectionKind.RAFT:
         raise ValueError(
             "--election raft: leave it out, or print a daemonset or pod. The Pods of a Deployment run on any node, and "
-            f"raft needs fixed members; they elect by the Lease {args.namespace}/{NAMESPACE_LEASE}"
+            f"raft needs fixed members; they elect by the Lease {NAMESPACE_LEASE} of their namespace"
         )
     if args.kind == "rbac" and election is ElectionKind.RAFT and args.local_policy:
         raise ValueError(
@@ -398,7 +416,7 @@ def read_options(args: argparse.Namespace) -> ManifestOptions:
         replicas=getattr(args, "replicas", 3),
         is_static=args.kind == "pod",
         is_first=getattr(args, "first", False),
-        is_services=getattr(args, "services", args.kind == "rbac"),
+        is_services=getattr(args, "services", args.kind in ("rbac", "per-namespace")),
         addresses=tuple(_networks(getattr(args, "addresses", None) or "")),
         shared=tuple(map(_shared_address, getattr(args, "share", None) or ())),
         pools=tuple(map(read_pool, getattr(args, "pool", None) or ())),
@@ -416,6 +434,18 @@ def read_options(args: argparse.Namespace) -> ManifestOptions:
         routing=routing,
         cloud=read_cloud(args),
     )
+
+
+def _check_namespace_pools(args: argparse.Namespace) -> None:
+    """Check that there are pools, and that a Deployment can run in the namespace of each.
+
+    :raises ValueError: naming the option and the remedy.
+    """
+    if not args.pool and not args.existing_pools:
+        raise ValueError("--pool: name one for each namespace, such as shop=192.168.0.200/29, or use --existing-pools")
+    for pool in map(read_pool, args.pool or ()):
+        if pool.namespace in INSTANCES:
+            raise ValueError(f"--pool: {pool.namespace} is the name of an instance of kubevip; use another namespace")
 
 
 def _shared_address(text: str) -> IPAddress:

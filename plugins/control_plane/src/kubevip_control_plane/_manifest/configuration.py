@@ -22,8 +22,8 @@ from kubevip_control_plane._manifest.wanted import API_PORT, ElectionKind, Manif
 CONTROL_PLANE_LEASE = "plndr-cp-lock"
 SERVICES_LEASE = "plndr-svcs-lock"
 
-#: With anycast, only the cloud provider needs an election. It has its own Lease, because an earlier raft installation
-#: may still hold the usual one.
+#: The Lease of a cloud provider that runs alone, or beside anycast. It is not the Lease of the Services, because an
+#: earlier raft installation may still hold that one.
 PROVIDER_LEASE = "kubevip-cloud-provider"
 
 #: The load balancer class that `--metallb` serves instead of kube-vip's class.
@@ -57,6 +57,25 @@ def configuration(options: ManifestOptions) -> Json:
     if options.metrics is not None:
         config["observers"] = {"metrics": {"listen": options.metrics}}
     return config
+
+
+def cloud_provider_configuration(options: ManifestOptions) -> Json:
+    """Return the configuration of a cloud provider that only allocates addresses, and lists them for the Deployments.
+
+    It has no source, because a source would take the addresses that the Deployments serve.
+    """
+    name = "cloud-provider"
+    return {
+        "apiVersion": "kubevip/v1",
+        "elections": {name: {"type": "k8s", "lease": f"{options.namespace}/{PROVIDER_LEASE}"}},
+        "groups": {name: {"election": name}},
+        "agents": {name: {"group": name, "annotate": False, **_pool_sources(options)}},
+    }
+
+
+def starboard_configuration(options: ManifestOptions) -> Json:
+    """Return the configuration of a Pod that only lets the addresses of the pools bypass kube-proxy."""
+    return {"apiVersion": "kubevip/v1", "agents": {"starboard": _pool_sources(options)}}
 
 
 def _control_plane(options: ManifestOptions) -> Json:

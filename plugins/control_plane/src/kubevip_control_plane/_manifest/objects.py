@@ -1,6 +1,6 @@
 """Builds the Kubernetes objects that `kubevip manifest` prints, in the order in which to apply them.
 
-There is one public function for each kind of manifest: `pod`, `daemonset`, `deployment` and `rbac`. An `Installation`
+There is one public function for each kind of manifest, and it has the name of that kind. An `Installation`
 has the names and labels of one manifest's objects, so that several manifests can coexist in a cluster. A `Right` is one
 RBAC permission. The cloud provider is the part of kubevip that gives Services addresses from pools.
 """
@@ -10,19 +10,25 @@ from __future__ import annotations
 from hashlib import sha256
 from typing import TYPE_CHECKING
 
+from attrs import evolve
+
 from kubevip_control_plane._manifest.configuration import (
     CONTROL_PLANE_LEASE,
     GROUP_SECRET,
     PROVIDER_LEASE,
     SERVICES_LEASE,
+    cloud_provider_configuration,
     configuration,
+    starboard_configuration,
 )
 from kubevip_control_plane._manifest.parts import (
     ACCOUNT,
+    CLOUD_PROVIDER,
     CONFIG_MAP,
     CONTROL_PLANE,
     NAMESPACE_LEASE,
     SERVICES,
+    STARBOARD,
     STATIC_POD,
     STATIC_POD_USER,
     Installation,
@@ -31,20 +37,24 @@ from kubevip_control_plane._manifest.pod import (
     CONFIGURATION,
     DIGEST,
     Json,
+    cloud_provider_spec,
     config_map_spec,
     control_plane_spec,
     services_spec,
+    starboard_spec,
     static_spec,
 )
 from kubevip_control_plane._manifest.pools import CONFIG_MAP as POOLS
 from kubevip_control_plane._manifest.pools import RESERVATIONS, pool_data
 from kubevip_control_plane._manifest.rights import (
+    CLOUD_PROVIDER_RIGHTS,
     LIST_RIGHTS,
     METALLB_KIND_RIGHTS,
     METALLB_RIGHTS,
     NAMESPACE_RIGHT,
     NODE_RIGHTS,
     POOL_RIGHTS,
+    READ_POOLS_RIGHT,
     SERVICE_RIGHTS,
     Right,
     any_lease_rights,
@@ -81,39 +91,30 @@ def daemonset(options: ManifestOptions) -> list[Json]:
     if options.finds_nodes:
         objects.append(_empty_object("Secret", GROUP_SECRET, options, installation))
     if options.has_configuration:
-        text = render(configuration(options))
-        objects.append(_object("v1", "ConfigMap", options, installation) | {"data": {"config.yaml": text}})
-        annotations |= {DIGEST: sha256(text.encode()).hexdigest()[:8]}  # a changed configuration triggers a rollout
-    spec: Json = {
-        "selector": {"matchLabels": installation.labels},
-        "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 1}},
-        "template": {
-            "metadata": {"labels": installation.labels, **({"annotations": annotations} if annotations else {})},
-            "spec": services_spec(options) if installation is SERVICES else control_plane_spec(options),
-        },
-    }
-    return [
-        *objects,
-        *_pools(options, installation),
-        _object("apps/v1", "DaemonSet", options, installation) | {"spec": spec},
-    ]
+        config_map, digest = _config_map(options, installation, configuration(options))
+        objects.append(config_map)
+        annotations |= digest
+    spec = services_spec(options) if installation is SERVICES else control_plane_spec(options)
+    return [*objects, *_pools(options, installation), _daemon_set(options, installation, spec, annotations)]
 
 
 def deployment(options: ManifestOptions) -> list[Json]:
     """Return the objects that hold the addresses of one namespace's services, as its ConfigMap lists them."""
-    spec: Json = {
-        "replicas": options.replicas,
-        "selector": {"matchLabels": CONFIG_MAP.labels},
-        # No surge: if every node already runs a Pod, an extra Pod cannot be scheduled.
-        "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 0, "maxUnavailable": 1}},
-        "template": {"metadata": {"labels": CONFIG_MAP.labels}, "spec": config_map_spec(options)},
-    }
     rights = (*election_rights(NAMESPACE_LEASE), *config_map_rights(options.config_map))
     return [
         _account(options, CONFIG_MAP),
         *_role(options, CONFIG_MAP, rights),
-        _object("apps/v1", "Deployment", options, CONFIG_MAP) | {"spec": spec},
+        _deployment(options, CONFIG_MAP, config_map_spec(options), {}),
     ]
+
+
+def per_namespace(options: ManifestOptions) -> list[Json]:
+    """Return the cloud provider, starboard, and the objects of `deployment` for each namespace that has a pool."""
+    objects = [*_cloud_provider(options), *_starboard(options)]
+    for namespace in sorted({pool.namespace for pool in options.pools} - {"global"}):
+        in_namespace = evolve(options, namespace=namespace, is_services=False, pools=(), uses_existing_pools=False)
+        objects += deployment(in_namespace)
+    return objects
 
 
 def rbac(options: ManifestOptions) -> list[Json]:
@@ -135,6 +136,61 @@ def static_pod_rights(namespace: str) -> list[Json]:
     user = {"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": STATIC_POD_USER.name}
     roles = _service_roles(options, STATIC_POD_USER, (CONTROL_PLANE_LEASE,))
     return [it | {"subjects": [user]} if "subjects" in it else it for it in roles]
+
+
+def _cloud_provider(options: ManifestOptions) -> list[Json]:
+    config_map, digest = _config_map(options, CLOUD_PROVIDER, cloud_provider_configuration(options))
+    return [
+        _account(options, CLOUD_PROVIDER),
+        *_role(options, CLOUD_PROVIDER, (*election_rights(PROVIDER_LEASE), *POOL_RIGHTS)),
+        *_role(options, CLOUD_PROVIDER, CLOUD_PROVIDER_RIGHTS, is_cluster_wide=True),
+        config_map,
+        *_pools(options, CLOUD_PROVIDER),
+        _deployment(options, CLOUD_PROVIDER, cloud_provider_spec(options), digest),
+    ]
+
+
+def _starboard(options: ManifestOptions) -> list[Json]:
+    config_map, digest = _config_map(options, STARBOARD, starboard_configuration(options))
+    return [
+        _account(options, STARBOARD),
+        *_role(options, STARBOARD, (READ_POOLS_RIGHT,)),
+        *_role(options, STARBOARD, (NAMESPACE_RIGHT,), is_cluster_wide=True),
+        config_map,
+        _daemon_set(options, STARBOARD, starboard_spec(options), digest),
+    ]
+
+
+def _config_map(options: ManifestOptions, installation: Installation, config: Json) -> tuple[Json, dict[str, str]]:
+    """Return the ConfigMap with a configuration, and the Pods' annotation that triggers a rollout when it changes."""
+    text = render(config)
+    config_map = _object("v1", "ConfigMap", options, installation) | {"data": {"config.yaml": text}}
+    return config_map, {DIGEST: sha256(text.encode()).hexdigest()[:8]}
+
+
+def _daemon_set(options: ManifestOptions, installation: Installation, pod_spec: Json, annotations: Json) -> Json:
+    spec: Json = {
+        "selector": {"matchLabels": installation.labels},
+        "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 1}},
+        "template": _template(installation, pod_spec, annotations),
+    }
+    return _object("apps/v1", "DaemonSet", options, installation) | {"spec": spec}
+
+
+def _deployment(options: ManifestOptions, installation: Installation, pod_spec: Json, annotations: Json) -> Json:
+    spec: Json = {
+        "replicas": options.replicas,
+        "selector": {"matchLabels": installation.labels},
+        # No surge: if every node already runs a Pod, an extra Pod cannot be scheduled.
+        "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 0, "maxUnavailable": 1}},
+        "template": _template(installation, pod_spec, annotations),
+    }
+    return _object("apps/v1", "Deployment", options, installation) | {"spec": spec}
+
+
+def _template(installation: Installation, pod_spec: Json, annotations: Json) -> Json:
+    metadata = {"labels": installation.labels, **({"annotations": annotations} if annotations else {})}
+    return {"metadata": metadata, "spec": pod_spec}
 
 
 def _account(options: ManifestOptions, installation: Installation) -> Json:

@@ -35,6 +35,8 @@ STATIC_POD = Installation(name="kubevip", instance="kube-api")
 CONTROL_PLANE = Installation(name="kubevip-control-plane", instance="kube-api")
 SERVICES = Installation(name="kubevip-services", instance="kube-svc")
 CONFIG_MAP = Installation(name="kubevip-configmap")
+CLOUD_PROVIDER = Installation(name="kubevip-cloud-provider", instance="kube-pool")
+STARBOARD = Installation(name="kubevip-starboard", instance="kube-star")
 ACCOUNT = Installation(name="kubevip")
 #: The user in the client certificate of a static Pod, and the name of its roles.
 STATIC_POD_USER = Installation(name="kubevip-static-pod")
@@ -43,4 +45,4 @@ STATIC_POD_USER = Installation(name="kubevip-static-pod")
 NAMESPACE_LEASE = "plunder-lock"
 
 #: Names that a namespace must not have when its Deployment shares nodes with the others.
-INSTANCES = frozenset(it.instance for it in (STATIC_POD, CONTROL_PLANE, SERVICES))
+INSTANCES = frozenset(it.instance for it in (STATIC_POD, CONTROL_PLANE, SERVICES, CLOUD_PROVIDER, STARBOARD))

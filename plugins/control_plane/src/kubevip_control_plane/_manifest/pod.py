@@ -1,4 +1,4 @@
-"""Builds the Pod specs for `kubevip manifest`: a static Pod, two kinds of DaemonSet, and a Deployment.
+"""Builds the Pod specs for `kubevip manifest`: of the static Pod, the DaemonSets and the Deployments.
 
 Every Pod uses the node's network, and keeps its state in a directory on the node. Several of these Pods can run on one
 node, so each has an instance name that separates its state from that of the other Pods. An `Installation` has that name
@@ -14,7 +14,15 @@ from typing import Any
 
 from kubevip_control_plane._installers import CLIENT_DIRECTORY
 from kubevip_control_plane._manifest.cloud import CLOUD, CREDENTIALS_DIRECTORY
-from kubevip_control_plane._manifest.parts import CONFIG_MAP, CONTROL_PLANE, SERVICES, STATIC_POD, Installation
+from kubevip_control_plane._manifest.parts import (
+    CLOUD_PROVIDER,
+    CONFIG_MAP,
+    CONTROL_PLANE,
+    SERVICES,
+    STARBOARD,
+    STATIC_POD,
+    Installation,
+)
 from kubevip_control_plane._manifest.routing import PASSWORD_DIRECTORY, PASSWORD_FILE
 from kubevip_control_plane._manifest.wanted import ElectionKind, ManifestOptions
 
@@ -140,15 +148,32 @@ def config_map_spec(options: ManifestOptions) -> Json:
     volumes = [_state(options.namespace)]
     spec = _spec(options, CONFIG_MAP, volumes, arguments=arguments, environment=environment)
     spec["serviceAccountName"] = CONFIG_MAP.name
-    spec["tolerations"] = _tolerations_of_deployment()
-    spec["affinity"] = {
-        "podAntiAffinity": {
-            "requiredDuringSchedulingIgnoredDuringExecution": [
-                {"labelSelector": {"matchLabels": CONFIG_MAP.labels}, "topologyKey": "kubernetes.io/hostname"}
-            ]
-        }
-    }
+    return spec | _placement_of_deployment(CONFIG_MAP)
+
+
+def cloud_provider_spec(options: ManifestOptions) -> Json:
+    """Return the spec of a Pod that only allocates addresses."""
+    volumes = [_state(CLOUD_PROVIDER.instance), _configuration(CLOUD_PROVIDER)]
+    spec = _spec(options, CLOUD_PROVIDER, volumes, capabilities=())
+    spec["serviceAccountName"] = CLOUD_PROVIDER.name
+    return spec | _placement_of_deployment(CLOUD_PROVIDER)
+
+
+def starboard_spec(options: ManifestOptions) -> Json:
+    """Return the spec of a Pod, on any node, that only writes the rules that bypass kube-proxy."""
+    volumes = [_state(STARBOARD.instance), _configuration(STARBOARD)]
+    spec = _spec(options, STARBOARD, volumes, capabilities=("NET_ADMIN",))
+    spec["serviceAccountName"] = STARBOARD.name
     return spec
+
+
+def _placement_of_deployment(installation: Installation) -> Json:
+    """Return the keys that put each Pod of a Deployment on a different node."""
+    same_node = {"labelSelector": {"matchLabels": installation.labels}, "topologyKey": "kubernetes.io/hostname"}
+    return {
+        "tolerations": _tolerations_of_deployment(),
+        "affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [same_node]}},
+    }
 
 
 def _spec(
@@ -158,6 +183,7 @@ def _spec(
     *,
     arguments: Sequence[str] = (),
     environment: dict[str, str] | None = None,
+    capabilities: Sequence[str] = CAPABILITIES,
 ) -> Json:
     """Return the part of the Pod spec that all kinds of manifest share."""
     volumes = [*volumes, *_bgp_password(options), *_cloud_credentials(options)]
@@ -172,7 +198,7 @@ def _spec(
             *(_namespaces(options) if options.has_configuration and not options.is_static else []),
             *({"name": name, "value": value} for name, value in (environment or {}).items()),
         ],
-        "securityContext": _security(*CAPABILITIES),
+        "securityContext": _security(*capabilities),
         # Both probes run the same command, which costs 0.1 s of CPU time, so it runs often only until the Pod is ready.
         # A rollout waits for the probes; traffic does not. The startup probe never gives up, because a Pod may wait
         # days for other nodes. There is no liveness probe, because kubevip itself restarts a process that hangs.

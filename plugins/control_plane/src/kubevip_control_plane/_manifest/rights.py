@@ -36,6 +36,13 @@ class Right:
 
 
 _LEASES = "coordination.k8s.io"
+_SERVICES = Right(group="", resource="services", verbs=("list", "watch"), why="know which services want an address")
+_STATUS = Right(
+    group="",
+    resource="services/status",
+    verbs=("patch",),
+    why="write the address of a service, with its annotations; remove an old finalizer",
+)
 _EVENTS = Right(
     group="events.k8s.io",
     resource="events",
@@ -108,7 +115,7 @@ NODE_RIGHTS = (
 
 
 def config_map_rights(name: str) -> tuple[Right, ...]:
-    """Return the permissions in a namespace to follow the ConfigMap `name` and the endpoints of its Services."""
+    """Return the permissions in a namespace to serve the Services that the ConfigMap `name` lists."""
     return (
         Right(
             group="",
@@ -118,6 +125,7 @@ def config_map_rights(name: str) -> tuple[Right, ...]:
             names=(name,),
         ),
         Right(group="", resource="services", verbs=("list", "watch"), why="know how the ports of a service are called"),
+        _STATUS,
         Right(group="", resource="endpoints", verbs=("list", "watch"), why="know the backends of old clusters"),
         Right(
             group="discovery.k8s.io",
@@ -130,13 +138,8 @@ def config_map_rights(name: str) -> tuple[Right, ...]:
 
 
 SERVICE_RIGHTS: tuple[Right, ...] = (
-    Right(group="", resource="services", verbs=("list", "watch"), why="know which services want an address"),
-    Right(
-        group="",
-        resource="services/status",
-        verbs=("patch",),
-        why="write the address of a service, with its annotations; remove an old finalizer",
-    ),
+    _SERVICES,
+    _STATUS,
     Right(
         group="discovery.k8s.io",
         resource="endpointslices",
@@ -149,15 +152,17 @@ SERVICE_RIGHTS: tuple[Right, ...] = (
 """The permissions across the cluster to follow Services of type LoadBalancer."""
 
 
+READ_POOLS_RIGHT = Right(
+    group="",
+    resource="configmaps",
+    verbs=("list", "watch"),
+    why="read the pools",
+    names=(CONFIG_MAP, *OTHER_CONFIG_MAPS),
+)
+
 #: The permissions in the namespace of the pools to give Services addresses.
 POOL_RIGHTS = (
-    Right(
-        group="",
-        resource="configmaps",
-        verbs=("list", "watch"),
-        why="read the pools",
-        names=(CONFIG_MAP, *OTHER_CONFIG_MAPS),
-    ),
+    READ_POOLS_RIGHT,
     Right(
         group="",
         resource="configmaps",
@@ -194,6 +199,9 @@ LIST_RIGHTS = (
     ),
     Right(group="", resource="configmaps", verbs=("create",), why="make that ConfigMap where there is none"),
 )
+
+#: The permissions across the cluster of a cloud provider that serves no Service itself.
+CLOUD_PROVIDER_RIGHTS = (_SERVICES, _STATUS, _EVENTS, *NODE_RIGHTS, NAMESPACE_RIGHT, *LIST_RIGHTS)
 
 
 def rules(rights: Iterable[Right]) -> Sequence[dict[str, object]]:

@@ -3,36 +3,43 @@
 kube-vip's first cloud provider writes one entry for each Service: an address, a port and the Service's name. This
 module watches the ConfigMap, the Services and their endpoints, each with a `Reflector` (a list-and-watch cache). It
 passes each entry as an address request to the `Translator`, which computes the desired state. `Publication` sends that
-state to kubevip's core through the `Feed`.
+state to kubevip's core through the `Feed`. The holder of an address writes it into the status of its Service.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
+from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
 from anyio import create_task_group
 
+from kubevip import PersistentMap
 from kubevip.errors import ConfigError
 from kubevip_k8s import CONFIG_MAPS, SERVICES, ChangeKind, CountsAnswers, EventWriter, Reflector
+from kubevip_k8s.fields import text
+from kubevip_k8s.pools import allocated_addresses, find_request, ingress_addresses
 from kubevip_source_k8s._cluster.publication import CONTROLLER, Publication
+from kubevip_source_k8s._cluster.status_writer import StatusClient, StatusWriter
 from kubevip_source_k8s._objects.entries import Entries, read_entries, with_names
 from kubevip_source_k8s._objects.kept import ENDPOINTS_BY, EndpointIndex, kept_config_map, kept_service
-from kubevip_source_k8s._objects.settings import make_settings
+from kubevip_source_k8s._objects.settings import make_settings, source_name
 from kubevip_source_k8s._objects.translation.translator import Translator
 
 if TYPE_CHECKING:
-    from collections.abc import Hashable, Mapping, Sequence
+    from collections.abc import Hashable, Iterator, Mapping, Sequence
     from random import Random
 
-    from kubevip import Feed, Problem
+    from kubevip import Feed, IPAddress, Problem
     from kubevip_k8s import Api, Change, JsonObject
+    from kubevip_k8s.fields import Key
     from kubevip_source_k8s._config import K8sSourceConfig
     from kubevip_source_k8s._objects.kept import EndpointList
     from kubevip_source_k8s._objects.request import AddressRequest
 
 
 class ConfigMapSource:
-    """Watches a ConfigMap, the Services of its namespace (for their port names), and their endpoints."""
+    """Watches a ConfigMap, the Services of its namespace, and their endpoints."""
 
     def __init__(self, api: Api, config: K8sSourceConfig, *, node: str, rng: Random) -> None:
         self._api = api
@@ -47,13 +54,33 @@ class ConfigMapSource:
         self._services = Reflector(api, SERVICES, keep=kept_service, namespace=namespace, rng=rng)
         self._endpoints = Reflector(api, endpoints, keep=kept, namespace=namespace, rng=rng)
         self._endpoint_index = EndpointIndex()
-        self._translator = Translator(make_settings(config, node))
+        settings = make_settings(config, node)
+        self._translator = Translator(settings)
         self._event_writer = EventWriter(api, controller=CONTROLLER, node=node, is_on=config.events)
         self._owner = f"{CONFIG_MAPS.kind} {namespace}/{config.config_map}"
         self._publication = Publication(
-            self._translator, self._event_writer, node=node, about=self._about, owner=lambda key: self._owner
+            self._translator,
+            self._event_writer,
+            node=node,
+            about=self._about,
+            owner=lambda key: self._owner,
+            assigned=self._on_assigned,
+        )
+        self._writer = StatusWriter(
+            _EntryStatusClient(api, ip_mode="Proxy", source=source_name(config), may_patch=config.may_patch),
+            lambda key: self._services.objects.get(key),
+            lambda: self._services.objects,
+            self._services_at,
+            group=settings.group,
+            is_pending=lambda key: self._publication.is_pending or self._is_refused,
+            rng=rng,
+            holder="",
+            is_held_elsewhere=lambda address: False,
         )
         self._requests: dict[str, AddressRequest] = {}  # the valid entries, by uid
+        self._keys_by_service: dict[Key, list[str]] = {}  # the keys of `_requests`
+        self._assigned: PersistentMap[Key, tuple[IPAddress, ...]] = PersistentMap()
+        self._has_new_entries = False  # whether `_assigned` is out of date
         self._is_refused = False  # whether the current version of the ConfigMap is invalid as a whole
         self._feed: Feed | None = None
 
@@ -67,6 +94,10 @@ class ConfigMapSource:
             tg.start_soon(self._publication.run, feed, self._is_ready)
             tg.start_soon(self._publication.follow, feed.status)
             tg.start_soon(self._event_writer.run)
+            if self._config.write_status:
+                # Failures are only logged: the addresses work without a status, and older Roles forbid writing it.
+                tg.start_soon(self._writer.follow, feed.status)
+                tg.start_soon(self._writer.run)
 
     def status(self) -> Mapping[str, object]:
         """Return the source's fields for `kubevip status`."""
@@ -77,7 +108,7 @@ class ConfigMapSource:
             "config_map": "/".join(self._key),
             "entries": len(self._requests),
             "snapshots": self._publication.snapshots,
-            "requests": sum(it.requests for it in reflectors),
+            "requests": sum(it.requests for it in reflectors) + self._writer.client.requests,
             "answers": dict(self._api.answers) if isinstance(self._api, CountsAnswers) else {},
             "problems": self._publication.problems(api),
             "api": api,
@@ -92,7 +123,7 @@ class ConfigMapSource:
     def _is_ready(self) -> bool:
         """Return whether each collection has been listed once.
 
-        Services provide only the names of ports. Without permission to read Services, the endpoints are enough.
+        Traffic needs only the port names of Services. Without permission to read Services, the endpoints are enough.
         """
         named = self._services.synced.value or bool(self._services.problem)
         return self._config_map.synced.value and self._endpoints.synced.value and named
@@ -122,29 +153,77 @@ class ConfigMapSource:
     def _apply_entries(self, entries: Entries) -> None:
         """Apply the listed entries; a refused entry keeps its last good version."""
         kept = {key: self._requests[key] for key in entries.refused if key in self._requests}
+        for key in self._requests.keys() - entries.requests.keys() - kept.keys():
+            self._translator.set_request(key, None)
         self._requests = {**entries.requests, **kept}
         self._publication.set_other_problems(entries.problems)
         self._publication.touch(again=self._is_refused)  # ends the refusal even if the entries are unchanged
         self._is_refused = False
-        self._name_ports()
+        self._keys_by_service = {}
+        for key, request in self._requests.items():
+            self._keys_by_service.setdefault(request.service, []).append(key)
+        for service in self._keys_by_service:
+            self._name_ports(service)
+        self._has_new_entries = True
 
-    def _name_ports(self) -> None:
-        """Pass the requests to the translator, with the port names from their Services and with their endpoints."""
-        named: dict[Hashable, AddressRequest] = {
-            key: with_names(request, self._services.objects.get(request.service))
-            for key, request in self._requests.items()
-        }
-        self._translator.set_requests(named)
-        for request in named.values():
-            self._translator.set_endpoints(request.service, self._endpoint_index.endpoints(request.service))
-        self._publication.touch()
+    def _name_ports(self, service: Key) -> None:
+        """Pass the requests of a Service to the translator, with the names of its ports and with its endpoints."""
+        for key in self._keys_by_service[service]:
+            self._translator.set_request(key, with_names(self._requests[key], self._services.objects.get(service)))
+        self._translator.set_endpoints(service, self._endpoint_index.endpoints(service))
 
     def _on_services(self, changes: Sequence[Change[JsonObject]]) -> None:
-        if not changes or any(self._translator.serves(change.key) for change in changes):
-            self._name_ports()
+        for change in changes:
+            if change.key in self._keys_by_service:
+                self._name_ports(change.key)
+        self._publication.touch()
+        self._writer.touch(change.key for change in changes)
+
+    def _on_assigned(self, by_entry: Mapping[Hashable, tuple[IPAddress, ...]]) -> None:
+        """Tell the writer the addresses of each Service, which has an entry for each of its addresses and ports."""
+        for service in {*self._assigned, *self._keys_by_service} if self._has_new_entries else ():
+            keys = self._keys_by_service.get(service, ())
+            addresses = tuple(dict.fromkeys(address for key in keys for address in by_entry.get(key, ())))
+            if not addresses:
+                self._assigned = self._assigned.without(service)
+            elif addresses != self._assigned.get(service):
+                self._assigned = self._assigned.with_item(service, addresses)
+        self._has_new_entries = False
+        self._writer.set_assigned(self._assigned)
+
+    def _services_at(self, address: IPAddress) -> list[Key]:
+        return [self._requests[str(key)].service for key in self._translator.sharers(address) if key in self._requests]
 
     def _on_endpoints(self, changes: Sequence[Change[EndpointList]]) -> None:
         for service in self._endpoint_index.apply_changes(changes):
             if self._translator.serves(service):
                 self._translator.set_endpoints(service, self._endpoint_index.endpoints(service))
         self._publication.touch()
+
+
+class _EntryStatusClient(StatusClient):
+    """Writes only the addresses on which the ConfigMap and the Service agree.
+
+    An entry may name any Service, also one of another load balancer, or a new one with the name of a deleted Service.
+    A status that already has the addresses stays as it is, because kube-vip's cloud provider writes statuses itself.
+    """
+
+    async def write_addresses(
+        self, key: Key, service: JsonObject, addresses: tuple[IPAddress, ...], holder: str
+    ) -> None:
+        """Write those of `addresses` that were chosen for the Service."""
+        agreed = tuple(it for it in _chosen_addresses(service) if it in addresses)
+        if not agreed:
+            await self.clear(key, service)
+        elif set(agreed) != set(ingress_addresses(service)):
+            await super().write_addresses(key, service, agreed, holder)
+
+
+def _chosen_addresses(service: JsonObject) -> Iterator[IPAddress]:
+    """Yield the addresses that a Service of type LoadBalancer was allocated, or else those that it requests."""
+    if text(service, "spec", "type") != "LoadBalancer":
+        return
+    _, requested = find_request(service)
+    for written in (allocated_addresses(service) or requested).split(","):
+        with suppress(ValueError):
+            yield ip_address(written.strip())
