@@ -18,7 +18,7 @@ IN_ORDER := --no-print-directory --jobs=1 --keep-going
 STAGES := test-computing test-packaging test-realtime test-timed
 
 .DEFAULT_GOAL := help
-.PHONY: help apiserver armhf setup demo test test-ci test-long test-all $(STAGES) transcripts lint check-style check-imports cluster test-cluster test-machines wheels deb packages image release reference charts site simulate judge constraints clean
+.PHONY: help apiserver armhf setup demo test test-ci test-long test-all $(STAGES) transcripts lint check-style check-imports cluster test-cluster test-machines wheels deb packages image load-image deploy release reference charts site simulate judge constraints clean
 
 help:            ## Show what there is to make
 	@sed -n 's/^\([a-z%-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 20
@@ -67,7 +67,7 @@ RELEASED := 9f08c301
 test-cluster: setup ## As root: the documentation's commands in such clusters; TESTS=upstream or neighbours for those
 	@tools/cluster/cluster prepare $(RELEASED)
 	@$(PYTEST) --timeout 5400 --verbose --capture no $(ARGS) \
-		$(patsubst %,tests/cluster/test_%.py,$(or $(TESTS),guides upgrade shrinking recipes routing anycast manager removal))
+		$(patsubst %,tests/cluster/test_%.py,$(or $(TESTS),guides first_service upgrade pair shrinking recipes routing anycast manager removal))
 
 chart: setup     ## Write the Helm chart and the plain manifests into dist/
 	@$(BIN)/python tools/manifests.py dist
@@ -121,8 +121,14 @@ packages:        ## Build .deb, .rpm and .tar.gz into dist/; ARCHITECTURES="arm6
 release: setup   ## Write all files of a release into dist/release; ARGS goes to the image's builder
 	@tools/release dist/release $(ARGS)
 
-image:           ## Build the container image, and write it to dist/kubevip-image.tar; IMAGE=... names it
-	@tools/image "$(IMAGE)" $(ARGS)
+image:           ## Build the container image, and write it to dist/kubevip-image.tar; IMAGE=... names it, PLATFORM=linux/arm64 is for other CPUs
+	@tools/image "$(IMAGE)" $(if $(PLATFORM),--platform "$(PLATFORM)") $(ARGS)
+
+load-image:      ## Import that archive on the NODES="root@n1 root@n2" of a k3s or kubeadm cluster, by SSH
+	@tools/load-image $(NODES)
+
+deploy:          ## Install kubevip in kubectl's cluster, for Services from POOL=192.168.0.96/27; ARGS goes to kubevip manifest
+	@tools/deploy "$(POOL)" $(if $(IMAGE),--image "$(IMAGE)") $(ARGS)
 
 reference: setup ## Write the pages of docs/reference that are made from the code
 	$(BIN)/python tools/reference.py

@@ -1,0 +1,71 @@
+"""`make load-image` and `make deploy`, with scripts for the programs of a cluster. tests/cluster has real nodes."""
+
+import os
+import subprocess
+import tarfile
+from pathlib import Path
+
+import pytest
+import yaml
+
+pytestmark = pytest.mark.process
+
+ROOT = Path(__file__).parents[2]
+PROGRAMS = {
+    "ssh": 'export NODE=$2; shift 2; [ $NODE != off ] && PATH=$HERE/$NODE:$PATH sh -c "$*"',
+    "uname": "echo x86_64",
+    "id": "echo 0",
+    "ctr": 'echo "$NODE ctr $*" >>$HERE/calls; cmp - $ARCHIVE',
+    "pi/uname": "echo aarch64",
+    "agent/id": "echo 1000",
+    "agent/sudo": 'echo "$NODE sudo" >>$HERE/calls; shift; "$@"',
+    "agent/k3s": 'echo "$NODE k3s $*" >>$HERE/calls; cmp - $ARCHIVE',
+    "kubectl": 'echo "kubectl $1" >>$HERE/calls; cat >$HERE/$1.yaml',
+}
+IMPORT = "ctr -n k8s.io images import -"
+
+
+@pytest.fixture
+def make(tmp_path):
+    """Return a function that runs make, and returns its exit status and the calls that changed something."""
+    for name, text in PROGRAMS.items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")
+        (tmp_path / name).chmod(0o755)
+    with tarfile.open(tmp_path / "image.tar", "w") as archive:
+        for name, text in (("manifest.json", '[{"Config": "c.json"}]'), ("c.json", '{"architecture": "amd64"}')):
+            (tmp_path / name).write_text(text)
+            archive.add(tmp_path / name, name)
+    (tmp_path / "calls").touch()
+    variables = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "HERE": tmp_path, "ARCHIVE": tmp_path / "image.tar"}
+    variables |= {name: value for name, value in os.environ.items() if name.startswith(("LANG", "LC_"))}
+
+    def run(*arguments):
+        done = subprocess.run(["make", *arguments], cwd=ROOT, env=variables, check=False, timeout=60)
+        return done.returncode, (tmp_path / "calls").read_text().splitlines()
+
+    return run
+
+
+def test_image_reaches_the_containerd_of_each_node(make):
+    assert make("load-image", "NODES=n1 agent") == (0, [f"n1 {IMPORT}", "agent sudo", f"agent k3s {IMPORT}"])
+
+
+@pytest.mark.parametrize("node", ["off", "pi"])
+def test_node_that_fails_does_not_stop_the_others(make, node):
+    assert make("load-image", f"NODES={node} n1") == (2, [f"n1 {IMPORT}"])
+
+
+@pytest.mark.parametrize("line", ["load-image", "load-image NODES=n1 ARCHIVE=Makefile", "deploy", "deploy POOL=lan"])
+def test_bad_input_changes_nothing(make, line):
+    assert make(*line.split()) == (2, [])
+
+
+def test_deploy_applies_the_pool_and_awaits_the_daemonset(make, tmp_path):
+    done = make("deploy", "POOL=10.0.0.8/29", "IMAGE=registry.example/kubevip:1", "ARGS=--namespace lb")
+    assert done == (0, ["kubectl apply", "kubectl rollout"])
+    *_, pools, daemon_set = yaml.safe_load_all((tmp_path / "apply.yaml").read_text())
+    assert pools["data"] == {"cidr-global": "10.0.0.8/29"}
+    assert yaml.safe_load((tmp_path / "rollout.yaml").read_text()) == daemon_set
+    assert daemon_set["metadata"]["namespace"] == "lb"
+    assert daemon_set["spec"]["template"]["spec"]["containers"][0]["image"] == "registry.example/kubevip:1"
