@@ -1,10 +1,15 @@
-"""A rolling update from the manifests and the image of the last release, `kubevip:released`."""
+"""A rolling update from the manifests and the image of the last release, `kubevip:released`, and back."""
 
 import pytest
 from tests.cluster.cluster import SERVICES_STATE, VIP, eventually
 
 NODES = ("n1", "n2", "n3")
 SERVICES = "daemonset --services --pool default=192.168.0.200/29 --last-resort"
+
+
+def import_release(cluster, node):
+    with (cluster.folder / "images" / "released.tar").open("rb") as image:
+        cluster.sh(node, "ctr -n k8s.io images import -", stdin=image)
 
 
 def released(cluster, node, options):
@@ -21,8 +26,7 @@ def static_pod(node):
 def cluster(nodes):
     nodes.tool("up", len(NODES))
     for node in NODES:
-        with (nodes.folder / "images" / "released.tar").open("rb") as image:
-            nodes.sh(node, "ctr -n k8s.io images import -", stdin=image)
+        import_release(nodes, node)
         write = "mkdir -p /etc/kubernetes/manifests; cat >/etc/kubernetes/manifests/kubevip.yaml"
         nodes.sh(node, write, input=released(nodes, node, static_pod(node)))
         nodes.tool("kubeadm", node, "first" if node == "n1" else "control-plane")
@@ -43,8 +47,7 @@ def test_static_pods_are_replaced_one_by_one(cluster):
     cluster.wait_for_voters(3)
 
 
-def test_service_stays_while_kube_proxy_takes_over_balancing(cluster):
-    """With `--pool` the release balanced itself."""
+def test_service_answers_during_the_upgrade(cluster):
     address = cluster.address_of("shop")
     eventually(lambda: cluster.ask(address), "an answer")
     with cluster.watching("http", address) as seen:
@@ -78,3 +81,12 @@ def test_services_keep_their_addresses_on_the_way_back(cluster):
         cluster.wait_for_roll_out()
     assert seen["longest"] <= 3
     assert [cluster.address_of(it) for it in ("shop", "later")] == before
+    cluster.wait_for_voters(3, SERVICES_STATE)
+
+
+def test_static_pods_are_rolled_back_one_by_one(cluster):
+    with cluster.watching("ping", VIP) as seen:
+        for node in NODES:
+            cluster.replace_static_pod(node, released(cluster, node, static_pod(node)))
+    assert seen["longest"] <= 2
+    cluster.wait_for_voters(3)

@@ -8,7 +8,7 @@ export CONTAINERS_STORAGE_CONF=$CLUSTER_DIR/storage.conf BUILDAH_ISOLATION=chroo
 
 prepare() { # [COMMIT]
     local program
-    for program in micromamba mmdebstrap buildah ip curl; do
+    for program in micromamba mmdebstrap buildah ip curl make; do
         command -v "$program" >/dev/null || die "install $program"
     done
     mkdir -p "$IMAGES"
@@ -107,7 +107,7 @@ make_kubevip_images() { # [COMMIT]
     options=(--layers --pull-never --build-arg "BASE=$REPOSITORY/python")
     options+=(--volume "$certificates:$certificates:ro" --volume "$CLUSTER_DIR/pip.conf:/etc/pip.conf:ro")
 
-    BUILDER=buildah "$CHECKOUT/tools/image" "" "${options[@]}" --iidfile "$CLUSTER_DIR/image-id" \
+    BUILDER=buildah make -C "$CHECKOUT" image IMAGE= PLATFORM= ARGS="${options[*]} --iidfile $CLUSTER_DIR/image-id" \
         >"$CLUSTER_DIR/build.log" 2>&1 || die "the build failed: $CLUSTER_DIR/build.log"
     mv "$CHECKOUT/dist/kubevip-image.tar" "$IMAGES/kubevip.tar"
     # The nodes get the command, too, as if pip had installed it.
