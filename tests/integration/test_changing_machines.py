@@ -3,6 +3,7 @@
 import json
 import re
 import socket
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from tests.checkout import ROOT
@@ -110,6 +111,21 @@ def test_survivor_joins_a_restored_cluster():
             wait_for_three_voters(machines)
             wait_until(lambda: all(read_config(machines, name).endswith("# later\n") for name in NODES))
             machines.power_off("n2")
+            wait_for_ping(machines)
+
+    sandbox.call(body)
+
+
+@pytest.mark.long
+def test_apply_ends_when_a_member_loses_power_meanwhile():
+    def body():
+        with open_cluster(n2="", n3="") as machines, ThreadPoolExecutor() as threads:
+            machines.check("n2", f"cp {CONFIG} new.yaml; echo '# mine' >>new.yaml")
+            command = threads.submit(machines.run, "n2", "timeout 60 kubevip apply new.yaml")
+            wait_until(lambda: read_config(machines, "n1").endswith("# mine\n"))
+            machines.power_off("n1")
+            assert command.result().returncode in (0, 1)  # 1 unless n1 had confirmed the version
+            assert "n1: " in command.result().stdout
             wait_for_ping(machines)
 
     sandbox.call(body)

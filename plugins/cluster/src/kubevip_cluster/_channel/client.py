@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import socket
+import sys
 from contextlib import asynccontextmanager, closing, contextmanager
 from typing import TYPE_CHECKING
 
@@ -24,6 +25,8 @@ if TYPE_CHECKING:
 #: The time for connecting and the handshake. It allows for one lost SYN, which Linux repeats after a second.
 CONNECT_SECONDS = 2.0
 ANSWER_SECONDS = 30.0
+#: A busy member may take long to answer, but its kernel acknowledges at once. After this time without that, it is off.
+SILENCE_SECONDS = 10
 
 
 class RefusedError(KubevipError):
@@ -92,6 +95,7 @@ async def ask(
 async def _open(endpoint: Endpoint, context: ssl.SSLContext) -> Connection:
     with socket.socket(socket.AF_INET6 if ":" in endpoint.address else socket.AF_INET) as plain:
         plain.setblocking(False)
+        _keep_alive(plain)
         code = plain.connect_ex((endpoint.address, endpoint.port))
         if code == errno.EINPROGRESS:
             await wait_writable(plain)
@@ -107,6 +111,14 @@ async def _open(endpoint: Endpoint, context: ssl.SSLContext) -> Connection:
         connection.close()
         raise
     return connection
+
+
+def _keep_alive(plain: socket.socket) -> None:
+    if sys.platform == "linux":
+        plain.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 2)
+        plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 2)
+        plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, SILENCE_SECONDS * 1000)
 
 
 @contextmanager
