@@ -45,7 +45,10 @@ class Refused(ApiError):
     """The API refused, with an HTTP status.
 
     `status` is HTTP's number, `reason` Kubernetes' word ("AlreadyExists"; "" if it gave none).
+    `retry_after_seconds` is the server's Retry-After, None if it sent none.
     """
+
+    retry_after_seconds: float | None = None
 
     def __init__(self, status: int, reason: str, message: str) -> None:
         self.status = status
@@ -83,9 +86,7 @@ class Invalid(Refused):
 
 
 class TooManyRequests(Refused):
-    """429: try again later; `retry_after_seconds` is the server's Retry-After, None if it sent none."""
-
-    retry_after_seconds: float | None = None
+    """429: try again later."""
 
 
 class ServerError(Refused):
@@ -118,8 +119,7 @@ def error_of_status(status: int, answer: object, retry_after_seconds: float | No
     if reason == "AlreadyExists":
         kind = AlreadyExists
     error = kind(status, reason, message.strip()[:_MAX_MESSAGE_LENGTH] or "no explanation")
-    if isinstance(error, TooManyRequests):
-        error.retry_after_seconds = retry_after_seconds
+    error.retry_after_seconds = retry_after_seconds
     return error
 
 
