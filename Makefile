@@ -150,6 +150,7 @@ simulate: setup  ## Run SEEDS seeded schedules of the raft simulator, from the s
 	$(BIN)/python -m tests.plugins.election_raft.edits --seeds $$(( $(or $(SEEDS),10000) / 8 )) --first $(or $(FIRST),0)
 	$(BIN)/python -m tests.plugins.election_raft.guests --seeds $(or $(SEEDS),10000) --first $(or $(FIRST),0)
 	$(BIN)/python -m tests.plugins.election_raft.epochs --seeds $$(( $(or $(SEEDS),10000) / 4 )) --first $(or $(FIRST),0)
+	$(BIN)/python -m tests.plugins.election_raft.pairs --seeds $$(( $(or $(SEEDS),10000) / 20 )) --first $(or $(FIRST),0)
 
 judge: setup     ## As root: let HAProxy and keepalived judge the import of SEEDS seeded files each; takes hours
 	$(BIN)/python -m tests.judges haproxy --seeds $(or $(SEEDS),2000) --first $(or $(FIRST),0)

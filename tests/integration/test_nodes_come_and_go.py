@@ -1,8 +1,8 @@
 """Nodes of a Kubernetes cluster join, leave and change at random, beside the real API server.
 
 A client asks all nodes for the Service's address all the time: two of them never answer. After each step that leaves
-evidence, one of them does. Each schedule runs with raft and with a Lease, so raft stays down nowhere that a Lease
-serves, except in `lose_power`. The test is the kubelet and the controllers. For more:
+evidence, one of them does. Each schedule runs with raft and with a Lease.
+The test is the kubelet and the controllers. For more:
 
     KUBEVIP_SEEDS=10 KUBEVIP_STEPS=20 make test ARGS=tests/integration/test_nodes_come_and_go.py
 """
@@ -275,16 +275,19 @@ class Nodes:
 
 
 @contextmanager
-def open_nodes(directory, seed, *, is_fake=False, election="raft"):
+def open_nodes(directory, seed, *, is_fake=False, election="raft", count=None, labels=None):
     """Run a cluster that has chosen its voters, and in which one node has the address of a Service."""
     options = ("--timing", "relaxed") if election == "raft" else ("--election", election)
     printed = manifests("daemonset", "--services", *options)
 
     def prepare(network, plan, kubectl):
-        return run_daemonset(network, plan, directory, kubectl, printed)
+        subject = run_daemonset(network, plan, directory, kubectl, printed)
+        for name, of_node in (labels or {}).items():
+            kubectl.change(NODES, "", name, {"metadata": {"labels": of_node}})
+        return subject
 
     with (
-        cluster_of(3 + seed % 3, directory, prepare, is_fake=is_fake) as parts,
+        cluster_of(count or 3 + seed % 3, directory, prepare, is_fake=is_fake) as parts,
         open_pinger(parts[0].client, [ip_address(VIP)]) as pinger,
     ):
         nodes = Nodes(directory, *parts, pinger, seed, election)

@@ -66,11 +66,13 @@ class InKubernetes(World):
         self.checks_readiness = False
         self.loop = PodLoop(self)
         self.pods = {}
+        self.agent_classes = {}  # by machine, if its next Pod is of another release
         self.errors = []  # that ended a Pod
         self.record = EpochRecord()
         self.registered = set()
         self.cordoned = set()
         self.control_plane = set()
+        self.ready = set()
         self.out_of_service = set()
         self.without_api = set()
         self.lagging_watches = set()
@@ -131,8 +133,6 @@ class InKubernetes(World):
     def heal(self):
         self.has_good_network = True
         self._mend(self.machines["n1"])
-        for machine in self.machines.values():  # a stop that has begun is called off
-            self.do(machine, self.offers_of(machine))
 
     # The API server
 
@@ -145,6 +145,7 @@ class InKubernetes(World):
 
     def _put_node(self, name):
         status = {"addresses": [{"type": "InternalIP", "address": self._addresses[name]}]}
+        status["conditions"] = [{"type": "Ready", "status": "True" if name in self.ready else "Unknown"}]
         labels = {CONTROL_PLANE_LABEL: ""} if name in self.control_plane else {}
         metadata = {"name": name, "creationTimestamp": "2030-01-01T00:00:00Z", "labels": labels}
         taints = [{"key": OUT_OF_SERVICE_TAINT}] if name in self.out_of_service else []
@@ -265,9 +266,8 @@ class InKubernetes(World):
         self.at(self.now + self.rng.choice((0.05, 1.0, 1.0, 1.0)), partial(self._end_pod, self.pods[machine.name]))
 
     def _end_pod(self, pod):
-        if not self.has_good_network:
-            self._note(pod.machine, "stops")
-            pod.stop(close_seconds=self.rng.choice((0.0, 0.0, 0.5, 2.0)))
+        self._note(pod.machine, "stops")
+        pod.stop(close_seconds=self.rng.choice((0.0, 0.0, 0.5, 2.0)))
 
     def _delete(self, machine):
         """Power a machine off, and delete its Node."""

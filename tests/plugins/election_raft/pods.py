@@ -91,6 +91,7 @@ class Pod:
         self.world = world
         self.machine = machine
         self.is_alive = True
+        self.agent = None
         self.has_reported = False  # whether the agent has finished a round
         self._file = directory / "group.json"
         self._host = SimpleNamespace(
@@ -109,6 +110,11 @@ class Pod:
         """Stop gracefully. The election closes `close_seconds` after the agent."""
         self._close_seconds = close_seconds
         self._stop_requested.set()
+
+    def is_ready(self):
+        """Return whether the member has a leader, and the agent does not hold a rollout back."""
+        with patch(f"{GroupAgent.__module__}.current_time", self.world.loop.time):
+            return bool(self.machine.node and self.machine.node.state.leader and not self.agent.status().get("unready"))
 
     def kill(self):
         self.is_alive = False
@@ -129,7 +135,7 @@ class Pod:
 
     async def _run(self):
         _current_pod.set(self)
-        agent = GroupAgent(
+        agent = self.agent = self.world.agent_classes.get(self.machine.name, GroupAgent)(
             _Connection(self),
             K8sGroupConfig(file=self._file),
             node=self.machine.name,

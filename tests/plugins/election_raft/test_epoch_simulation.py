@@ -251,16 +251,6 @@ def test_simulator_finds_a_voter_that_ignores_its_lease(settled, monkeypatch):
         wait(world, 20)
 
 
-def test_only_server_needs_neither_its_agent_nor_the_api(settled):
-    world = settled(2)
-    world.control_plane.add("n1")
-    world._put_node("n1")
-    wait(world, 2)
-    world.crash(world.machines["n2"])
-    world.without_api = {"n1"}
-    assert watch_holders(world, 20) == ["n1"]
-
-
 def test_stopped_voters_return_without_the_one_that_outlived_them(settled):
     world = settled(3)
     for name in ("n1", "n2"):
@@ -338,14 +328,45 @@ def test_election_and_agent_count_epochs_alike():
     assert [count_of(epoch) for epoch in (EPOCH_STEP - 1, EPOCH_STEP)] == [0, 1]
 
 
+def advise(world, name):
+    machine = world.machines[name]
+    return describe_lost_quorum(machine.node, machine.local(world.now), is_in_kubernetes=True)
+
+
+def test_advice_needs_no_api_server_that_is_down(settled):
+    world = settled(3)
+    world.crash(world.machines["n1"])
+    world.crash(world.machines["n2"])
+    wait(world, 10)
+    assert "kubectl" in advise(world, "n3")
+    world.without_api.add("n3")
+    wait(world, 2)
+    assert "n1 and n2" in advise(world, "n3")
+    assert "kubectl" not in advise(world, "n3")
+
+
+@pytest.mark.parametrize("members", [2, 3])
+def test_advice_never_taints_a_live_holder(settled, members, caplog):
+    world = settled(members)
+    world.ready = set(world.machines)
+    last = f"n{members}"
+    for name in world.machines:
+        world._put_node(name)
+    world.leave_alone_with_api(world.machines[last])
+    world.without_api.clear()
+    for _ in range(20):
+        wait(world, 2)
+        assert "taint" not in advise(world, last) + caplog.text
+    assert holders(world) == ["n1"]
+
+
 def test_election_and_agent_name_the_same_taint_command(settled):
     """Each builds the command itself, because plugins do not import each other."""
     world = settled(3)
     world.crash(world.machines["n1"])
     world.crash(world.machines["n2"])
     wait(world, 10)
-    machine = world.machines["n3"]
-    of_election = describe_lost_quorum(machine.node, machine.local(world.now), is_in_kubernetes=True)
+    of_election = advise(world, "n3")
     of_agent = describe_silence(["n1", "n2"], world.record, "kube-system/kubevip")
     _, _, command = of_agent.partition("run: ")
     assert command.startswith("kubectl taint node n1 n2 ")

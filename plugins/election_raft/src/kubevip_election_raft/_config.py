@@ -138,8 +138,8 @@ class RaftConfig:
     """
     manifest: Path | None = field(default=None, validator=_check_path)
     """The absolute path of the static Pod's own manifest. If this file exists when kubevip starts and is gone when
-    kubevip stops, the machine gives up its vote and leaves the cluster. Without such evidence a stopped voter keeps its
-    vote. `manifest` needs `join`.
+    kubevip stops, the machine gives up its vote and leaves the cluster. If at least half of the other manifests in that
+    directory are gone too, it keeps its vote, as after any other stop. `manifest` needs `join`.
     """
     group_file: Path | None = field(default=None, validator=_check_path)
     """The absolute path of a file in which another program lists the nodes, and names the private key with which the

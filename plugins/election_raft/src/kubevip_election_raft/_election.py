@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import logging
 import math
-import os
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from ipaddress import ip_address
@@ -28,6 +27,7 @@ from kubevip.errors import ElectionError
 from kubevip_election_raft._candidates import Candidates, follow_contact
 from kubevip_election_raft._config import DEFAULT_PORT
 from kubevip_election_raft._consensus.node import Node
+from kubevip_election_raft._consensus.state.recording import list_names_to_record
 from kubevip_election_raft._consensus.values.entries import MemberRecord
 from kubevip_election_raft._consensus.values.messages import Introduction, Message, OffersResponse, Process
 from kubevip_election_raft._consensus.values.ready import Ready, Role, SoftState
@@ -35,6 +35,7 @@ from kubevip_election_raft._consensus.values.sizes import FAILOVER_SECONDS, GATH
 from kubevip_election_raft._handover import PreviousHoldings, PreviousMember, handing_over, refuse_if_needed
 from kubevip_election_raft._leader_requests import LeaderRequests, LeaderResponse
 from kubevip_election_raft._machine.driver import Driver
+from kubevip_election_raft._machine.static_pod import StaticPod
 from kubevip_election_raft._offering import Offering
 from kubevip_election_raft._releases import Releases
 from kubevip_netfilter.clock import Clock
@@ -50,6 +51,8 @@ MOVE_AWAY_SECONDS = 0.8
 MOVE_AWAY_SECONDS_PER_GROUP = 0.0009
 #: How long `relieve` waits to transfer the vote: two changes of the voters and one of the leader, a promise apart.
 VOTE_SECONDS = 3.2
+#: How long `relieve` waits until a node of a pair has noted its departure on disk, and its partner knows that.
+DEPARTURE_SECONDS = 1.5
 
 #: A stopping leader stays and votes until its successor leads, for at most this many promises.
 SUCCESSOR_PROMISES = 2
@@ -117,7 +120,7 @@ class RaftElection:
         self._secret = secret
         self._locate = locate
         self._view = view or Latest[Mapping[str, object]]({})
-        self._manifest = manifest if manifest is not None and os.path.exists(manifest) else None
+        self._static_pod = StaticPod(manifest) if manifest is not None else None
         self._tasks: TaskGroup | None = None
         self._explanation = ""  # why no holder is known; cached, because thousands of groups may ask at once
         self._explanation_until = -math.inf
@@ -187,6 +190,8 @@ class RaftElection:
             tg.start_soon(self._candidates.run)
             tg.start_soon(self._releases.run)
             tg.start_soon(self._follow_view)
+            if self._static_pod is not None:
+                tg.start_soon(self._static_pod.run)
             tg.start_soon(
                 follow_contact, self._state, lambda: node.timing.promise_seconds, self._candidates.set_contact
             )
@@ -201,7 +206,7 @@ class RaftElection:
 
     def _mark_offers(self) -> None:
         is_stale = self._view.value.get("is_stale") is True
-        is_removed = self._offering.is_leaving and self._manifest is not None and not os.path.exists(self._manifest)
+        is_removed = self._offering.is_leaving and self._static_pod is not None and self._static_pod.is_removed()
         self._driver.do(lambda node, now: node.mark_offers(now, is_stale=is_stale, is_removed=is_removed))
 
     def hand_over(self, seconds: float) -> AbstractAsyncContextManager[Callable[[], Handover]]:
@@ -241,8 +246,33 @@ class RaftElection:
         """
         self._offering.is_leaving = True
         self._mark_offers()
-        answer: Latest[OffersResponse | None] = Latest(None)
         held = self._count(self._driver.node.state)
+        answer = await self._send_leaving_offers()
+        if answer is not None:
+            is_in_parts = held - answer.kept > MANY_GROUPS  # an older leader counts only the first batch
+            await self._wait_until_left(0 if is_in_parts else answer.kept, held)
+        if answer is not None and answer.passes_vote:
+            with move_on_after(VOTE_SECONDS):
+                await self._state.wait_until(
+                    lambda it: all(record.name != self._process.name for record in it.agreed.members)
+                )
+        elif len(self._candidates.by_group) > MANY_GROUPS and self._tasks is not None:
+            self._tasks.start_soon(self._resign_soon)
+        await self._announce_departure()
+
+    async def _announce_departure(self) -> None:
+        """In a pair in Kubernetes, wait until the partner has the offers that let it serve without the API server."""
+        node = self._driver.node
+        is_pair = node.roster.cluster.recorded is not None and len(list_names_to_record(node.state.agreed)) == 2
+        with move_on_after(DEPARTURE_SECONDS):
+            while is_pair and node.hears_peer(self._clock.now()):
+                if node.roster.offers.departure_revision and await self._send_leaving_offers() is not None:
+                    return
+                await sleep(node.timing.heartbeat_seconds)
+
+    async def _send_leaving_offers(self) -> OffersResponse | None:
+        """Tell the leader that this member stops. Return the response, or None if none comes in time."""
+        answer: Latest[OffersResponse | None] = Latest(None)
         offers = self._offering.list_offers()
         promise_seconds = self._offering.promise_seconds
 
@@ -259,17 +289,7 @@ class RaftElection:
             self._driver.do(leave)
             with move_on_after(MOVE_AWAY_ANSWER_SECONDS):
                 await answer.wait_until(lambda received: received is not None)
-            if answer.value is not None:
-                left = answer.value.kept
-                is_in_parts = held - left > MANY_GROUPS  # an older leader counts only the first batch
-                await self._wait_until_left(0 if is_in_parts else left, held)
-        if answer.value is not None and answer.value.passes_vote:
-            with move_on_after(VOTE_SECONDS):
-                await self._state.wait_until(
-                    lambda it: all(record.name != self._process.name for record in it.agreed.members)
-                )
-        elif len(self._candidates.by_group) > MANY_GROUPS and self._tasks is not None:
-            self._tasks.start_soon(self._resign_soon)
+        return answer.value
 
     async def _wait_until_left(self, left: int, held: int) -> None:
         """Wait until only `left` of the `held` groups remain here, or until the time for moving them is up."""

@@ -149,7 +149,8 @@ class Leases:
         has_company = roster.members != (self._process.name,) or bool(roster.non_voters)
         if has_company:
             self._voter.end_being_alone()
-        is_alone = not has_company and len(agreed.members) == 1 and not agreed.guests and roster.cluster.lease is None
+        may_be_replaced = roster.cluster.lease is not None or roster.cluster.expects_return
+        is_alone = not has_company and len(agreed.members) == 1 and not agreed.guests and not may_be_replaced
         if is_alone != self.is_alone or roster.non_voters is not self._non_voters:
             self.is_alone = is_alone
             self._non_voters = roster.non_voters

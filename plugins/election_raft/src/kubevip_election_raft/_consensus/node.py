@@ -42,7 +42,7 @@ from kubevip_election_raft._consensus.member_changes import MemberChanges, refus
 from kubevip_election_raft._consensus.placing import Placing
 from kubevip_election_raft._consensus.raft import Raft
 from kubevip_election_raft._consensus.state.introductions import ReceivedIntroduction
-from kubevip_election_raft._consensus.state.leader import Leader
+from kubevip_election_raft._consensus.state.leader import NON_VOTER_HEARTBEAT_SECONDS, Leader
 from kubevip_election_raft._consensus.state.log import Log
 from kubevip_election_raft._consensus.state.lost_disks import LostDisks
 from kubevip_election_raft._consensus.state.outbox import Outbox
@@ -219,6 +219,12 @@ class Node:
         """Return whether this member leads and another one can succeed it."""
         return self.raft.leader is not None and bool(self.raft.leader.successors(now))
 
+    def hears_peer(self, now: float) -> bool:
+        """Return whether this member follows a leader, or leads a member that responds."""
+        if self.raft.leader is None:
+            return self.raft.leader_name is not None
+        return any(now - peer.alive_at < 2 * NON_VOTER_HEARTBEAT_SECONDS for peer in self.roster.peers.values())
+
     def is_cluster_lost(self, now: float) -> bool:
         """Return whether this member has to put its state aside, because most voters have lost their disks."""
         return self.raft.leader_name is None and self.lost_disks.is_cluster_lost(now)
@@ -355,6 +361,7 @@ class Node:
         """Use other facts from the Kubernetes API server from now on."""
         self._begin_step(now)
         self.roster.cluster = view
+        self._set_offers(evolve(self.roster.offers, departure_revision=view.departure_revision))
         self.leases.follow_members()
         if self.raft.leader is not None:
             self.leases.third_vote.follow_partner(self.raft.leader)

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from anyio import to_thread
-from attrs import field, frozen
+from attrs import evolve, field, frozen
 
 from kubevip import Host
 from kubevip.errors import Awaited, ElectionError
@@ -41,15 +41,20 @@ class GroupFile:
     draining: tuple[str, ...] = ()
     created: Mapping[str, str] = field(factory=dict[str, str])
     epoch: int = 0
+    epoch_at_departure: int = 0  # replaces `epoch` in the file of a node that has left a pair
     promise_seconds: float = 0.0
     needs_record: bool = False
     voters: tuple[str, ...] = ()
     voters_index: int = 0
+    former: tuple[str, ...] = ()
     suspended: bool = False
     needs_lease: bool = False
     partner: str = ""
     contact_seconds: float = 0.0
-    lease_until: float = 0.0  # on the clock of the event loop, so the agent passes it only in memory
+    # The agent passes the remaining fields only in memory.
+    lease_until: float = 0.0  # on the clock of the event loop
+    departure_revision: int = 0
+    presumed_off: tuple[str, ...] = ()
 
     def view_for(self, epoch: int, clock_offset: float = 0.0) -> ClusterView:
         """Return the facts for a member of `epoch`. The voters of another epoch are no record for it.
@@ -65,6 +70,9 @@ class GroupFile:
             created=self.created,
             recorded=RecordedVoters(index=self.voters_index, names=names) if self.needs_record else None,
             lease=lease if self.needs_lease else None,
+            expects_return=bool(self.former),
+            presumed_off=frozenset(self.presumed_off),
+            departure_revision=self.departure_revision,
         )
 
     @property
@@ -90,7 +98,7 @@ def read_group_file(path: Path) -> GroupFile:
     :raises ElectionError: when it cannot be read.
     """
     try:
-        return parse(GroupFile, json.loads(path.read_text()))
+        content = parse(GroupFile, json.loads(path.read_text()))
     except FileNotFoundError:
         raise AwaitedFileError(
             f"{path}: does not exist yet; the agent `k8s-group` writes it when it reaches the API"
@@ -99,3 +107,4 @@ def read_group_file(path: Path) -> GroupFile:
         raise ElectionError(f"{path}: {error.strerror}") from error
     except (ShapeError, ValueError) as error:
         raise ElectionError(f"{path}: {error}") from None
+    return evolve(content, epoch=content.epoch or content.epoch_at_departure)

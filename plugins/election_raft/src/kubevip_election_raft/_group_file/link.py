@@ -139,9 +139,20 @@ def describe_member(node: Node, now: float) -> dict[str, object]:
         "is_voter": node.roster.is_member,
         "is_leader": state.role is Role.LEADER,
         "needs_renewal": node.leases.third_vote.needs_lease(now),
+        "hears_peer": node.hears_peer(now),
+        "is_leaving": node.roster.offers.is_leaving,
+        **_describe_departure(node),
         # Subgroups and the record of the epoch came with the same release.
         "older_members": [peer.process.name for peer in introductions if not peer.introduction.knows_subgroups],
     }
+
+
+def _describe_departure(node: Node) -> dict[str, object]:
+    """Return the fields of the report that name a peer that has announced its departure, and has not returned."""
+    for name, peer in node.roster.peers.items():
+        if peer.offers is not None and peer.offers.departure_revision:
+            return {"departed": name, "departure_revision": peer.offers.departure_revision}
+    return {}
 
 
 @asynccontextmanager

@@ -76,8 +76,12 @@ def _describe_in_kubernetes(node: Node, present: Sequence[str]) -> str:
         )
     if not absent:
         return "the cluster has no quorum. The nodes start the next epoch by themselves when they reach the API server"
-    command = f"kubectl taint node {' '.join(absent)} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
-    return f"the cluster has no quorum without {_join(absent)}. If these nodes are powered off, run: {command}"
+    cause = f"this node has no quorum without {_join(absent)}"
+    off = [name for name in absent if name in node.roster.cluster.presumed_off]
+    if not off:  # they may hold the addresses behind a partition, or the API server is down too
+        return f"{cause}. Start kubevip there, or repair the network between the nodes"
+    command = f"kubectl taint node {' '.join(off)} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
+    return f"{cause}. If these nodes are powered off, run: {command}"
 
 
 def describe_lease_failures(node: Node) -> Iterator[str]:

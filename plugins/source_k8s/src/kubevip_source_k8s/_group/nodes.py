@@ -49,6 +49,11 @@ class NodeList:
         if any(change.kind is not ChangeKind.MODIFIED or change.object != change.old for change in changes):
             self._on_change()
 
+    @property
+    def last_known(self) -> list[NodeInfo]:
+        """The Nodes without a request, however old they are; empty if they were never read."""
+        return list(self._watch.objects.values()) or self._listed
+
     async def get(self, *, is_urgent: bool) -> list[NodeInfo]:
         """Return the Nodes, possibly out of date. Without a watch they may be an hour old, unless `is_urgent`."""
         if self._watch.synced.value and not self._watch.problem:

@@ -28,6 +28,8 @@ from kubevip_source_k8s._objects.quorum.group import (
 )
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from kubevip_k8s import Api, JsonObject
     from kubevip_source_k8s._config import K8sGroupConfig
     from kubevip_source_k8s._objects.quorum.record import EpochRecord
@@ -36,19 +38,30 @@ log = logging.getLogger("kubevip.k8s")
 
 REQUEST_SECONDS = 10.0
 
+#: The timeout while the node depends on its lease. It leaves time for a second attempt before the lease expires.
+URGENT_REQUEST_SECONDS = 1.0
+
 
 class GroupSecret:
-    """The Secret, as the node `node` uses it. All methods raise `ApiError`."""
+    """The Secret, as the node `node` uses it. All methods raise `ApiError`.
 
-    def __init__(self, api: Api, config: K8sGroupConfig, node: str) -> None:
+    :param is_urgent: says whether a request gets the short timeout.
+    """
+
+    def __init__(self, api: Api, config: K8sGroupConfig, node: str, is_urgent: Callable[[], bool]) -> None:
+        self._is_urgent = is_urgent
         self._api = api
         self._config = config
         self._node = node
         self._path = SECRETS.path(config.namespace, config.name)
 
+    @property
+    def _timeout_seconds(self) -> float:
+        return URGENT_REQUEST_SECONDS if self._is_urgent() else REQUEST_SECONDS
+
     async def read(self) -> JsonObject:
         """Return the Secret as it is."""
-        return await self._api.request("GET", self._path, timeout_seconds=REQUEST_SECONDS)
+        return await self._api.request("GET", self._path, timeout_seconds=self._timeout_seconds)
 
     async def read_or_fill(self, copy: str) -> JsonObject:
         """Return the Secret, after giving it a key if it lacks one.
@@ -86,7 +99,7 @@ class GroupSecret:
 
     async def _patch(self, patch: JsonObject) -> JsonObject:
         return await self._api.request(
-            "PATCH", self._path, body=patch, content_type=MERGE_PATCH, timeout_seconds=REQUEST_SECONDS
+            "PATCH", self._path, body=patch, content_type=MERGE_PATCH, timeout_seconds=self._timeout_seconds
         )
 
     async def _fill(self, secret: JsonObject, patch: JsonObject) -> JsonObject:
@@ -102,6 +115,6 @@ class GroupSecret:
         """Create the Secret. Only earlier manifests allow this."""
         path = SECRETS.path(self._config.namespace)
         try:
-            return await self._api.request("POST", path, body=secret, timeout_seconds=REQUEST_SECONDS)
+            return await self._api.request("POST", path, body=secret, timeout_seconds=self._timeout_seconds)
         except Forbidden as error:
             raise GroupError(f"Secret {self._config.secret} is missing; apply the manifest again: {error}") from error

@@ -61,6 +61,7 @@ class NodeInfo:
     """The Node is cordoned, or about to be deleted. It gives up its addresses and its vote if others can take them."""
     is_excluded: bool = False
     is_out_of_service: bool = False
+    is_ready: bool = False
     lacks_network: bool = False
 
 
@@ -89,6 +90,7 @@ def read_node(node: JsonObject, *, keeps_labels: bool = False, annotation_prefix
         is_leaving=is_cordoned or is_terminating or not taints.isdisjoint(DELETION_TAINTS),
         is_excluded=is_excluded(labels),
         is_out_of_service=OUT_OF_SERVICE_TAINT in taints,
+        is_ready=conditions.get("Ready") == "True",
         lacks_network=conditions.get(NO_NETWORK) == "True",
     )
 

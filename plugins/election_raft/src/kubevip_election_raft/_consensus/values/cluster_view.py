@@ -33,6 +33,8 @@ class ClusterView:
 
     `deleted` nodes are deleted or out of service. `draining` nodes are cordoned, or about to be deleted. `created` has
     the time at which each Node was created, as text that sorts by time. `recorded` is None if nobody keeps a record.
+    `presumed_off` are missing voters of which the API server has no sign of life either; it is empty while that server
+    is unreachable. For `departure_revision`, see `Offers`. `expects_return` means that an earlier voter may come back.
     """
 
     deleted: frozenset[str] = frozenset()
@@ -40,3 +42,6 @@ class ClusterView:
     created: Mapping[str, str] = field(factory=dict[str, str])
     recorded: RecordedVoters | None = None
     lease: ApiLease | None = None
+    expects_return: bool = False
+    presumed_off: frozenset[str] = frozenset()
+    departure_revision: int = 0

@@ -225,6 +225,8 @@ class Offers:
     - `lists_addresses`: the member's promise requests name the addresses of its groups. Releases up to 0.3.0 do not.
     - `is_stale`: the member cannot follow the Kubernetes API server, so its configuration may be out of date.
     - `is_removed`: the member leaves the cluster for good.
+    - `departure_revision`: if not 0, the member leaves a pair in Kubernetes, and will not replace its partner for an
+      expired lease. The agents `k8s-group` of the two nodes write and read the number.
     """
 
     version: int = field(validator=COUNT)
@@ -236,6 +238,7 @@ class Offers:
     lists_addresses: bool = field(default=False, metadata=LEFT_OUT_WHEN_EMPTY)
     is_stale: bool = field(default=False, metadata=LEFT_OUT_WHEN_EMPTY)
     is_removed: bool = field(default=False, metadata=LEFT_OUT_WHEN_EMPTY)
+    departure_revision: int = field(default=0, validator=COUNT, metadata=LEFT_OUT_WHEN_EMPTY)
 
     @cached_property
     def by_group(self) -> Mapping[str, Offer]:

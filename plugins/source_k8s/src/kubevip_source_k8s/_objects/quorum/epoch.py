@@ -71,6 +71,7 @@ class Decision:
 
     record: EpochRecord
     is_suspended: bool
+    needs_lease: bool = False
 
 
 class EpochRules:
@@ -147,7 +148,7 @@ class EpochRules:
 
     def list_silent(self, record: EpochRecord, member: MemberReport, nodes: Nodes, now: float) -> list[str]:
         """Return the unresponsive nodes that block the next epoch. Empty while this node has a quorum, or may soon."""
-        known = record.leaderless | record.stopped | record.leased  # a lease is either renewed, or expires
+        known = record.leaderless | record.stopped | self._leases.list_watched(record)  # a lease is renewed, or expires
         is_overdue = self._find_overdue_seconds(record, member, nodes, now) >= LEADERLESS_SECONDS
         if not is_overdue or self._blocks_quorum(record, known, nodes):
             return []
@@ -240,6 +241,6 @@ def _with_voters_of(member: MemberReport, record: EpochRecord, nodes: Nodes) -> 
         promise_seconds=member.promise_seconds,
         leaderless=record.leaderless & voters,
         stopped=record.stopped & nodes.names,
-        leased=record.leased & voters if len(voters) <= 2 else frozenset(),
+        leased=record.leased if voters == record.voters else frozenset(),  # a lease is stated for one partner
         former=((record.former | record.voters) & nodes.names) - voters if len(voters) == 1 else frozenset(),
     )

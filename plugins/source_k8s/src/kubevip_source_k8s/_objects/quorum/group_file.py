@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from kubevip_k8s.fields import text, texts
 from kubevip_source_k8s._objects.node import OUT_OF_SERVICE_TAINT, NodeInfo
-from kubevip_source_k8s._objects.quorum.api_lease import CONTACT_SECONDS, OWN_SHARE
+from kubevip_source_k8s._objects.quorum.api_lease import CONTACT_SECONDS, OWN_SHARE, find_partner
 from kubevip_source_k8s._objects.quorum.group import Founding, GroupError, number
 from kubevip_source_k8s._objects.quorum.record import EpochRecord, MemberReport, Nodes
 
@@ -29,9 +29,9 @@ MAX_DELETED = 256
 def summarize(nodes: Sequence[NodeInfo]) -> Nodes:
     """Return which Nodes exist and which are out of service, the evidence that a voter is gone."""
     out_of_service = frozenset(node.name for node in nodes if node.is_out_of_service)
-    control_plane = frozenset(node.name for node in nodes if node.is_control_plane)
+    ready = frozenset(node.name for node in nodes if node.is_ready)
     names = frozenset(node.name for node in nodes)
-    return Nodes(names=names, out_of_service=out_of_service, control_plane=control_plane)
+    return Nodes(names=names, out_of_service=out_of_service, ready=ready)
 
 
 def describe_nodes(nodes: Sequence[NodeInfo], own_name: str, before: JsonObject) -> JsonObject:
@@ -79,12 +79,13 @@ def describe_epoch(record: EpochRecord, founding: Founding, own_name: str, *, is
         "needs_record": is_writable,
         "voters": sorted(record.voters),
         "voters_index": record.index,
+        "former": sorted(record.former),
     }
 
 
 def describe_lease(record: EpochRecord, own_name: str) -> JsonObject:
     """Return the fields of the group file that make the election depend on a lease; see `api_lease`."""
-    partner = min(record.voters - {own_name}, default="")
+    partner = find_partner(record, own_name)
     return {"needs_lease": True, "partner": partner, "contact_seconds": OWN_SHARE * CONTACT_SECONDS}
 
 
@@ -93,10 +94,10 @@ def format_group_file(fields: JsonObject) -> bytes:
     return (json.dumps(fields, indent=1) + "\n").encode()
 
 
-def read_report(report: JsonObject, founding: Founding) -> MemberReport:
+def read_report(report: JsonObject, key: str) -> MemberReport:
     """Parse the election's report. A report with another key is about another raft cluster, and is ignored."""
     is_running = report.get("is_running") is True
-    if text(report, "key") != sha256(founding.key.encode()).hexdigest():
+    if text(report, "key") != sha256(key.encode()).hexdigest():
         return MemberReport(is_running=is_running)
     return MemberReport(
         is_running=is_running,
@@ -108,7 +109,19 @@ def read_report(report: JsonObject, founding: Founding) -> MemberReport:
         is_voter=report.get("is_voter") is True,
         is_leader=report.get("is_leader") is True,
         needs_renewal=is_running and report.get("needs_renewal") is True,
+        hears_peer=is_running and report.get("hears_peer") is True,
+        is_leaving=is_running and report.get("is_leaving") is True,
+        departed=text(report, "departed"),
+        departure_revision=int(number(report, "departure_revision")),
         older_members=frozenset(texts(report, "older_members")),
+    )
+
+
+def describe_partition(ready: Sequence[str]) -> str:
+    """Explain a missing quorum while the Nodes of the missing voters are `ready`, so that they may hold addresses."""
+    return (
+        f"this node has no quorum without {', '.join(ready)}, which Kubernetes reports as ready. Check kubevip's Pods "
+        "there, and the network between the nodes. Kubernetes takes a minute to notice a node that is off"
     )
 
 

@@ -40,6 +40,8 @@ class MemberReport:
     """The last report of this node's election. The election asks the agent to record `voters` and `index`.
 
     `needs_renewal` means that the member depends on its lease now. `older_members` run a release before 0.3.0.
+    `hears_peer` means that it has contact with another member. The member `departed` has announced its departure,
+    and its next write of the record will have at least the revision `departure_revision`; see `api_lease`.
     """
 
     is_running: bool = False
@@ -51,16 +53,20 @@ class MemberReport:
     is_voter: bool = False
     is_leader: bool = False
     needs_renewal: bool = False
+    hears_peer: bool = False
+    is_leaving: bool = False
+    departed: str = ""
+    departure_revision: int = 0
     older_members: frozenset[str] = frozenset()
 
 
 @frozen(kw_only=True)
 class Nodes:
-    """The names of the cluster's Nodes, and of those among them that are out of service or in the control plane."""
+    """The names of the cluster's Nodes, and of those among them that are out of service or ready."""
 
     names: frozenset[str]
     out_of_service: frozenset[str] = frozenset()
-    control_plane: frozenset[str] = frozenset()
+    ready: frozenset[str] = frozenset()
 
     def is_gone(self, name: str) -> bool:
         """Return whether an administrator or a controller has declared that this node is off."""

@@ -1,0 +1,221 @@
+"""Each step of the safety argument for two Kubernetes nodes. The simulation fails as soon as there are two holders."""
+
+import errno
+import subprocess
+from contextlib import closing
+
+import pytest
+from attrs import evolve
+from tests.stages import long_except
+
+from kubevip_source_k8s._group import files
+from kubevip_source_k8s._objects.quorum.api_lease import ABSENCE_SECONDS
+
+from .epochs import InKubernetes
+from .pairs import RELEASE, Pair, load_released_agent
+from .test_epoch_simulation import CALM, holders, stop, wait, watch_holders
+
+pytestmark = pytest.mark.computing
+
+BOTH = frozenset({"n1", "n2"})
+
+
+@pytest.fixture
+def world():
+    """n1 votes and holds, n2 is its partner, and n3 has no Node yet."""
+    with closing(InKubernetes(1, weather=evolve(CALM, members=3, seconds=1000.0))) as world:
+        world.join("n1", "n2")
+        world.play(14.0)
+        assert world.record.leased == BOTH
+        yield world
+
+
+@pytest.fixture
+def released_agent():
+    try:
+        return load_released_agent()
+    except (subprocess.CalledProcessError, FileNotFoundError):
+        pytest.skip(f"this checkout lacks the commit {RELEASE}")
+
+
+@pytest.fixture
+def fill_disk(monkeypatch):
+    save_file = files.save_file
+
+    def fill(name):
+        def save_unless_full(path, content):
+            if path.parent.name == name:
+                raise OSError(errno.ENOSPC, "No space left on device")
+            save_file(path, content)
+
+        monkeypatch.setattr(files, "save_file", save_unless_full)
+
+    return fill
+
+
+def leave_without_api(world, name):
+    world.without_api = set(BOTH)
+    stop(world, name)
+
+
+def return_cut_off(world, name):
+    world.leave_alone_with_api(world.machines[name])
+    world.join(name)
+
+
+def start_until_ready(world, name):
+    world.start(world.machines[name])
+    deadline = world.now + 20
+    while not world.pods[name].is_ready():
+        assert world.now < deadline
+        wait(world, 0.05)
+
+
+@pytest.mark.parametrize("seed", long_except(range(12), 0, 1))
+def test_pair_recovers_and_never_has_two_holders(seed, released_agent):
+    Pair(seed).run()
+
+
+@pytest.mark.parametrize(("leaver", "survivor"), [("n1", "n2"), ("n2", "n1")])
+@pytest.mark.parametrize("has_disk", [True, False])
+def test_node_that_left_does_not_replace_its_partner(world, leaver, survivor, has_disk):
+    leave_without_api(world, leaver)
+    if not has_disk:
+        world.reinstall(leaver)
+    return_cut_off(world, leaver)
+    assert watch_holders(world, 25) == [survivor]
+
+
+def test_note_outlasts_the_record_of_the_stop(world):
+    world.without_api = {"n1"}
+    stop(world, "n2")
+    assert world.record.stopped == {"n2"}
+    return_cut_off(world, "n2")
+    assert watch_holders(world, 25) == ["n1"]
+
+
+def test_node_that_left_obeys_its_note_after_a_rollback(world, released_agent):
+    leave_without_api(world, "n2")
+    world.agent_classes["n2"] = released_agent
+    return_cut_off(world, "n2")
+    assert watch_holders(world, 25) == ["n1"]
+
+
+def test_pair_has_its_leases_at_each_step_of_a_rollback(world, released_agent):
+    for classes in ({"n2": released_agent}, dict.fromkeys(BOTH, released_agent), {"n1": released_agent}, {}):
+        (name,) = classes.keys() ^ world.agent_classes.keys()
+        world.agent_classes = classes
+        stop(world, name)
+        world.start(world.machines[name])
+        assert watch_holders(world, 18) == [*BOTH - {name}]
+        assert (world.record.leased, world.record.epoch) == (BOTH, 0)
+
+
+@pytest.mark.parametrize("has_left", [False, True])
+def test_third_node_does_not_replace_a_pair(world, has_left):
+    if has_left:
+        leave_without_api(world, "n2")
+    return_cut_off(world, "n3")
+    assert watch_holders(world, 25) == ["n1"]
+
+
+def test_node_announces_no_departure_without_its_note(world, fill_disk):
+    fill_disk("n2")
+    leave_without_api(world, "n2")
+    assert watch_holders(world, 5) == ["n1", ""]
+
+
+def test_late_announcement_does_not_end_a_newer_lease(world):
+    leaver = world.machines["n2"].node
+    stop(world, "n2")
+    start_until_ready(world, "n2")
+    world.leave_alone_with_api(world.machines["n2"])
+    assert leaver.roster.offers.departure_revision
+    world.machines["n1"].node.roster.peers["n2"].offers = leaver.roster.offers
+    assert watch_holders(world, 20) == ["n1", "", "n2"]
+
+
+def test_silence_alone_never_ends_the_lease(world):
+    world.leave_alone_with_api(world.machines["n2"])
+    assert watch_holders(world, ABSENCE_SECONDS + 10) == ["n1", "", "n2"]
+
+
+def test_replaced_voter_keeps_its_lease_until_it_closes(world, fill_disk):
+    world.leave_alone_with_api(world.machines["n2"])
+    wait(world, 15)
+    fill_disk("n1")
+    world.without_api.clear()
+    assert watch_holders(world, 5) == ["n2"]
+
+
+def test_absent_node_does_not_replace_its_partner(world):
+    world.crash(world.machines["n2"])
+    wait(world, ABSENCE_SECONDS + 3)
+    return_cut_off(world, "n2")
+    assert watch_holders(world, 25) == ["n1"]
+
+
+def test_survivor_restarts_without_the_api(world):
+    leave_without_api(world, "n2")
+    world.crash(world.machines["n1"])
+    world.start(world.machines["n1"])
+    wait(world, 5)
+    assert watch_holders(world, 5) == ["n1"]
+
+
+@pytest.mark.parametrize("is_orderly", [True, False])
+def test_survivor_serves_with_a_full_disk(world, fill_disk, is_orderly):
+    fill_disk("n1")
+    if is_orderly:
+        leave_without_api(world, "n2")
+    world.crash(world.machines["n2"])
+    assert watch_holders(world, ABSENCE_SECONDS + 8) == ["n1"]
+
+
+def test_survivor_states_no_lease_that_its_disk_lacks(world, fill_disk):
+    stop(world, "n2")
+    fill_disk("n1")
+    world.start(world.machines["n2"])
+    wait(world, 5)
+    world.leave_alone_with_api(world.machines["n2"])
+    assert watch_holders(world, 20) == ["n1"]
+
+
+@pytest.mark.parametrize(("away", "survivor"), [("n1", "n2"), ("n2", "n1")])
+@pytest.mark.parametrize("is_orderly", [True, False])
+def test_pair_can_fail_over_when_the_new_pod_is_ready(world, away, survivor, is_orderly):
+    if is_orderly:
+        stop(world, away)
+    else:
+        world.crash(world.machines[away])
+        wait(world, ABSENCE_SECONDS + 15)
+    assert survivor not in world.record.leased
+    start_until_ready(world, away)
+    world.crash(world.machines[survivor])
+    wait(world, 15)
+    assert holders(world) == [away]
+
+
+def test_partner_without_a_lease_does_not_block_a_rollout(world):
+    leave_without_api(world, "n2")
+    world.without_api = {"n1"}
+    world.start(world.machines["n2"])
+    wait(world, 25)
+    assert not world.pods["n2"].is_ready()
+    wait(world, 6)
+    assert world.pods["n2"].is_ready()
+
+
+def test_frozen_voter_counts_no_old_response_as_contact(world):
+    def send_heartbeat(node, now):
+        node.raft.leader.beat_at = now
+        return node.tick(now)
+
+    voter = world.machines["n1"]
+    world.do(voter, send_heartbeat)
+    world._freeze(voter, 20)
+    wait(world, 0.1)
+    assert voter.queue, "the response waits in the socket"
+    world.leave_alone_with_api(world.machines["n2"])
+    wait(world, 15)
+    assert watch_holders(world, 10) == ["n2"]
