@@ -11,6 +11,7 @@ from tests.plugins.source_k8s.objects import endpoint_slice, service
 from kubevip_k8s import CONFIG_MAPS, ENDPOINT_SLICES, EVENTS, NAMESPACES, SERVICES
 from kubevip_k8s.testing import Fail, FakeCluster
 from kubevip_source_k8s._config import Mode
+from kubevip_source_k8s._objects.status import ingress_of
 
 pytestmark = pytest.mark.anyio
 
@@ -249,16 +250,128 @@ async def test_holder_leaves_other_statuses_alone(cluster, found, config):
     assert cluster.list(SERVICES) == before
 
 
-@pytest.mark.computing
-async def test_holder_writes_a_thousand_statuses_once_each(cluster):
-    addresses = {f"web{it}": f"10.1.{it // 250}.{it % 250 + 1}" for it in range(1000)}
+def put_services(cluster, count, network="10.1"):
+    """Create or change Services and their entries, and return their addresses by name."""
+    addresses = {f"web{it}": f"{network}.{it // 250}.{it % 250 + 1}" for it in range(count)}
+    existing = {it["metadata"]["name"]: it for it in cluster.list(SERVICES)}
     for name, address in addresses.items():
-        cluster.put(SERVICES, service(name, ip=address))
+        wanted = service(name, ip=address)
+        cluster.put(SERVICES, existing.get(name, wanted) | {"spec": wanted["spec"]})
     put(cluster, *({"vip": address, "port": 80, "serviceName": name} for name, address in addresses.items()))
+    return addresses
+
+
+def shown(cluster):
+    return {it["metadata"]["name"]: entry["ip"] for it in cluster.list(SERVICES) for entry in ingress_of(it)}
+
+
+@pytest.mark.computing
+async def test_holder_writes_a_thousand_changes_once_each(cluster):
     async with follow(cluster) as running:
-        await sleep(5)
-        before = running.source.status()["requests"]
+        for network in ("10.1", "10.2"):
+            addresses = put_services(cluster, 1000, network)
+            await sleep(5)
+            assert shown(cluster) == {}
+            before = running.source.status()["requests"]
+            running.hold(*addresses.values())
+            await sleep(20)
+            assert running.source.status()["requests"] - before == 1000
+            assert shown(cluster) == addresses
+
+
+async def test_writer_pauses_until_the_role_permits_statuses(cluster, caplog):
+    addresses = put_services(cluster, 30)
+    cluster.fail(Fail(status=403), when=lambda request: request.path.endswith("/status"))
+    async with follow(cluster) as running:
         running.hold(*addresses.values())
-        await sleep(20)
-        assert running.source.status()["requests"] - before == 1000
-    assert all(it["status"]["loadBalancer"]["ingress"] for it in cluster.list(SERVICES))
+        await sleep(120)
+        status = running.source.status()
+        assert status["requests"] < 25
+        assert (bool(status["api"]), status["problems"]) == (True, [])
+        assert [it.levelname for it in caplog.records].count("WARNING") == 1
+        cluster.heal()
+        await sleep(120)
+        assert (shown(cluster), running.source.status()["api"]) == (addresses, "")
+
+
+@pytest.mark.parametrize("status", [403, 500])
+async def test_refused_status_is_shown_and_stops_no_other(cluster, status):
+    addresses = put_services(cluster, 3)
+    cluster.fail(Fail(status=status), when=lambda request: request.path.endswith("/web0/status"))
+    async with follow(cluster) as running:
+        running.hold(*addresses.values())
+        await sleep(5)
+        assert set(shown(cluster)) == {"web1", "web2"}
+        (problem,) = running.source.status()["problems"]
+        assert "shop/web0" in problem
+
+
+@pytest.mark.parametrize("written", [None, "{"])
+async def test_other_changes_do_not_reset_a_backoff(cluster, caplog, written):
+    cluster.put(SERVICES, service())
+    put(cluster, WEB)
+    cluster.fail(Fail(), when=lambda request: request.path.endswith("/status"))
+    async with follow(cluster) as running:
+        running.hold(WEB["vip"])
+        await sleep(1)
+        put(cluster, WEB, written=written)
+        caplog.clear()
+        for number in range(1, 250):
+            cluster.put(ENDPOINT_SLICES, endpoint_slice("web", f"10.0.0.{number}"))
+            await sleep(0.02)
+    assert [it for it in caplog.records if it.module == "status_writer"] == []
+
+
+async def assert_statuses_settle(cluster):
+    await sleep(5)
+    before = cluster.list(SERVICES)
+    await sleep(5)
+    assert cluster.list(SERVICES) == before
+
+
+async def test_source_keeps_the_status_of_another_config_map(cluster):
+    cluster.put(SERVICES, service())
+    put(cluster, WEB)
+    async with follow(cluster, election="a") as first, follow(cluster, election="b", config_map="other") as second:
+        first.hold(WEB["vip"])
+        second.hold(leads=True)
+        await assert_statuses_settle(cluster)
+    assert shown(cluster) == {"web": WEB["vip"]}
+
+
+@pytest.mark.parametrize("is_first", [True, False])
+@pytest.mark.parametrize("addresses", [[WEB["vip"]], [WEB["vip"], "2001:db8::80"]])
+async def test_source_for_services_keeps_its_status(cluster, addresses, is_first):
+    found = service(ip="", annotations={"loadbalancerIPs": ",".join(addresses)})
+    found["spec"]["ipFamilies"] = ["IPv4", "IPv6"][: len(addresses)]
+    cluster.put(SERVICES, found)
+    put(cluster, WEB)
+    async with following(cluster) as provider, follow(cluster) as deployment:
+        for running in (provider, deployment) if is_first else (deployment, provider):
+            running.hold(*addresses)
+            await assert_statuses_settle(cluster)
+    assert ingress(cluster) == [{"ip": it, "ipMode": "VIP"} for it in addresses]
+
+
+async def test_holder_takes_over_a_status_that_was_emptied(cluster):
+    cluster.put(SERVICES, service())
+    put(cluster, WEB)
+    async with follow(cluster) as deployment:
+        async with following(cluster) as provider:
+            provider.hold(WEB["vip"])
+            deployment.hold(WEB["vip"])
+            await sleep(5)
+        cluster.put(SERVICES, cluster.list(SERVICES)[0] | {"status": {"loadBalancer": {}}})
+        await sleep(5)
+    assert ingress(cluster) == [{"ip": WEB["vip"], "ipMode": "Proxy"}]
+
+
+@pytest.mark.parametrize("start", [follow, following])
+async def test_unused_writer_forgets_deleted_services(cluster, start):
+    put_services(cluster, 1)
+    async with start(cluster, write_status=False) as running:
+        await sleep(5)
+        cluster.delete(SERVICES, "shop", "web0")
+        put(cluster)
+        await sleep(5)
+        assert not running.source._writer._dirty

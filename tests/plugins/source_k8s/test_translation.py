@@ -163,7 +163,8 @@ def test_refused_entry_is_named_with_the_entry_in_its_way() -> None:
     data = {"plndr-services": json.dumps({"services": entries})}
     cluster = Cluster()
     read = read_entries({"metadata": {"namespace": "shop", "name": "plndr"}, "data": data})
-    cluster.translator.set_requests({key: request for key, request in read.requests.items()})
+    for key, request in read.requests.items():
+        cluster.translator.set_request(key, request)
     assert list(cluster.balancers) == ["shop/a:80/tcp"]
     assert cluster.problems == [
         "ConfigMap shop/plndr: data.plndr-services.services[1]: 192.168.0.80: services[0] (shop/a) already uses "

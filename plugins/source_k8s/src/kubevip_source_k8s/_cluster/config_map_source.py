@@ -16,14 +16,25 @@ from anyio import create_task_group
 
 from kubevip import PersistentMap
 from kubevip.errors import ConfigError
-from kubevip_k8s import CONFIG_MAPS, SERVICES, ChangeKind, CountsAnswers, EventWriter, Reflector
+from kubevip_k8s import (
+    CONFIG_MAPS,
+    MERGE_PATCH,
+    SERVICES,
+    ApiError,
+    ChangeKind,
+    CountsAnswers,
+    EventWriter,
+    Forbidden,
+    Reflector,
+)
 from kubevip_k8s.fields import text
 from kubevip_k8s.pools import allocated_addresses, find_request, ingress_addresses
 from kubevip_source_k8s._cluster.publication import CONTROLLER, Publication
 from kubevip_source_k8s._cluster.status_writer import StatusClient, StatusWriter
 from kubevip_source_k8s._objects.entries import Entries, read_entries, with_names
 from kubevip_source_k8s._objects.kept import ENDPOINTS_BY, EndpointIndex, kept_config_map, kept_service
-from kubevip_source_k8s._objects.settings import make_settings, source_name
+from kubevip_source_k8s._objects.settings import make_settings
+from kubevip_source_k8s._objects.status import writer_of
 from kubevip_source_k8s._objects.translation.translator import Translator
 
 if TYPE_CHECKING:
@@ -67,12 +78,12 @@ class ConfigMapSource:
             assigned=self._on_assigned,
         )
         self._writer = StatusWriter(
-            _EntryStatusClient(api, ip_mode="Proxy", source=source_name(config), may_patch=config.may_patch),
+            _EntryStatusClient(api, ip_mode="Proxy", source=self._owner, may_patch=config.may_patch),
             lambda key: self._services.objects.get(key),
             lambda: self._services.objects,
             self._services_at,
             group=settings.group,
-            is_pending=lambda key: self._publication.is_pending or self._is_refused,
+            is_pending=lambda key: key not in self._assigned and (self._has_new_entries or self._is_refused),
             rng=rng,
             holder="",
             is_held_elsewhere=lambda address: False,
@@ -95,7 +106,6 @@ class ConfigMapSource:
             tg.start_soon(self._publication.follow, feed.status)
             tg.start_soon(self._event_writer.run)
             if self._config.write_status:
-                # Failures are only logged: the addresses work without a status, and older Roles forbid writing it.
                 tg.start_soon(self._writer.follow, feed.status)
                 tg.start_soon(self._writer.run)
 
@@ -110,8 +120,9 @@ class ConfigMapSource:
             "snapshots": self._publication.snapshots,
             "requests": sum(it.requests for it in reflectors) + self._writer.client.requests,
             "answers": dict(self._api.answers) if isinstance(self._api, CountsAnswers) else {},
-            "problems": self._publication.problems(api),
-            "api": api,
+            "problems": [*self._publication.problems(api), *self._writer.retries.problems],
+            # A paused writer is not among the problems: addresses work without a status, and older Roles forbid one.
+            "api": api or self._writer.problem,
             "events_dropped": self._event_writer.dropped,
         }
 
@@ -180,16 +191,20 @@ class ConfigMapSource:
         self._writer.touch(change.key for change in changes)
 
     def _on_assigned(self, by_entry: Mapping[Hashable, tuple[IPAddress, ...]]) -> None:
-        """Tell the writer the addresses of each Service, which has an entry for each of its addresses and ports."""
-        for service in {*self._assigned, *self._keys_by_service} if self._has_new_entries else ():
+        if self._has_new_entries:
+            self._update_assigned(by_entry)
+            self._has_new_entries = False
+        self._writer.set_assigned(self._assigned)
+
+    def _update_assigned(self, by_entry: Mapping[Hashable, tuple[IPAddress, ...]]) -> None:
+        """Collect the addresses of each Service, which has an entry for each of its addresses and ports."""
+        for service in {*self._assigned, *self._keys_by_service}:
             keys = self._keys_by_service.get(service, ())
             addresses = tuple(dict.fromkeys(address for key in keys for address in by_entry.get(key, ())))
             if not addresses:
                 self._assigned = self._assigned.without(service)
             elif addresses != self._assigned.get(service):
                 self._assigned = self._assigned.with_item(service, addresses)
-        self._has_new_entries = False
-        self._writer.set_assigned(self._assigned)
 
     def _services_at(self, address: IPAddress) -> list[Key]:
         return [self._requests[str(key)].service for key in self._translator.sharers(address) if key in self._requests]
@@ -205,18 +220,37 @@ class _EntryStatusClient(StatusClient):
     """Writes only the addresses on which the ConfigMap and the Service agree.
 
     An entry may name any Service, also one of another load balancer, or a new one with the name of a deleted Service.
-    A status that already has the addresses stays as it is, because kube-vip's cloud provider writes statuses itself.
+    kube-vip's cloud provider and a source for Services write statuses too, and would undo each change. So their status
+    stays as it is, unless it has an address that was not chosen for the Service.
     """
+
+    _has_written = False
 
     async def write_addresses(
         self, key: Key, service: JsonObject, addresses: tuple[IPAddress, ...], holder: str
     ) -> None:
         """Write those of `addresses` that were chosen for the Service."""
-        agreed = tuple(it for it in _chosen_addresses(service) if it in addresses)
+        chosen = tuple(_chosen_addresses(service))
+        shown = set(ingress_addresses(service))
+        if shown and shown.issubset(chosen) and writer_of(service) != self._source:
+            return
+        agreed = tuple(it for it in chosen if it in addresses)
         if not agreed:
             await self.clear(key, service)
-        elif set(agreed) != set(ingress_addresses(service)):
+        elif set(agreed) != shown:
             await super().write_addresses(key, service, agreed, holder)
+
+    async def _send(self, key: Key, patch: JsonObject | None, kind: str = MERGE_PATCH) -> JsonObject | None:
+        try:
+            answer = await super()._send(key, patch, kind)
+        except Forbidden as error:
+            if self._has_written:
+                raise  # the Role permits it, so an admission policy refuses this Service
+            # A plain ApiError pauses the whole writer, which would otherwise retry and log each Service.
+            remedy = "if the Role lacks services/status, apply the output of `kubevip manifest deployment` again"
+            raise ApiError(f"{error}; {remedy}") from error
+        self._has_written |= answer is not None
+        return answer
 
 
 def _chosen_addresses(service: JsonObject) -> Iterator[IPAddress]:

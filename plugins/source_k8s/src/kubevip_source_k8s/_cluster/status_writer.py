@@ -299,8 +299,12 @@ class StatusWriter:
                 await status.wait_for_change(snapshot)
 
     def touch(self, services: Iterable[Key]) -> None:
-        """Mark changed Services to be checked again."""
-        self._dirty.update(dict.fromkeys(services))
+        """Mark changed Services to be checked again. Forget deleted ones at once, because `run` is optional."""
+        for key in services:
+            if self._service(key) is None:
+                self._forget(key)
+            else:
+                self._dirty[key] = None
         self._wakeup.set()
 
     async def run(self) -> None:
@@ -308,6 +312,10 @@ class StatusWriter:
         async with create_task_group() as tg:
             tg.start_soon(self.retries.run, self._retry_service)
             await self._write_changes()
+
+    def _forget(self, key: Key) -> None:
+        self._dirty.pop(key, None)
+        self._cleared.discard(key)
 
     async def _write_changes(self) -> None:
         backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
@@ -332,12 +340,11 @@ class StatusWriter:
         for key in list(self._dirty):
             service = self._service(key)
             if service is None:
-                self._dirty.pop(key, None)
-                self._cleared.discard(key)
+                self._forget(key)
             elif self._assigned is None or (key not in self._assigned and self._is_pending(key)):
                 continue  # the assignment will be reported later
             elif key not in self.retries:
-                del self._dirty[key]
+                self._dirty.pop(key, None)
                 try:
                     await self._reconcile_service(key, service, self._assigned.get(key, ()))
                 except ApiError as error:

@@ -101,6 +101,11 @@ def is_marked(service: JsonObject) -> bool:
     return bool(_mark_of(service))
 
 
+def writer_of(service: JsonObject) -> str:
+    """Return the name of the source that wrote the status, or "" if no source of kubevip did."""
+    return _mark_of(service).partition(" ")[2]
+
+
 def clearing_patch(service: JsonObject, source: str) -> JsonObject | None:
     """Return the merge patch that removes the status that `source` wrote, or None if `source` wrote no status.
 

@@ -119,15 +119,6 @@ class Translator:
         self._dirty_requests[key] = None
         return True
 
-    def set_requests(self, requests: Mapping[Hashable, AddressRequest]) -> bool:
-        """Replace the requests of all objects. Return whether any request has changed."""
-        has_changed = False
-        for key in [key for key in self._index.requests if key not in requests]:
-            has_changed |= self.set_request(key, None)
-        for key, request in requests.items():
-            has_changed |= self.set_request(key, request)
-        return has_changed
-
     def set_endpoints(self, service: Key, endpoints: tuple[Endpoint, ...]) -> bool:
         """Set the endpoints of a Service. Return whether they have changed and a request depends on them."""
         before = self._index.endpoints(service)
