@@ -26,6 +26,10 @@ def test_each_namespace_with_a_pool_gets_one_deployment(printed):
     ]
 
 
+def test_default_replicas_fit_on_two_nodes(printed):
+    assert {it["spec"]["replicas"] for it in printed(f"per-namespace {POOLS}") if it["kind"] == "Deployment"} == {2}
+
+
 def test_both_agents_read_the_pools_and_serve_no_service(printed):
     objects = printed("per-namespace --existing-pools --namespace lb")
     provider, starboard = (yaml.safe_load(it["data"]["config.yaml"]) for it in objects if "data" in it)
@@ -38,7 +42,7 @@ def test_pods_of_one_node_share_no_state_directory(printed):
     assert len({it["volumes"][0]["hostPath"]["path"] for it in pods}) == len(pods) == 4
 
 
-@pytest.mark.parametrize("options", ["", "--pool shop", "--pool kube-svc=10.0.0.0/29", f"{POOLS} --election raft"])
+@pytest.mark.parametrize("options", ["", "--pool shop", "--pool kube-svc=10.0.0.0/29"])
 def test_bad_options_print_one_error_and_no_object(options, capsys):
     assert main(["manifest", "per-namespace", *options.split()]) == 2
     output = capsys.readouterr()

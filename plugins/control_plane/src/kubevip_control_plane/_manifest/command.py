@@ -75,7 +75,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
             _add_deployment(kind_parser)
         elif kind == "per-namespace":
             _add_pools(kind_parser)
-            _add_replicas(kind_parser)
+            _add_replicas(kind_parser, default=2)
             _add_interface(kind_parser)
         else:
             _add_metrics(kind_parser)
@@ -96,17 +96,20 @@ def _add_deployment(parser: argparse.ArgumentParser) -> None:
         default="plndr",
         help="the ConfigMap that lists the addresses to serve (default: plndr)",
     )
-    _add_replicas(parser)
+    _add_replicas(parser, default=3)
     _add_interface(parser)
 
 
-def _add_replicas(parser: argparse.ArgumentParser) -> None:
+def _add_replicas(parser: argparse.ArgumentParser, *, default: int) -> None:
     parser.add_argument(
         "--replicas",
         metavar="N",
         type=int,
-        default=3,
-        help="the number of Pods of a Deployment; each Pod runs on a different node (default: 3)",
+        default=default,
+        help=(
+            "the number of Pods of a Deployment; at most the number of nodes, because each Pod needs its own node "
+            f"and a pending Pod blocks upgrades (default: {default})"
+        ),
     )
 
 
@@ -127,17 +130,29 @@ def _add_static_pod(parser: argparse.ArgumentParser) -> None:
 def _add_common(parser: argparse.ArgumentParser, kind: str) -> None:
     namespace = "default" if kind == "deployment" else "kube-system"
     printed = "the cloud provider, starboard and the pools" if kind == "per-namespace" else "the printed objects"
-    default = _DEFAULT_ELECTIONS[kind].value
-    with_bgp = (
-        "; with --bgp-as: anycast, in which every healthy node announces the addresses"
-        if kind in ("pod", "daemonset")
-        else ""
-    )
     parser.add_argument(
         "--namespace",
         metavar="NAME",
         default=namespace,
         help=f"the namespace of {printed} (default: {namespace})",
+    )
+    if kind != "per-namespace":
+        _add_election(parser, kind)
+    no_effect = "has no effect, because RBAC objects name no image"
+    parser.add_argument(
+        "--image",
+        metavar="REFERENCE",
+        default=DEFAULT_IMAGE,
+        help=no_effect if kind == "rbac" else f"the container image to run (default: {DEFAULT_IMAGE})",
+    )
+
+
+def _add_election(parser: argparse.ArgumentParser, kind: str) -> None:
+    default = _DEFAULT_ELECTIONS[kind].value
+    with_bgp = (
+        "; with --bgp-as: anycast, in which every healthy node announces the addresses"
+        if kind in ("pod", "daemonset")
+        else ""
     )
     parser.add_argument(
         "--election",
@@ -146,13 +161,6 @@ def _add_common(parser: argparse.ArgumentParser, kind: str) -> None:
             "how the nodes elect the holder of an address: raft elects among the nodes themselves, and k8s uses a "
             f"Kubernetes Lease; a Deployment must use k8s (default: {default}{with_bgp})"
         ),
-    )
-    no_effect = "has no effect, because RBAC objects name no image"
-    parser.add_argument(
-        "--image",
-        metavar="REFERENCE",
-        default=DEFAULT_IMAGE,
-        help=no_effect if kind == "rbac" else f"the container image to run (default: {DEFAULT_IMAGE})",
     )
 
 
@@ -386,7 +394,7 @@ def read_options(args: argparse.Namespace) -> ManifestOptions:
     routing = read_routing(args)
     interface = getattr(args, "interface", "auto")
     default_election = _DEFAULT_ELECTIONS[args.kind] if routing is None else ElectionKind.ANYCAST
-    election = ElectionKind(args.election) if args.election is not None else default_election
+    election = ElectionKind(getattr(args, "election", None) or default_election)
     if args.kind in ("deployment", "per-namespace") and election is ElectionKind.RAFT:
         raise ValueError(
             "--election raft: leave it out, or print a daemonset or pod. The Pods of a Deployment run on any node, and "
