@@ -128,7 +128,7 @@ load-image:      ## Import that archive on the NODES="root@n1 root@n2" of a k3s 
 	@tools/load-image $(NODES)
 
 deploy:          ## Install kubevip in kubectl's cluster, for Services from POOL=192.168.0.96/27; ARGS goes to kubevip manifest
-	@tools/deploy "$(POOL)" $(if $(IMAGE),--image "$(IMAGE)") $(ARGS)
+	@IMAGE="$(IMAGE)" tools/deploy "$(POOL)" $(ARGS)
 
 reference: setup ## Write the pages of docs/reference that are made from the code
 	$(BIN)/python tools/reference.py

@@ -1,5 +1,6 @@
 """`make load-image` and `make deploy`, with scripts for the programs of a cluster. tests/cluster has real nodes."""
 
+import json
 import os
 import subprocess
 import tarfile
@@ -17,23 +18,36 @@ PROGRAMS = {
     "id": "echo 0",
     "ctr": 'echo "$NODE ctr $*" >>$HERE/calls; cmp - $ARCHIVE',
     "pi/uname": "echo aarch64",
+    "getconf": "echo 64",
+    "pi32/uname": "echo aarch64",
+    "pi32/getconf": "echo 32",
     "agent/id": "echo 1000",
     "agent/sudo": 'echo "$NODE sudo" >>$HERE/calls; shift; "$@"',
     "agent/k3s": 'echo "$NODE k3s $*" >>$HERE/calls; cmp - $ARCHIVE',
-    "kubectl": 'echo "kubectl $1" >>$HERE/calls; cat >$HERE/$1.yaml',
+    # The checksum of the applied manifest stands for the generation of the DaemonSet.
+    "kubectl": """cat >$HERE/$1.yaml
+        if [ $1 != get ]; then echo "$1 $2" >>$HERE/calls
+        elif [ -e $HERE/apply.yaml ]; then cksum $HERE/apply.yaml; fi""",
 }
 IMPORT = "ctr -n k8s.io images import -"
+DEPLOY = ["apply -f", "rollout status"]
 
 
 @pytest.fixture
-def make(tmp_path):
+def architecture():
+    return "amd64"
+
+
+@pytest.fixture
+def make(tmp_path, architecture):
     """Return a function that runs make, and returns its exit status and the calls that changed something."""
     for name, text in PROGRAMS.items():
         (tmp_path / name).parent.mkdir(exist_ok=True)
         (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")
         (tmp_path / name).chmod(0o755)
+    config = json.dumps({"architecture": architecture})
     with tarfile.open(tmp_path / "image.tar", "w") as archive:
-        for name, text in (("manifest.json", '[{"Config": "c.json"}]'), ("c.json", '{"architecture": "amd64"}')):
+        for name, text in (("manifest.json", '[{"Config": "c.json"}]'), ("c.json", config)):
             (tmp_path / name).write_text(text)
             archive.add(tmp_path / name, name)
     (tmp_path / "calls").touch()
@@ -61,9 +75,25 @@ def test_bad_input_changes_nothing(make, line):
     assert make(*line.split()) == (2, [])
 
 
+@pytest.mark.parametrize(("architecture", "nodes"), [("arm", ["pi32"]), ("arm64", ["pi", "pi32"])])
+def test_32_bit_system_on_a_64_bit_kernel_takes_both(make, nodes):
+    assert make("load-image", "NODES=n1 pi pi32") == (2, [f"{it} {IMPORT}" for it in nodes])
+
+
+@pytest.mark.parametrize("image", ["kubevip:dev", "registry.example:5000/kubevip"])
+def test_deploy_refuses_an_incomplete_image_name(make, image):
+    assert make("deploy", "POOL=10.0.0.8/29", f"IMAGE={image}") == (2, [])
+
+
+@pytest.mark.parametrize(("tag", "calls"), [(1, ["apply -f", "rollout restart", "rollout status"]), (2, DEPLOY)])
+def test_second_deploy_replaces_the_pods_once(make, tag, calls):
+    make("deploy", "POOL=10.0.0.8/29", "IMAGE=registry.example/kubevip:1")
+    assert make("deploy", "POOL=10.0.0.8/29", f"IMAGE=registry.example/kubevip:{tag}") == (0, DEPLOY + calls)
+
+
 def test_deploy_applies_the_pool_and_awaits_the_daemonset(make, tmp_path):
     done = make("deploy", "POOL=10.0.0.8/29", "IMAGE=registry.example/kubevip:1", "ARGS=--namespace lb")
-    assert done == (0, ["kubectl apply", "kubectl rollout"])
+    assert done == (0, DEPLOY)
     *_, pools, daemon_set = yaml.safe_load_all((tmp_path / "apply.yaml").read_text())
     assert pools["data"] == {"cidr-global": "10.0.0.8/29"}
     assert yaml.safe_load((tmp_path / "rollout.yaml").read_text()) == daemon_set
