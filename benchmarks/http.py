@@ -3,6 +3,8 @@
 Long bodies also go through an HAProxy that splices, and straight to the server: the most that this machine allows any
 balancer. The congestion control is set, because machines differ in it, and BBR paces even on loopback.
 
+All three send a client's first GET over an idle backend connection. HAProxy needs `http-reuse always` for that.
+
 With --processor it tells what one request takes of a worker's time: the least of many short spells. That holds on a
 machine that has other work, too, where the other figures tell of that work.
 
@@ -102,6 +104,7 @@ frontend routed
     bind 127.0.0.1:{routed_port}
 {routes}
 backend back
+    http-reuse always
     server one 127.0.0.1:{backend}
 frontend bytes
     mode tcp

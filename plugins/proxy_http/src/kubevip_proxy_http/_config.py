@@ -127,7 +127,8 @@ class HttpOptions(RelayOptions):
     half_closed_timeout: Duration = field(default=Duration(5.0))
     """How long a request waits for its response after the client has closed its side of the connection. The proxy then
     tests whether the client is gone, and if so ends the request at the backend. A script that closes only its sending
-    side still gets its response.
+    side still gets its response. But once a response without a `Content-Length` has begun, the proxy resets such a
+    client after 15 seconds without data, or after this timeout if it is longer.
     """
     keep_absolute_urls: bool = False
     """If true, a request such as `GET http://example.org/a` reaches the backend with its whole URL, which a backend
@@ -142,9 +143,11 @@ class HttpOptions(RelayOptions):
     """How long the proxy keeps a client's connection open between two requests. With `0s`, the proxy closes the
     connection after each response. The default is `requestTimeout`.
     """
-    reuse_connections: bool = True
-    """If true, the proxy keeps a connection to a backend open for further requests. If false, the proxy sends each
-    request with `Connection: close`, and closes the connection after the response.
+    reuse_connections: bool | None = None
+    """By default the proxy keeps a connection to a backend open for further requests, but a client's first request gets
+    a new connection if it cannot be retried, such as a POST. If true, that request reuses a connection too, which is
+    faster, but can fail when the backend reloads or dies. If false, the proxy sends each request with
+    `Connection: close`, and closes the connection after the response.
     """
     cookie_affinity: str | None = None
     """Turns on sticky sessions by cookie, and gives the cookie's name: 1 to 64 letters, digits, `_` or `-`. The cookie

@@ -221,9 +221,7 @@ class BalancedListener(Generic[SettingsT]):
             sock.close()
             self.refused(target, code)
             return None
-        if not self._is_ticking:
-            self._is_ticking = True
-            self._loop.call_at(self.now + self._tick_seconds, self._tick)
+        self.watch_deadlines()
         return sock
 
     def _use_reserved_socket(self, target: Target) -> Socket | None:
@@ -290,6 +288,12 @@ class BalancedListener(Generic[SettingsT]):
     @property
     def _tick_seconds(self) -> float:
         return min(WATCH_CLIENT_SECONDS, self.options.connect_seconds / 4)
+
+    def watch_deadlines(self) -> None:
+        """Apply the deadlines of the attempts in `connecting`, until none is left."""
+        if not self._is_ticking:
+            self._is_ticking = True
+            self._loop.call_at(self.now + self._tick_seconds, self._tick)
 
     def _tick(self) -> None:
         """Time out overdue connection attempts, and start to watch the clients of slow attempts."""

@@ -42,6 +42,8 @@ ABORTED = 499
 #: bytes sends a RST, which could destroy the response (RFC 9112 9.6).
 LINGER_SECONDS = 2.0
 
+#: After a client's FIN, a response without a length may be silent for this long, or for a longer `halfClosedTimeout`.
+SILENT_STREAM_SECONDS = 15.0
 
 #: A timer cannot be cancelled, so a long one would keep a closed connection in memory.
 _MAX_TIMER_SECONDS = 5.0
@@ -71,6 +73,7 @@ class Client(Requester):
         "_tried",
         "_tunnel",
         "began_at",
+        "is_new",
         "is_repeatable",
         "line",
         "own_servers",
@@ -94,6 +97,7 @@ class Client(Requester):
         """The backends of the request's route. This is also the key of the queue in which the request waits."""
         self.request = None
         self._message = b""  # the head and the bytes received with it, as they are forwarded
+        self.is_new = True
         self.is_repeatable = False
         self._tried: tuple[Target, ...] = ()  # the backends that the current request has tried
         self._last_error = ""  # why the last backend failed, for the response 502
@@ -261,10 +265,33 @@ class Client(Requester):
 
     def repeat(self, server: Server) -> None:
         """Send the request once more, on a new connection, because `server` ended without an answer."""
+        self.server = None
         if server.is_reused:
             self._listener.pool.close_idle(server.target)
             self._tried = self._tried[:-1]
         self.try_next()
+
+    def on_unacknowledged(self, server: Server) -> None:
+        """Send the request again if that is safe and can help. Otherwise the kernel keeps retransmitting it."""
+        self._listener.pool.close_idle(server.target)  # a new connection will show whether the backend is down
+        if not self.is_repeatable:
+            return
+        if self._has_other_backend():
+            server.send_reset()  # after a plain close, the kernel would still deliver the request
+            self.redirect()
+        elif self.is_new:  # a firewall may have forgotten only this connection
+            server.reset()
+            self.repeat(server)
+
+    def _has_other_backend(self) -> bool:
+        """Return whether the request may try a further backend that is up."""
+        if len(self._tried) >= self._listener.options.tries:
+            return False
+        target = self._choose_backend()
+        if target is None:
+            return False
+        self._listener.backends.spared(target)
+        return not target.reason
 
     def on_body_end(self) -> None:
         """Note that the whole request was passed on."""
@@ -325,6 +352,7 @@ class Client(Requester):
         if self._listener.log is not None:
             self._log_request(status, size, target)
         self.server = self.request = None
+        self.is_new = False
         if self.is_closed:
             return
         if self._is_last or self.left != 0:
@@ -455,6 +483,7 @@ class Client(Requester):
 
         A script that closes only its sending side sends the same FIN, and still reads. Only data tells the two apart,
         because a closed socket answers with a RST. So the client gets the first byte of its response ahead of time.
+        Once the response has begun, there is no such byte. A stream, which may never end, then gets a time limit.
         """
         if self.is_closed or self._tunnel is not None:
             return
@@ -462,11 +491,18 @@ class Client(Requester):
         server = self.server
         seconds = self._listener.options.half_closed_seconds
         active_at = self.active_at if server is None else max(self.active_at, server.active_at)
-        is_waiting = self.request is not None and (server is None or server.response is None)
-        if not is_waiting or self._is_probed:  # a pipelined request may follow
+        response = None if server is None else server.response
+        can_probe = self.request is not None and response is None and not self._is_probed
+        awaits_stream = response is not None and response.fields.length is None and not self.unsent
+        if awaits_stream:
+            seconds = max(seconds, SILENT_STREAM_SECONDS)
+
+        if not can_probe and not awaits_stream:  # a stream or a pipelined request may follow
             loop.call_at(loop.now + _MAX_TIMER_SECONDS, self.on_hang_up)
         elif loop.now < active_at + seconds:
             loop.call_at(min(active_at + seconds, loop.now + _MAX_TIMER_SECONDS), self.on_hang_up)
+        elif awaits_stream:
+            self.reset()
         else:
             self._is_probed = True
             self.send(_PROBE)
@@ -570,7 +606,7 @@ class Client(Requester):
             self.on_refused(Refused(504, "the backend did not answer in time"))
 
     def redirect(self) -> None:
-        """Give up the backend that is tried, because it was removed, and try the next."""
+        """Give up the backend that is tried, because it was removed or is unreachable, and try the next."""
         if self.server is not None:
             server = self.server
             self.server = None

@@ -2,6 +2,13 @@
 
 A client asks `connection_to` for a connection to the backend that it has chosen (the *target*). After the response,
 the connection returns itself with `keep`. The pool also probes a backend that accepts requests but does not respond.
+
+An idle connection is a risk, because its backend may have lost power, or may be closing the connection just now:
+
+* A request that can be repeated takes that risk. It is sent again if the backend closes the connection, or does not
+  acknowledge the request within the connect timeout.
+* Any other request gets a new connection if it is its client's first, as with HAProxy's `http-reuse safe`. A client
+  that reuses its own connection takes the same risk with any server.
 """
 
 from __future__ import annotations
@@ -89,10 +96,15 @@ class ServerPool:
             own.close()
 
         idle = None if target.reason else self._idle.get(target)  # only a new connection shows that it is back
-        if idle and (self._loop.now - idle[-1].idle_since < FRESH_SECONDS or client.is_repeatable):
+        if idle and (client.is_repeatable or self._is_safe(idle[-1], client)):
             server = idle.pop()
             server.is_reused = True
+            server.deadline = self._loop.now + client.service.ack_seconds
+            self._listener.connecting[server] = None
+            self._listener.watch_deadlines()
             return server
+        if idle:
+            idle[0].discard()  # otherwise idle connections would pile up, and each may occupy a thread of the backend
 
         sock = self._listener.connect(target)
         if sock is None:
@@ -102,6 +114,15 @@ class ServerPool:
         server.watch(WATCH_ALL)
         self._listener.connecting[server] = None
         return server
+
+    def _is_safe(self, server: Server, client: Requester) -> bool:
+        """Return whether the idle `server` may carry a request that cannot be repeated."""
+        if client.is_new and not client.service.always_reuses:
+            return False
+        if self._loop.now - server.idle_since >= FRESH_SECONDS:
+            return False
+        server.read()  # a FIN may have arrived that the loop has not reported yet
+        return not server.is_closed
 
     def keep(self, server: Server) -> None:
         """Keep a connection for the next request."""

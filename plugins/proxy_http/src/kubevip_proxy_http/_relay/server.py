@@ -10,6 +10,9 @@ from __future__ import annotations
 import errno
 import select
 import socket
+from contextlib import suppress
+from fcntl import ioctl
+from termios import TIOCOUTQ
 from typing import TYPE_CHECKING, Protocol
 
 from kubevip_dataplane.worker import NOBODY
@@ -42,6 +45,8 @@ class Requester(Wire):
     """When the head of the current request arrived."""
     service: Service
     """The options of the route of the current request, or of the last request."""
+    is_new: bool
+    """Whether the client has had no response on this connection yet."""
     is_repeatable: bool
     """Whether the request can be sent again: its method allows that, and the proxy still has all its bytes."""
     own_servers: dict[str, Server] | None
@@ -84,6 +89,10 @@ class Requester(Wire):
 
     def repeat(self, server: Server) -> None:
         """Send the request again, on another connection."""
+        raise NotImplementedError
+
+    def on_unacknowledged(self, server: Server) -> None:
+        """Handle a request that the backend has not acknowledged in time on the reused connection `server`."""
         raise NotImplementedError
 
     def refuse(self, refusal: Refused) -> None:
@@ -152,7 +161,7 @@ class Server(Wire):
         """Whether the connection has carried a request before this one."""
         self.started_at = self.idle_since = self.active_at
         self.deadline = self.active_at + connect_seconds
-        """When the backend must have accepted."""
+        """When the backend must have accepted the connection, or acknowledged the request on a reused one."""
 
     def assign(self, client: Requester, message: bytes) -> None:
         """Carry the request of `client`, of which `message` is the part received so far."""
@@ -174,6 +183,7 @@ class Server(Wire):
 
     def release(self) -> None:
         """Detach the client, without sending it anything."""
+        self._listener.connecting.pop(self, None)
         if self.client is not None:
             self.client.counted_for = NOBODY
             self.client.other = self.client = self.other = None
@@ -220,10 +230,22 @@ class Server(Wire):
         """Do nothing: the client is watched from the beginning."""
 
     def timed_out(self) -> None:
-        """Abandon the backend, which did not accept in time, and let the client try the next one."""
+        """Let the client try the next backend, unless this backend has met the `deadline`."""
+        if self.is_up:
+            self._check_acknowledged()
+            return
         seconds = round(self.deadline - self.started_at, 3)
         self._listener.failed(self.target, f"no answer within {seconds:g} s", is_silent=True)
         self._give_up()
+
+    def _check_acknowledged(self) -> None:
+        """Tell a dead backend from a slow one: the kernel of a slow backend has acknowledged the request."""
+        self._listener.connecting.pop(self, None)
+        client = self.client
+        if client is None or self.is_closed or self.response is not None or client.is_in_body:
+            return
+        if any(ioctl(self.fd, TIOCOUTQ, bytes(4))):  # the number of unacknowledged bytes, as a C int
+            client.on_unacknowledged(self)
 
     def _not_accepted(self, code: int) -> None:
         self._listener.refused(self.target, code)
@@ -360,11 +382,16 @@ class Server(Wire):
         else:
             client.reset()  # so that the client does not take a truncated response as complete
 
+    def discard(self) -> None:
+        """Close an idle connection without TIME_WAIT, which would use up the local ports at 500 closes a second."""
+        with suppress(OSError):
+            self.sock.shutdown(socket.SHUT_WR)  # backends log a RST as an error, unless a FIN came first
+        self.reset()
+
     def close(self) -> None:
         """Close the connection, and detach the client."""
         if not self.is_closed:
             if not self.is_up:
-                self._listener.connecting.pop(self, None)
                 self._listener.backends.spared(self.target)
             self._pool.forget_server(self)
             self.release()

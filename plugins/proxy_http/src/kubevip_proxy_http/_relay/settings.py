@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from kubevip_dataplane.worker import Message, Tally
     from kubevip_proxy_http._message.heads import Request
 
+_MAX_ACK_DELAY_SECONDS = 0.5  # RFC 9293 3.8.6.3
 _NO_EDITS: Message = {"set": {}, "remove": (), "add": {}, "clientAddress": ()}
 
 
@@ -69,6 +70,8 @@ class Service:
     """
 
     __slots__ = (
+        "ack_seconds",
+        "always_reuses",
         "connect_seconds",
         "cookie",
         "has_affinity",
@@ -88,13 +91,16 @@ class Service:
         merged = wire | own["own"]
         self.name = str(own["name"])
         self.connect_seconds = float(merged["connectSeconds"])
+        self.ack_seconds = max(self.connect_seconds, _MAX_ACK_DELAY_SECONDS)
+        """How long a backend may take to acknowledge a request on a reused connection."""
         self.idle_seconds = float(merged["idleSeconds"])
         self.response_seconds = float(merged["responseSeconds"])
         self.has_affinity = bool(merged["clientAffinity"])
         self.is_least_first = merged["balance"] == "leastConnections"
         self.cookie = AffinityCookie(merged["cookieAffinity"].encode()) if merged["cookieAffinity"] else None
         self.request_edits = _read_edits(wire["requestHeaders"], then=_read_edits(own["requestHeaders"]))
-        self.reuses_connections = bool(merged["reuseConnections"])
+        self.reuses_connections = merged["reuseConnections"] is not False
+        self.always_reuses = merged["reuseConnections"] is True
         if not self.reuses_connections:
             self.request_edits = FieldEdits({}, (), then=self.request_edits, ends_connection=True)
         self.response_edits = _read_edits(own["responseHeaders"], then=_read_edits(wire["responseHeaders"]))

@@ -1,0 +1,117 @@
+"""An idle connection may lead to a backend that has lost power, or that is just closing the connection."""
+
+import ctypes
+import socket
+import struct
+
+import pytest
+from tests.libs.dataplane.bench import Server
+
+from kubevip_proxy_http._config import Route
+
+from .bench import GET, OK
+
+END = b"\r\n\r\n"
+POST = b"POST" + GET[3:]
+SO_ATTACH_FILTER = 26
+BPF_RET = 6
+
+
+def cut_off(sock):
+    """Let the kernel drop every packet for `sock`, so that it acknowledges nothing."""
+    program = ctypes.create_string_buffer(struct.pack("HBBI", BPF_RET, 0, 0, 0))
+    sock.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, struct.pack("HP", 1, ctypes.addressof(program)))
+
+
+def send(bench, request, client=None):
+    client = client or bench.client()
+    client.send(request)
+    bench.settle()
+    return client
+
+
+def respond(bench, taken, client):
+    bench.receive(taken, END)
+    taken.send(OK)
+    assert bench.receive(client, b"ok") == OK
+
+
+def leave_idle(bench, *servers):
+    """Return a client that has had a response, and an idle connection for each entry of `servers`."""
+    pairs = [(send(bench, GET), bench.taken(server)) for server in servers]
+    for client, taken in pairs:
+        respond(bench, taken, client)
+    return client, *(taken for _, taken in pairs)
+
+
+def test_first_post_replaces_an_idle_connection(make_bench):
+    bench = make_bench([server := Server()])
+    _, idle = leave_idle(bench, server)
+    client = send(bench, POST)
+    assert bench.end_of(idle) == "FIN"
+    respond(bench, taken := bench.taken(server), client)
+    respond(bench, taken, send(bench, POST, client))
+
+
+@pytest.mark.parametrize("options", [{"reuse_connections": True}, {"routes": (Route(reuse_connections=True),)}])
+def test_first_post_reuses_a_connection_when_asked_to(make_bench, options):
+    bench = make_bench([server := Server()], **options)
+    _, idle = leave_idle(bench, server)
+    respond(bench, idle, send(bench, POST))
+
+
+def test_post_avoids_a_connection_whose_fin_is_unread(make_bench):
+    bench = make_bench([server := Server()])
+    client, idle = leave_idle(bench, server)
+    bench.settle()
+    client.send(POST)
+    idle.close()
+    assert bench.is_quiet(client)
+    respond(bench, bench.taken(server), client)
+
+
+@pytest.mark.parametrize("is_new", [True, False])
+def test_unacknowledged_get_goes_to_another_backend(make_bench, is_new):
+    bench = make_bench(servers := [Server(), Server()])
+    client, dead, alive = leave_idle(bench, *servers)
+    bench.advance(5)
+    cut_off(dead)
+    client = send(bench, GET, None if is_new else client)
+    bench.advance(0.8)
+    assert bench.is_quiet(alive)
+    bench.advance(0.3)
+    assert not bench.is_quiet(alive)
+    respond(bench, alive, client)
+
+
+def test_unacknowledged_post_is_not_sent_again(make_bench):
+    bench = make_bench(servers := [Server(), Server()])
+    client, spare, _, dead, alive = leave_idle(bench, *servers, *servers)
+    cut_off(dead)
+    send(bench, POST, client)
+    bench.advance(2)
+    assert all(map(bench.is_quiet, (client, alive, *(it.listening for it in servers))))
+    assert not bench.is_quiet(spare)
+
+
+@pytest.mark.parametrize("is_new", [True, False])
+def test_only_a_new_client_reconnects_to_the_last_backend(make_bench, is_new):
+    bench = make_bench([server := Server()])
+    client, dead = leave_idle(bench, server)
+    cut_off(dead)
+    client = send(bench, GET, None if is_new else client)
+    bench.advance(2)
+    assert bench.is_quiet(client)
+    assert bench.is_quiet(server.listening) != is_new
+
+
+def test_slow_backend_keeps_its_request(make_bench):
+    bench = make_bench(servers := [Server(), Server()])
+    _, slow, other = leave_idle(bench, *servers)
+    client = send(bench, GET)
+    bench.receive(slow, END)
+    slow.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)  # a delayed ACK would need real time
+    bench.advance(30)
+    assert bench.is_quiet(other)
+    slow.send(OK)
+    assert bench.receive(client, b"ok") == OK
