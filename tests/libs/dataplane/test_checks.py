@@ -180,7 +180,7 @@ def test_check_begins_with_the_proxy_header(make_bench: Callable[..., CheckBench
 
 def test_all_backends_are_checked_at_once_after_a_start(make_bench: Callable[..., CheckBench]) -> None:
     """Until its first check each backend counts as up, also a replica that must get no client."""
-    bench = make_bench(Server(), Server(), Server(), intervalSeconds=60.0)
+    bench = make_bench(Server(), Server(), Server(), type="http", intervalSeconds=60.0)
     bench.until(lambda: all(is_readable(server.listening) for server in bench.servers))
 
 
@@ -299,3 +299,14 @@ def test_plugin_can_set_the_released_attributes_of_a_target(name):
     target = Target("a", "192.0.2.1", 80)
     setattr(target, name, 1)
     assert getattr(target, name) == 1
+
+
+def test_port_check_does_not_reach_the_application(make_bench):
+    """A stall of 200 ms lets the kernel send its delayed ACK, so one of several servers may see its check."""
+    seen = 0
+    for _ in range(3):
+        bench = make_bench(server := Server())
+        bench.until(lambda bench=bench: bench.told)
+        assert bench.checker.take_results() == {server.target().key: ""}
+        seen += is_readable(server.listening)
+    assert seen <= 1

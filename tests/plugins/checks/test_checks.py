@@ -1,7 +1,9 @@
 """The checks `tcp`, `http` and `process`, against real sockets and processes."""
 
 import os
+import select
 import shutil
+import socket
 import ssl
 import subprocess
 from contextlib import asynccontextmanager, suppress
@@ -69,6 +71,19 @@ async def test_tcp_check_follows_the_port(opened):
         assert (await check.probe(HERE)).reason == f"127.0.0.1:{server.port}: connection refused"
         async with server.running():
             assert await check.probe(HERE) == GOOD
+
+
+async def test_tcp_check_does_not_reach_the_application(opened):
+    """A stall of 200 ms lets the kernel send its delayed ACK, so one of several servers may see its check."""
+    seen = 0
+    for _ in range(3):
+        with socket.create_server(("127.0.0.1", 0)) as server:
+            async with opened(TCP, port=server.getsockname()[1]) as check:
+                assert await check.probe(HERE) == GOOD
+            poll = select.poll()
+            poll.register(server, select.POLLIN)
+            seen += len(poll.poll(0))
+    assert seen <= 1
 
 
 async def test_tcp_check_keeps_the_contract(opened):

@@ -8,10 +8,14 @@ configuration names the server.
 from __future__ import annotations
 
 import os
+import socket
 import ssl
+import struct
+import sys
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from anyio import BrokenResourceError, EndOfStream, connect_tcp, to_thread
+from anyio import BrokenResourceError, EndOfStream, connect_tcp, to_thread, wait_writable
 from anyio.streams.tls import TLSStream
 
 from kubevip import CheckResult, make_tls_context
@@ -36,12 +40,30 @@ class TcpCheck:
         self._config = config
 
     async def probe(self, target: Target) -> CheckResult:
-        """Connect, and close the connection."""
+        """Test whether the port answers a connection attempt."""
         try:
-            async with await connect_tcp(self._config.address, self._config.port):
-                return CheckResult(is_good=True)
+            await self._connect()
         except OSError as error:
             return CheckResult(is_good=False, reason=f"{show_server(self._config)}: {_explain(error)}")
+        return CheckResult(is_good=True)
+
+    async def _connect(self) -> None:
+        family, kind, _, _, address = socket.getaddrinfo(  # no lookup; this reads the scope of an IPv6 address
+            str(self._config.address), self._config.port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST
+        )[0]
+        with socket.socket(family, kind) as sock:
+            sock.setblocking(False)
+            if sys.platform == "linux":
+                # Send a RST instead of the last ACK of the handshake, so that the service sees no connection.
+                # MariaDB blocks a host whose connections do not log in.
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            with suppress(BlockingIOError):
+                sock.connect(address)
+            await wait_writable(sock)
+            code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+            if code:
+                raise OSError(code, os.strerror(code))
 
 
 class HttpCheck:

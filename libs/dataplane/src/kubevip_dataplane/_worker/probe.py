@@ -250,6 +250,10 @@ class Probe:
         if problem:
             self.end(problem)
             return
+        if self._context is None and not self._settings.is_dialogue:
+            # Delay the last ACK of the handshake, so that the RST comes first and the application sees no connection.
+            # MariaDB blocks a host whose connections do not log in.
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
         sock.connect_ex(self._settings.address_of(self._target))  # an error is reported as an event
         self._loop.add(self._fd, self, _WATCH)
         if self._settings.connect_seconds is None:
