@@ -3,7 +3,7 @@
 With NAT, the kernel keeps forwarding a connection even after its backend has left the rules. So `Drainer` ends such
 connections itself. The listener calls `plan` after each change, and the task `run` acts when a deadline passes:
 
-- A backend that was removed keeps its connections for the drain time.
+- A backend that was removed keeps its connections for the drain time. So does a drained backend of UDP.
 - A backend that is down loses them at once, if the listener asks for that.
 - A backend whose address DNS no longer returns, but whose name is still configured, is *spared*: it keeps its
   connections until they end by themselves.
@@ -75,16 +75,16 @@ class Drainer:
     def plan(
         self,
         used: Mapping[End, Backend],
-        known: Collection[End],
+        lasting: Collection[End],
         closing: Collection[End],
         keeps_connections: Callable[[Backend], bool],
         drain_seconds: float,
     ) -> None:
         """Note which backends get new connections, and when the connections to the others end.
 
-        :param known: the configured backends; the connections to all others end after the drain.
+        :param lasting: the backends that keep their connections; the connections to all others end after the drain.
         :param closing: the configured backends whose connections end now.
-        :param keeps_connections: returns whether a backend that is no longer in `known` keeps its connections anyway.
+        :param keeps_connections: returns whether a backend that is not in `lasting` keeps its connections anyway.
         """
         now = current_time()
         before = self._deadlines
@@ -93,7 +93,7 @@ class Drainer:
         for end in self.used_backends.keys() - used.keys():
             if end in closing:
                 self._deadlines[end] = now
-            elif end not in known:
+            elif end not in lasting:
                 if keeps_connections(self.used_backends[end]):
                     self._spared.add(end)
                 seconds = NAMED_SECONDS if end in self._spared else drain_seconds

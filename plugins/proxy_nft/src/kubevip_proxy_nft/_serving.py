@@ -36,7 +36,7 @@ from kubevip_proxy_nft._selection import read_address, select, without_other_ver
 from kubevip_proxy_nft._traffic import TrafficCounter
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Mapping, Sequence
+    from collections.abc import Callable, Collection, Mapping, Sequence, Set
 
     from kubevip import Backend, Listener, ListenerHealth, Tenure
     from kubevip_dataplane.pool import WorkerPool
@@ -80,6 +80,7 @@ class KernelListener(ABC):
         self._listener = listener
         self._health = HealthTeller(listener.name, report)
         self._watch = BackendWatch(pool, listener.backends, _check_of(listener), self._update)
+        self._watch.uses_drained = listener.protocol == "udp"  # their flows have to end when they go down
         self._single = SingleBackend(pool.active_records, self._update)
         self._inactive = Inactive()
         self._balanced = _with_options(bare_listener(listener), listener)
@@ -299,6 +300,15 @@ class KernelListener(ABC):
         if options.close_backup_connections:
             return find_spare_backups(self._backends, self._down, unchecked, has_one_backup=False)
         return Inactive()
+
+    def _find_lasting_ends(self) -> Set[End]:
+        """Return the backends whose connections are not limited by the drain time.
+
+        A drained backend keeps its TCP connections. It loses its UDP flows, because those need never end by themselves.
+        """
+        if self._listener.protocol == "udp":
+            return {end for end, backend in self._known.items() if backend.weight}
+        return self._known.keys()
 
     def _find_inactive_ends(self) -> set[End]:
         """Return the backends that must have no connections, because other backends are active."""

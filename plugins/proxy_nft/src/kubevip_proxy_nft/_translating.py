@@ -172,7 +172,7 @@ class TranslatingListener(KernelListener):
         closing = {end for end, it in known.items() if str(it) in self._down} if self._closes_when_down else ()
         self.drainer.plan(
             in_use,
-            known,
+            self._find_lasting_ends(),
             {*closing, *self._find_inactive_ends()},
             lambda backend: not is_udp and self._watch.is_still_named(backend),
             self._listener.drain_seconds,

@@ -78,8 +78,8 @@ class BackendWatch:
         self._sent: dict[str, Message] = {}  # the backends that the worker checks
         self._is_entered = False
         self.uses_drained = False
-        """Whether backends of weight 0 still get sticky clients and are checked. Applies from the next
-        `set_backends`."""
+        """Whether backends of weight 0 still have clients, such as sticky ones, and are checked. Applies from the
+        next `set_backends`."""
         self.problem = ""
         """Why no backend can be checked; "" if the checks run."""
 

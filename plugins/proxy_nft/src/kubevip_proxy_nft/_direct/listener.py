@@ -76,7 +76,7 @@ class DirectListener(KernelListener):
         self._shared = shared
         self._address = listener.address
         self._kept = read_backends(before)  # the backends that may still have connections, by address and port
-        self._drain_deadlines: dict[End, float] = {}  # of the kept backends that are no longer configured
+        self._drain_deadlines: dict[End, float] = {}  # of the kept backends that are draining
         self._dead: set[str] = set()  # the backends that, by the probes, have lost their connections
         self._counts: Mapping[bytes, Counted] = {}
         self._publishes_until = current_time() + LINGER_SECONDS  # an upgraded holder begins on standby
@@ -171,14 +171,18 @@ class DirectListener(KernelListener):
     def _apply(self, targets: Sequence[Target]) -> None:
         """Work out which backends are kept, and queue the rules."""
         before = self._kept
-        self._kept = self._find_usable_backends()
-        self._keep_draining_backends(before)
+        usable = self._find_usable_backends()
+        lasting = self._find_lasting_ends()
+        self._kept = {end: backend for end, backend in usable.items() if end in lasting}
+        removed = before.keys() - self._known.keys()
+        drained = (before.keys() & usable.keys()) - lasting
+        self._keep_draining_backends({end: before[end] for end in removed | drained})
         self._queue_rules(targets)
         if before.keys() - self._kept.keys():  # delete the flows to these backends now
             self._shared.flows.request_round()
 
     def _find_usable_backends(self) -> dict[End, Backend]:
-        """Return the configured backends whose connections stay open."""
+        """Return the configured backends that can still serve their connections."""
         closed = self._dead | self._down.keys() if self._closes_when_down else self._dead
         return {
             (address, port): backend
@@ -186,17 +190,16 @@ class DirectListener(KernelListener):
             if address.version == self._address.version and port == self._listener.port and str(backend) not in closed
         }
 
-    def _keep_draining_backends(self, before: Mapping[End, Backend]) -> None:
-        """Add the backends of `before` that are no longer configured to `_kept`, until their drain time is over."""
+    def _keep_draining_backends(self, draining: Mapping[End, Backend]) -> None:
+        """Add the backends of `draining` to `_kept`, until their drain time is over."""
         now = current_time()
-        removed = before.keys() - self._known.keys()
         new_deadline = now + self._listener.drain_seconds
-        self._drain_deadlines = {end: self._drain_deadlines.get(end, new_deadline) for end in removed}
+        self._drain_deadlines = {end: self._drain_deadlines.get(end, new_deadline) for end in draining}
         for end, deadline in tuple(self._drain_deadlines.items()):
-            if deadline <= now and self._keeps_connections(end, before[end]):
+            if deadline <= now and self._keeps_connections(end, draining[end]):
                 deadline = self._drain_deadlines[end] = now + LINGER_SECONDS
             if deadline > now:
-                self._kept[end] = before[end]
+                self._kept[end] = draining[end]
             else:
                 del self._drain_deadlines[end]
 

@@ -289,7 +289,7 @@ class NativeLoadBalancer:
     drain: Duration = field(default=Duration(10.0))
     """How long open connections may continue after you remove their backend or their listener. After an upgrade of
     kubevip without downtime, the connections that were already open may continue for an hour. If you set `drain`
-    explicitly, its value replaces that hour.
+    explicitly, its value replaces that hour. The UDP clients of a drained backend also move after this time.
     """
     health_check: Mapping[str, object] | None = None
     """How kubevip checks the backends, such as `{type: http, path: /healthz}`. Without a check, the proxies `tcp` and
