@@ -9,7 +9,7 @@ election needs no second version, because it only carries the agents' messages a
 import logging
 import subprocess
 import sys
-from functools import cache
+from functools import cache, partial
 from importlib import import_module
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -25,7 +25,8 @@ RELEASE = "9f08c301"
 PACKAGE = "kubevip_source_k8s"
 
 HARMS = (
-    *("stop", "leave_without_api", "leave_without_api", "return_cut_off", "return_cut_off", "mend", "mend", "mend"),
+    *("stop", "leave_without_api", "return_cut_off", "mend"),
+    *["reboot_into_partition"] * 8,
     *("cut_off", "cut_api", "crash", "crash_quickly", "freeze_for_long", "cordon", "start_one"),
 )
 
@@ -47,7 +48,7 @@ def load_released_agent():
 
 class Pair(InKubernetes):
     def __init__(self, seed, *, trace=False):
-        weather = Weather(members=2, seconds=120.0, faults_per_second=0.15, slow=0.05, groups=1, harms=HARMS)
+        weather = Weather(members=2, seconds=120.0, faults_per_second=0.06, slow=0.05, groups=1, harms=HARMS)
         super().__init__(seed, weather=weather, trace=trace)
         self._is_mixed = seed % 2 == 1
 
@@ -66,6 +67,15 @@ class Pair(InKubernetes):
     def _leave_without_api(self, machine):
         self.without_api = set(self.machines)
         self._stop(machine)
+
+    def _reboot_into_partition(self, machine):
+        """Let the pair recover, and then play the sequence that single faults would rarely form."""
+        self._mend(machine)
+        leaves_at = self.now + self.rng.uniform(2, 12)
+        returns_at = leaves_at + self.rng.uniform(1, 6)
+        if returns_at < self.weather.seconds:
+            self.at(leaves_at, partial(self._leave_without_api, machine))
+            self.at(returns_at, partial(self._return_cut_off, machine))
 
     def _return_cut_off(self, machine):
         """Start a node that is off, if there is one. Only that node reaches the API server."""

@@ -64,6 +64,8 @@ class PodLoop(asyncio.SelectorEventLoop):
         with (
             patch.object(to_thread, "run_sync", _run_without_thread),
             patch.object(search, "look_up", _look_up),
+            # The actions of a frozen member run later, outside this loop.
+            patch(f"{open_link.__module__}.current_time", self.time),
             patch.object(os, "fsync", self._set_file_time),
         ):
             yield
