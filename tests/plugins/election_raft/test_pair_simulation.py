@@ -86,10 +86,15 @@ def test_node_that_left_does_not_replace_its_partner(world, leaver, survivor, ha
     assert watch_holders(world, 25) == [survivor]
 
 
-def test_note_outlasts_the_record_of_the_stop(world):
+@pytest.mark.parametrize("is_written", [True, False])
+def test_note_lasts_until_the_stop_is_recorded(world, is_written):
     world.without_api = {"n1"}
+    delays = [] if is_written else [1000.0]
+    world.draw_write_delay = lambda machine: delays.pop() if delays else 0.0
     stop(world, "n2")
-    assert world.record.stopped == {"n2"}
+    assert not delays
+    assert ("n2" in world.record.stopped) == is_written
+    assert (files.DEPARTURE in world.pods["n2"]._file.read_text()) != is_written
     return_cut_off(world, "n2")
     assert watch_holders(world, 25) == ["n1"]
 

@@ -206,10 +206,14 @@ class GroupAgent:
             return True
         # The next process may be of a release that does not keep a lease.
         record = api_lease.with_lease(record, self._node, is_leased=False, renews=False)
+        if self._files.has_departure:
+            record = api_lease.without_partners_lease(record, self._node)
         try:
             await self._secret.write_record(secret, with_stopped(record, self._node, member))
         except Conflict:
             return False
+        # This erases the note, for which an earlier release would clear the whole record after a rollback.
+        await self._files.save(self._files.fields, self._files.key)
         return True
 
     async def _follow_member(self) -> None:
