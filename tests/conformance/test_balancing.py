@@ -40,6 +40,10 @@ every_proxy = pytest.mark.parametrize("provider", [*_OWN, _ENVOY, pytest.param(N
 every_http_proxy = pytest.mark.parametrize("provider", [_OWN[1], _ENVOY])
 
 QUICKLY = {"interval": 0.2, "timeout": 0.2, "rise": 1, "fall": 1}
+CARELESS = {
+    b"/lf": b"HTTP/1.0 200 OK\nA: b\n\nok",
+    b"/folded": b"HTTP/1.0 200 OK\r\nA: b\r\n c\r\n\r\nok",
+}
 
 
 class Site:
@@ -73,6 +77,9 @@ class Site:
                 received, path = rest, head.split()[1]
                 user = head.partition(b"NTLM ")[2].partition(b"\r")[0] or user
                 if path == b"/drop":
+                    return
+                if path in CARELESS:
+                    sock.sendall(CARELESS[path])
                     return
                 if path == b"/stream":
                     sock.sendall(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nx\r\n")
@@ -288,6 +295,15 @@ def test_legal_requests_pass_and_forged_hops_do_not(provider, tmp_path):
             await until_seen(rig.who, {"a": 12})
             seen = rig.ask("/", forged).replace(", ", ",")
             assert [it for it in ("198.51.100.7,", "proto: https", "forged") if it not in seen] == []
+            assert "\nforwarded:" not in seen
+            for stated, scheme in (
+                ('Forwarded: for=192.0.2.7;proto="https"', "https"),
+                ("X-Forwarded-Ssl: on", "https"),
+                ("X-Forwarded-Proto: http\r\nForwarded: proto=https", "http"),
+                ("A: b", "http"),
+            ):
+                assert f"x-forwarded-proto: {scheme}" in rig.ask("/", stated + "\r\n").splitlines(), stated
+            assert {path: rig.ask(path.decode()) for path in CARELESS} == dict.fromkeys(CARELESS, "ok")
 
     play(provider, tmp_path, act)
 

@@ -136,7 +136,7 @@ def test_truncated_response_ends_with_a_reset(make_bench: Make, part: bytes) -> 
 
 @pytest.mark.parametrize(
     "answer",
-    [b"SSH-2.0-x\r\n", b"HTTP/1.1 200 OK\r\nContent-Length: x\r\n\r\n", b"HTTP/1.1 200 OK\r\nA: b\r\n c\r\n\r\n"],
+    [b"SSH-2.0-x\r\n", b"HTTP/1.1 200 OK\r\nContent-Length: x\r\n\r\n", b"HTTP/1.1 200 OK\r\nA b: c\r\n\r\n"],
 )
 def test_response_that_is_not_right_gets_a_502(make_bench: Make, answer: bytes) -> None:
     server = Server()

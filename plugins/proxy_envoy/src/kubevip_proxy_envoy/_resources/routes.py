@@ -44,6 +44,14 @@ _UNTRUSTED_HEADERS = [
     *(f"x_forwarded_{name}" for name in ("for", "host", "port", "proto")),
 ]
 
+#: Envoy sets a missing X-Forwarded-Proto from its own connection, which would contradict a trusted proxy that states
+#: the scheme in one of these headers. Each has a pattern, in which {} stands for the words for that scheme.
+_SCHEME_HEADERS = {
+    "forwarded": "proto=.?({})([^s]|$)",
+    **dict.fromkeys(("x-forwarded-protocol", "x-forwarded-scheme", "x-forwarded-ssl", "front-end-https"), "^({})$"),
+}
+_SCHEME_WORDS = {"https": "https|ssl|on", "http": "http|off"}
+
 #: Credentials that authenticate a whole connection: NTLM and Negotiate (RFC 4559 6).
 _CONNECTION_AUTH = {"name": "authorization", "string_match": {"safe_regex": {"regex": "(?i)(ntlm|nego|kerberos).*"}}}
 
@@ -56,8 +64,21 @@ def find_routes(directory: Path) -> Resource:
 
 def mark_requests(name: str, *, is_trusted: bool) -> Resource:
     """Return the extension that marks the requests of the load balancer `name`; it replaces a client's own mark."""
-    mutation = {"append": _overwrite(_MARK_HEADER, _mark_of(name, is_trusted))}
-    return extension("mark", "http.early_header_mutation.header_mutation.v3.HeaderMutation", mutations=[mutation])
+    headers = [_overwrite(_MARK_HEADER, _mark_of(name, is_trusted))]
+    if is_trusted:
+        headers += map(_copy_scheme, _SCHEME_WORDS)
+    mutations = [{"append": it} for it in headers]
+    return extension("mark", "http.early_header_mutation.header_mutation.v3.HeaderMutation", mutations=mutations)
+
+
+def _copy_scheme(scheme: str) -> Resource:
+    """Return the change that sets a missing X-Forwarded-Proto to `scheme`, if another header states that scheme."""
+    tests = [
+        f"'{name}' in request.headers && request.headers['{name}'].matches('(?i){it.format(_SCHEME_WORDS[scheme])}')"
+        for name, it in _SCHEME_HEADERS.items()
+    ]
+    value = f"%CEL({' || '.join(tests)} ? '{scheme}' : '')%"  # Envoy adds no header for an empty value
+    return {"header": {"key": "x-forwarded-proto", "value": value}, "append_action": "ADD_IF_ABSENT"}
 
 
 def route_table(all_routes: Iterable[Resource]) -> Resource:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 
-from kubevip_proxy_http._message.grammar import FIELDS, TOKEN, Refused
+from kubevip_proxy_http._message.grammar import FIELDS, TOKEN, Refused, find_empty_line
 
 #: The maximum size of a chunk's first line, and of all trailer fields.
 MAX_CHUNK_LINE_BYTES = 1 << 10
@@ -21,6 +21,8 @@ _legal_line = re.compile(
     rb"([0-9A-Fa-f]+)(?:[ \t]*;[ \t]*%b(?:[ \t]*=[ \t]*(?:%b|%b))?)*\r\n" % (TOKEN, TOKEN, _QUOTED)
 ).match
 _usual_line = re.compile(rb'([0-9A-Fa-f]{1,15})(?:;%b(?:=(?:%b|"[\t !#-\[\]-~]*"))?)*\r\n' % (TOKEN, TOKEN)).match
+#: Careless servers pad the size with blanks, or end the line with LF alone.
+_careless_line = re.compile(rb"([0-9A-Fa-f]+)[ \t]*\r?\n").match
 _trailers = re.compile(FIELDS + rb"\r\n\r\n").fullmatch
 _is_forbidden = re.compile(
     rb"(?i)\r\n(?:content-length|transfer-encoding|host|connection|trailer|te|authorization|content-encoding"
@@ -35,11 +37,13 @@ class Chunks:
     syntax is forwarded as just its size.
 
     :param is_payload: forward only the data of the chunks, for a client that does not support chunked encoding.
+    :param is_response: also accept padded sizes, and LF alone for CRLF. Both are forwarded in the usual syntax.
     """
 
-    __slots__ = ("_is_behind_data", "_is_payload", "_left", "is_complete")
+    __slots__ = ("_is_behind_data", "_is_payload", "_is_response", "_left", "is_complete")
 
-    def __init__(self, *, is_payload: bool = False) -> None:
+    def __init__(self, *, is_payload: bool = False, is_response: bool = False) -> None:
+        self._is_response = is_response
         self._is_payload = is_payload
         self._left = 0  # the bytes of the current chunk's data that are still to come
         self._is_behind_data = False  # at the CRLF that ends the data
@@ -56,7 +60,7 @@ class Chunks:
         unchanged_from = 0  # the start of the bytes that are forwarded as they came
         at = 0
         size = len(data)
-        while at < size:
+        while at < size and not self.is_complete:
             if self._left:
                 step = min(self._left, size - at)
                 if self._is_payload:
@@ -65,39 +69,64 @@ class Chunks:
                 at += step
                 self._is_behind_data = not self._left
                 continue
-            if self._is_behind_data:
-                if size - at < 2:
-                    break
-                if data[at : at + 2] != b"\r\n":
-                    raise Refused(400, "a chunk that is longer than it says")
-                self._is_behind_data = False
-                at += 2
-                continue
 
-            # The line with the size of the next chunk.
-            line_end = data.find(b"\n", at, at + MAX_CHUNK_LINE_BYTES) + 1
-            usual = _usual_line(data, at, line_end)
-            line = usual or _legal_line(data, at, line_end)
-            if line is None:
-                _check_line(data, at)
+            if self._is_behind_data:
+                end, replacement = self._read_end_of_data(data, at)
+            else:
+                end, replacement = self._read_size(data, at)
+            if end == at:
                 break
-            self._left = int(line[1], 16)
-            end = line_end if self._left else _end_of_trailers(data, line_end)
-            if end is None:
-                break
-            if usual is None:
-                if self._left >> 60:  # it may overflow a recipient's 64 bits
-                    raise Refused(400, "a chunk that is too long")
-                if not self._is_payload:
-                    pieces += (data[unchanged_from:at], b"%x\r\n" % self._left)
-                    unchanged_from = line_end
+            if replacement and not self._is_payload:
+                pieces += (data[unchanged_from:at], replacement)
+                unchanged_from = end
             at = end
-            if not self._left:
-                self.is_complete = True
-                break
         if not self._is_payload:
             pieces.append(data[unchanged_from:at])
         return b"".join(pieces), data[at:]
+
+    def _read_end_of_data(self, data: bytes, at: int) -> tuple[int, bytes]:
+        """Read the line end after a chunk's data. The result is like that of `_read_size`."""
+        if data.startswith(b"\r\n", at):
+            self._is_behind_data = False
+            return at + 2, b""
+        if self._is_response and data.startswith(b"\n", at):
+            self._is_behind_data = False
+            return at + 1, b"\r\n"
+        if len(data) - at < 2:
+            return at, b""
+        raise Refused(400, "a chunk that is longer than it says")
+
+    def _read_size(self, data: bytes, at: int) -> tuple[int, bytes]:
+        """Read the first line of a chunk, and after the last chunk also the trailers.
+
+        Return where they end, which is `at` while they are incomplete, and the bytes to forward instead, if any.
+        """
+        line_end = data.find(b"\n", at, at + MAX_CHUNK_LINE_BYTES) + 1
+        usual = _usual_line(data, at, line_end)
+        line = usual or _legal_line(data, at, line_end)
+        if line is None and self._is_response:
+            line = _careless_line(data, at, line_end)
+        if line is None:
+            _check_line(data, at)
+            return at, b""
+        self._left = int(line[1], 16)
+        if self._left >> 60:  # it may overflow a recipient's 64 bits
+            raise Refused(400, "a chunk that is too long")
+        if self._left:
+            return line_end, b"" if usual else b"%x\r\n" % self._left
+
+        end = find_empty_line(data, line_end - 1)
+        if (len(data) if end is None else end.start()) - line_end > MAX_TRAILER_BYTES:
+            raise Refused(431, f"trailer fields of more than {MAX_TRAILER_BYTES} bytes")
+        if end is None:
+            return at, b""
+        trailers = b"\r\n" + data[line_end : end.end()]
+        if self._is_response:
+            trailers = trailers.replace(b"\r\n", b"\n").replace(b"\n", b"\r\n")
+        if _trailers(trailers) is None or _is_forbidden(trailers):
+            raise Refused(400, "trailer fields that are not well formed, or not allowed there")
+        self.is_complete = True
+        return end.end(), (usual[0].removesuffix(b"\r\n") if usual else b"0") + trailers
 
 
 def _check_line(data: bytes, at: int) -> None:
@@ -105,17 +134,3 @@ def _check_line(data: bytes, at: int) -> None:
     end = data.find(b"\n", at)
     if end >= 0 or len(data) - at > MAX_CHUNK_LINE_BYTES:
         raise Refused(400, "a chunk whose first line is not well formed")
-
-
-def _end_of_trailers(data: bytes, start: int) -> int | None:
-    """Return where the trailer section that begins at `start` ends; None while it is incomplete."""
-    begin = start - 2  # with the CRLF of the line before, as fields have it
-    end = data.find(b"\r\n\r\n", begin)
-    if end < 0 or end - begin > MAX_TRAILER_BYTES:
-        if len(data) - begin > MAX_TRAILER_BYTES:
-            raise Refused(431, f"trailer fields of more than {MAX_TRAILER_BYTES} bytes")
-        return None
-    section = data[begin : end + 4]
-    if _trailers(section) is None or _is_forbidden(section):
-        raise Refused(400, "trailer fields that are not well formed, or not allowed there")
-    return end + 4

@@ -28,6 +28,11 @@ _find_proxy_headers = re.compile(
     rb"|(?:proxy-)?authorization(?=:[ \t]*(?:ntlm|nego|kerberos))):[ \t]*([^\r\n]*)"
 ).finditer
 
+#: The headers, other than `Forwarded`, by which proxies state the client's scheme.
+_find_scheme_header = re.compile(
+    rb"(?i)\r\n(?:x-forwarded-(?:proto|protocol|scheme|ssl)|front-end-https):[ \t]*(?:(https|ssl|on)|http|off)\b"
+).search
+
 _is_token = re.compile(TOKEN).fullmatch
 _is_length = re.compile(rb"[0-9]{1,18}").fullmatch
 _is_host = re.compile(rb"(?:[0-9A-Za-z._~%!$&'()*+,;=-]*|\[[0-9A-Fa-f:.]+\])(?::[0-9]{0,5})?").fullmatch
@@ -160,6 +165,14 @@ def read_fields(lines: bytes, max_headers: int = MAX_HEADERS) -> Fields:
     return fields
 
 
+def find_scheme(lines: bytes) -> bytes:
+    """Return the scheme that a header such as `X-Forwarded-Ssl: on` states; empty if there is no such header."""
+    found = _find_scheme_header(lines)
+    if found is None:
+        return b""
+    return b"https" if found[1] else b"http"
+
+
 def _append_value(before: bytes, value: bytes) -> bytes:
     """Append the value of a repeated header to its earlier values (RFC 9110 5.3)."""
     return before + b", " + value if before else value
@@ -225,7 +238,7 @@ class FieldEdits:
     :param ends_connection: a request gets `Connection: close`.
     """
 
-    __slots__ = ("_added", "_of_client", "_then", "_to_remove", "ends_connection")
+    __slots__ = ("_added", "_of_client", "_then", "_to_remove", "ends_connection", "scheme")
 
     def __init__(
         self,
@@ -243,6 +256,8 @@ class FieldEdits:
         self._added = "".join(f"\r\n{name}: {it}" for name, it in (*values.items(), *(added or {}).items())).encode()
         self._of_client = [f"\r\n{name}: ".encode() for name in of_client]
         self.ends_connection = ends_connection
+        self.scheme: bytes = (then.scheme if then else b"") or find_scheme(self._added)
+        """The client's scheme, if these edits state one."""
 
     def apply(self, lines: bytes, client: str = "") -> bytes:
         """Return the edited field lines; each line has the CRLF before it. `client` is the client's address."""

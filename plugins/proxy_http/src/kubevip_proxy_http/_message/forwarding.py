@@ -11,6 +11,8 @@ import re
 from http import HTTPStatus
 from typing import TYPE_CHECKING
 
+from kubevip_proxy_http._message.fields import find_scheme
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -25,12 +27,15 @@ _host = re.compile(rb"(?i)\r\nHost:[ \t]*([^\r\n \t]*)").search
 _before_path = re.compile(rb"(?i)[^ ]+ (?:https?://[^/ ]*)?(?=/)").match
 _transfer_encoding = re.compile(rb"(?i)\r\nTransfer-Encoding:[^\r\n]*")
 
-#: The headers that describe the client to a backend.
-_HOP = (
-    b"\r\nX-Forwarded-For: %b\r\nX-Forwarded-Host: %b\r\nX-Forwarded-Proto: %b"
-    b'\r\nForwarded: %bfor=%b;host="%b";proto=%b'
-)
+#: The parameters of the header `Forwarded` (RFC 7239 5).
+_find_proto = re.compile(rb'(?i)\bproto="?(https?)\b').search
+_has_host = re.compile(rb"(?i)\bhost=").search
+_find_addresses = re.compile(rb'(?i)\bfor="?(?:\[([0-9a-f:.]+)\]|([0-9.]+))').findall
 
+#: The headers that describe the client to a backend, if no trusted proxy has done so.
+_FIRST_HOP = (
+    b'\r\nX-Forwarded-For: %b\r\nX-Forwarded-Host: %b\r\nX-Forwarded-Proto: %b\r\nForwarded: for=%b;host="%b";proto=%b'
+)
 
 #: Python 3.11 has an older phrase for 414.
 _PHRASES = {
@@ -115,13 +120,13 @@ class Forwarding:
 
         address = self._address.encode()
         node = b'"[%b]"' % address if ":" in self._address else address  # RFC 7239 6
+        configured_scheme = b"" if self.edits is None else self.edits.scheme
         if self._is_trusted:
             self.source = self._client_of(fields)
-            lines += _HOP % (*self._continue_hops(fields, address), node, host, self._scheme)
-            if fields.forwarded_port:
-                lines += b"\r\nX-Forwarded-Port: " + fields.forwarded_port
+            lines += self._continue_hops(fields, address, node, configured_scheme or _stated_scheme(fields))
         else:
-            lines += _HOP % (address, host, self._scheme, b"", node, host, self._scheme)
+            scheme = configured_scheme or self._scheme
+            lines += _FIRST_HOP % (address, host, scheme, node, host, scheme)
 
         if self.edits is not None:
             lines = self.edits.apply(lines, self.source)
@@ -131,14 +136,30 @@ class Forwarding:
             lines += _connection_fields(fields)
         self._forwarded = b" HTTP/1.1%b%b" % (lines, b"" if self._has_ids else b"\r\n\r\n")
 
-    def _continue_hops(self, fields: Fields, address: bytes) -> tuple[bytes, bytes, bytes, bytes]:
-        """Return the first four values of `_HOP` for the request of a trusted proxy."""
-        return (
-            fields.forwarded_for + b", " + address if fields.forwarded_for else address,
-            fields.forwarded_host or self.host,
-            fields.forwarded_proto or self._scheme,
-            fields.forwarded + b", " if fields.forwarded else b"",
-        )
+    def _continue_hops(self, fields: Fields, address: bytes, node: bytes, stated_scheme: bytes) -> bytes:
+        """Return the forwarding headers for the request of a trusted proxy, without contradicting that proxy.
+
+        `Forwarded` and `X-Forwarded-*` state the same facts, and a backend may read either kind.
+
+        :param node: the proxy's `address` in the syntax of `Forwarded`.
+        """
+        scheme = stated_scheme or self._scheme
+        own_host = b"" if fields.forwarded_host or _has_host(fields.forwarded) else self.host
+        earlier = fields.forwarded_for or b", ".join(ipv6 or ipv4 for ipv6, ipv4 in _find_addresses(fields.forwarded))
+
+        lines = b"\r\nX-Forwarded-For: " + (earlier + b", " + address if earlier else address)
+        if fields.forwarded_host or own_host:
+            lines += b"\r\nX-Forwarded-Host: " + (fields.forwarded_host or own_host)
+        lines += b"\r\nX-Forwarded-Proto: " + (fields.forwarded_proto or scheme)
+        if fields.forwarded_port:
+            lines += b"\r\nX-Forwarded-Port: " + fields.forwarded_port
+
+        own_hop = b"for=%b%b;proto=%b" % (node, b';host="%b"' % own_host if own_host else b"", scheme)
+        if fields.forwarded:
+            return lines + b"\r\nForwarded: %b, %b" % (fields.forwarded, own_hop)
+        if fields.forwarded_for or fields.forwarded_host or fields.forwarded_port or fields.forwarded_proto:
+            return lines  # many backends would prefer a `Forwarded` of ours to all that the proxy has said
+        return lines + b"\r\nForwarded: " + own_hop
 
     def forget_request(self) -> None:
         """Forget the source and the id of the last request: the next one could not be read."""
@@ -195,6 +216,14 @@ class Forwarding:
         """Return the id that a request brings; empty when it has none, or comes from no trusted proxy."""
         found = _request_id.search(fields.text) if self._is_trusted else None
         return found[1] if found is not None else b""
+
+
+def _stated_scheme(fields: Fields) -> bytes:
+    """Return the client's scheme as an earlier proxy states it; empty if it states none."""
+    if fields.forwarded_proto:
+        return b"https" if fields.forwarded_proto.lower().startswith((b"https", b"wss")) else b"http"
+    found = _find_proto(fields.forwarded)
+    return find_scheme(fields.text) if found is None else found[1].lower()
 
 
 def with_path(message: bytes, path: bytes) -> bytes:

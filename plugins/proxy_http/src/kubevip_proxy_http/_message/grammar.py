@@ -7,12 +7,17 @@ differently. So ambiguous framing is rejected, and legal but unusual framing is 
 
 from __future__ import annotations
 
+import re
+
 #: RFC 9110 5.6.2.
 TOKEN = rb"[!#$%&'*+\-.^_`|~0-9A-Za-z]+"
 #: RFC 9110 5.5, without the white space around it: visible characters, obs-text, and blanks between them.
 VALUE = rb"[^\x00-\x08\x0a-\x1f\x7f]*"
 #: Field lines, each with the CRLF before it. A line that begins with white space (obs-fold) does not match.
 FIELDS = rb"(?:\r\n" + TOKEN + rb":" + VALUE + rb")*"
+
+#: Finds the end of headers or trailers, also if their lines end with LF alone (RFC 9112 2.2).
+find_empty_line = re.compile(rb"\n\r?\n").search
 
 #: A request with one of these methods may be repeated when nothing came back (RFC 9110 9.2.2).
 IDEMPOTENT = frozenset((b"GET", b"HEAD", b"PUT", b"DELETE", b"OPTIONS", b"TRACE"))

@@ -10,7 +10,8 @@ from __future__ import annotations
 import re
 
 from kubevip_proxy_http._message.fields import Fields, read_fields, without_fields
-from kubevip_proxy_http._message.grammar import TOKEN, VALUE, Refused
+from kubevip_proxy_http._message.grammar import TOKEN, VALUE, Refused, find_empty_line
+from kubevip_proxy_http._message.normalizing import normalize_head
 
 #: The default limit of the first line and the headers together, in bytes.
 MAX_HEAD_BYTES = 32 << 10
@@ -22,7 +23,10 @@ _is_other_version = re.compile(TOKEN + rb" [!-~]+ HTTP/[0-9]\.[0-9]\r\n").match
 _can_start_request = re.compile(rb"\Z|\r|(?=" + TOKEN[:-1] + rb")").match
 _absolute = re.compile(rb"(?i)https?://([^/?#@]+)(/[^#]*|\?[^#]*|)").fullmatch
 _bare_line_feed = re.compile(rb"(?<!\r)\n|\r(?=[^\n])").search
+_bare_carriage_return = re.compile(rb"\r[^\n]").search
 
+#: The first bytes of a response. They may be empty lines, but cannot be the end of the head.
+_START_BYTES = len(b"HTTP/1.1 ")
 _END = b"\r\n\r\n"
 _NO_FIELDS = Fields()
 #: These are integers, because `in` first tries to read a bytes operand as an integer, which costs an exception.
@@ -140,34 +144,44 @@ class ResponseReader:
 
         :raises Refused: with the status for the client.
         """
-        end = data.find(_END, self._searched)
-        if end < 0 or end > self._max_bytes:
-            if max(end, len(data)) > self._max_bytes:
-                raise Refused(502, f"the backend's header is longer than {self._max_bytes} bytes")
-            if (data[:5] != b"HTTP/"[: len(data)]) or _bare_line_feed(data, self._searched):
+        if self._head is not None and data.startswith(self._head):
+            self._searched = 0
+            return self._response
+
+        end = find_empty_line(data, max(self._searched, _START_BYTES))
+        if (len(data) if end is None else end.end()) > self._max_bytes + len(_END):
+            raise Refused(502, f"the backend's header is longer than {self._max_bytes} bytes")
+        if end is None:
+            start = data[:_START_BYTES].lstrip(b"\r\n")
+            if not b"HTTP/".startswith(start[:5]) or _bare_carriage_return(data, self._searched):
                 raise Refused(502, "the backend's answer is not HTTP/1.1")
             self._searched = max(0, len(data) - 3)
             return None
+
         self._searched = 0
-        head = data[:end]
-        if head != self._head:
-            self._response = _read_response(data, end)
-            self._head = head
+        head = data[: end.end()]
+        try:
+            self._response = _read_response(head)
+        except Refused:
+            self._response = _read_response(normalize_head(head))
+            self._response.size = len(head)
+            self._response.is_last = True  # if this server also miscounts, no other client may get the extra bytes
+        self._head = head
         return self._response
 
 
-def _read_response(data: bytes, end: int) -> Response:
-    line = _status_line(data)
-    if line is None:
+def _read_response(head: bytes) -> Response:
+    line = _status_line(head)
+    if line is None or not head.endswith(_END):
         raise Refused(502, "the backend's answer is not HTTP/1.1")
     try:
-        fields = read_fields(data[line.end() : end], MAX_HEAD_BYTES)
+        fields = read_fields(head[line.end() : -len(_END)], MAX_HEAD_BYTES)
     except Refused as error:
         raise Refused(502, f"the backend's answer has {error.reason}") from None
     minor, status = line.groups()
     if minor == b"0" and fields.is_chunked:
         raise Refused(502, "the backend's answer has Transfer-Encoding in HTTP/1.0")
-    response = Response(int(status), line[0], fields, end + 4, minor == b"0")
+    response = Response(int(status), line[0], fields, len(head), minor == b"0")
     if (fields.is_chunked or fields.length) and (response.status < 200 or response.status in (204, 304)):
         _remove_framing(response)
     return response

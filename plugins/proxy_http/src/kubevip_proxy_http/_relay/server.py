@@ -300,7 +300,7 @@ class Server(Wire):
             client.send(head + data)
         else:
             if fields.is_chunked:
-                self.expect_chunks(is_payload=client.is_1_0)
+                self.expect_chunks(is_payload=client.is_1_0, is_response=True)
             else:
                 self.left = fields.length
                 self.passed = fields.length or 0

@@ -263,9 +263,9 @@ class Wire:
         """Whether more of a body is to come from here."""
         return self.left != 0
 
-    def expect_chunks(self, *, is_payload: bool = False) -> None:
-        """Read the next bytes as a chunked body. `is_payload` removes the chunk framing, for an HTTP/1.0 client."""
-        self.chunks = Chunks(is_payload=is_payload)
+    def expect_chunks(self, *, is_payload: bool = False, is_response: bool = False) -> None:
+        """Read the next bytes as a chunked body. `Chunks` describes the arguments."""
+        self.chunks = Chunks(is_payload=is_payload, is_response=is_response)
         self.left = CHUNKED
 
     def drop_input(self) -> None:

@@ -1,0 +1,49 @@
+"""The forwarding headers agree with those of a trusted proxy, and with the configured ones."""
+
+import pytest
+
+from kubevip_proxy_http._message.fields import FieldEdits, read_fields
+from kubevip_proxy_http._message.forwarding import Forwarding
+
+OWN = {"For": "10.0.0.1", "Host": "inner", "Proto": "http"}
+AS_HTTPS = OWN | {"Proto": "https", "Forwarded": 'for=10.0.0.1;host="inner";proto=https'}
+STATED = 'for="[2001:db8::7]:99";host=shop;proto=https, for=192.0.2.7'
+
+
+def forward(header, **settings):
+    """Return the forwarding headers that a backend gets, by the last word of their names."""
+    forwarding = Forwarding("10.0.0.1", b"http", **settings)
+    forwarding.set_fields(read_fields(f"\r\nHost: inner\r\n{header}".encode()), b"inner")
+    lines = forwarding.pass_on(b"GET", b"/", b"").decode().splitlines()
+    return dict(it.removeprefix("X-Forwarded-").split(": ") for it in lines if "Forwarded" in it)
+
+
+@pytest.mark.parametrize(
+    ("header", "expected"),
+    [
+        ("A: b", {"Forwarded": 'for=10.0.0.1;host="inner";proto=http'}),
+        ("X-Forwarded-Proto: https", {"Proto": "https"}),
+        ("X-Forwarded-Host: shop", {"Host": "shop"}),
+        ("X-Forwarded-Port: 8443", {"Port": "8443"}),
+        ("X-Forwarded-For: 192.0.2.7", {"For": "192.0.2.7, 10.0.0.1"}),
+        ("Front-End-Https: On", AS_HTTPS),
+    ],
+)
+def test_headers_agree_with_a_trusted_proxy(header, expected):
+    assert forward(header, trusts=lambda _: True) == OWN | expected
+
+
+def test_headers_agree_with_a_trusted_forwarded():
+    assert forward(f"Forwarded: {STATED}", trusts=lambda _: True) == {
+        "For": "2001:db8::7, 192.0.2.7, 10.0.0.1",
+        "Proto": "https",
+        "Forwarded": f"{STATED}, for=10.0.0.1;proto=https",
+    }
+
+
+def test_headers_agree_with_a_configured_scheme():
+    assert forward("A: b", edits=FieldEdits({}, (), then=FieldEdits({"X-Forwarded-Proto": "https"}, ()))) == AS_HTTPS
+
+
+def test_other_clients_cannot_state_a_scheme():
+    assert forward(f"Front-End-Https: on\r\nForwarded: {STATED}") == forward("A: b")

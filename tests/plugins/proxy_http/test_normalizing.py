@@ -1,0 +1,72 @@
+"""Responses of careless servers reach the client in the usual syntax, unless they are ambiguous."""
+
+import pytest
+from tests.libs.dataplane.bench import Server
+
+from kubevip_proxy_http._message.bodies import Chunks
+from kubevip_proxy_http._message.grammar import Refused
+from kubevip_proxy_http._message.heads import RequestReader, ResponseReader
+
+from .bench import OK
+from .test_legal import CHUNKED
+from .test_reuse import begin
+
+HEADERS = [
+    b"Content-Length: 2\r\ncontent-length:2",
+    b"Content-Length: 2, 2",
+    b"Content-Length : 2",
+    b"Content-Length:\r\n\t2",
+    b"Transfer-Encoding: identity\r\nContent-Length: 2",
+    b"Host: a b\nContent-Length: 2",
+]
+CHUNKS = [b"2  \r\nok\r\n0 \r\nA: b\r\n\r\n", b"2\nok\n0\nA: b\n\n", b"2\r\nok\r\n0\r\nA: b\n\r\n"]
+
+
+@pytest.mark.parametrize("step", [1, 999])
+@pytest.mark.parametrize(
+    ("sent", "passed"),
+    [
+        *((OK.replace(b"Content-Length: 2", it), OK) for it in HEADERS),
+        *((CHUNKED + it, CHUNKED + b"2\r\nok\r\n0\r\nA: b\r\n\r\n") for it in CHUNKS),
+        (OK.replace(b"\r", b""), OK),
+        (OK.replace(b"\r\nok", b"\nok"), OK),
+        (OK.replace(b" 200 ", b"  200\t"), OK),
+        (b"\r\n\r\n" + OK, OK),
+        (b"HTTP/1.1 200 OK\nContent-Length: 4\n\n\r\n\r\n", b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\n\r\n\r\n"),
+    ],
+)
+def test_careless_response_is_normalized(make_bench, sent, passed, step):
+    server = Server()
+    bench = make_bench([server])
+    client, taken = begin(bench, server)
+    for start in range(0, len(sent), step):
+        taken.send(sent[start : start + step])
+        bench.settle()
+    assert bench.read(client, len(passed)) == passed
+
+
+@pytest.mark.parametrize(
+    "headers",
+    [
+        b"Content-Length: 2\nContent-Length: 3",
+        b"Content-Length: 2, 3",
+        b"Content-Length: 2\n 2",
+        b"Content-Length: 2\nTransfer-Encoding : chunked",
+        b"A: b\rContent-Length: 2",
+        b" Content-Length: 2",
+        b"no colon",
+    ],
+)
+def test_ambiguous_response_is_refused(headers):
+    with pytest.raises(Refused) as caught:
+        ResponseReader().read(b"HTTP/1.1 200 OK\n" + headers + b"\n\n")
+    assert caught.value.status == 502
+
+
+def test_careless_request_is_refused():
+    for headers in HEADERS:
+        with pytest.raises(Refused):
+            RequestReader().read(b"PUT / HTTP/1.1\r\nHost: x\r\n" + headers + b"\r\n\r\n")
+    for body in CHUNKS:
+        with pytest.raises(Refused):
+            Chunks().cut(body)
