@@ -14,10 +14,17 @@ from hypothesis import strategies as st
 
 from kubevip import Backend, BackendCheck, Latest, Listener
 from kubevip_dataplane.pool import Rendezvous, WorkerPool
-from kubevip_proxy_nft._buckets import MAX_BUCKETS, allocate_buckets, order_by_client, order_round_robin
+from kubevip_proxy_nft._buckets import (
+    MAX_BUCKETS,
+    allocate_buckets,
+    order_by_client,
+    order_for_direct_return,
+    order_round_robin,
+)
 from kubevip_proxy_nft._conditions import Conditions
 from kubevip_proxy_nft._config import NftOptions
 from kubevip_proxy_nft._rules.balanced import Target
+from kubevip_proxy_nft._selection import add_machines
 from kubevip_proxy_nft._translating import TranslatingListener
 
 BACKENDS = tuple(Backend(address=f"10.9.{it // 250}.{it % 250 + 1}", port=80) for it in range(1000))
@@ -32,7 +39,7 @@ def targets_of(weights: list[int]) -> list[Target]:
 def test_clients_get_the_backends_that_other_releases_give(weights: list[int]) -> None:
     own = Rendezvous([f"10.0.0.{it} 80" for it in range(len(weights))], weights)
     expected = [own.choose(range(len(weights)), str(turn)) for turn in range(MAX_BUCKETS)] if weights else []
-    assert order_by_client(targets_of(weights)) == expected
+    assert order_for_direct_return(targets_of(weights)) == expected
 
 
 @given(WEIGHTS)
@@ -75,3 +82,16 @@ async def test_check_result_takes_few_calls_per_backend(options) -> None:
         sys.setprofile(None)
     assert calls["call"] < 10 * len(BACKENDS)
     assert len(queued[-1]()["connections4_at"]) == 999
+
+
+def test_sticky_client_keeps_its_machine_and_its_backend() -> None:
+    def choose(first_port, down=None):
+        ends = [(ip_address(f"10.0.0.{host}"), first_port + it) for it, host in enumerate((1, 1, 2, 3))]
+        known = {(address, port): Backend(address=str(address), port=port) for address, port in ends}
+        targets = add_machines([Target(address=address, port=port) for address, port in ends if port != down], known)
+        return [targets[index] for index in order_by_client(targets)]
+
+    before = choose(80)
+    assert [it.address for it in before] == [it.address for it in choose(443)]
+    assert all(40 < before.count(it) < 88 for it in before)
+    assert {old.port for old, new in zip(before, choose(80, down=81), strict=True) if old != new} == {81}

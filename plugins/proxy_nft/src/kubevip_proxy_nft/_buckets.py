@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from array import array
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import lru_cache
 
 from kubevip_dataplane.pool import Rendezvous
@@ -46,17 +46,42 @@ def order_round_robin(targets: Sequence[Target]) -> list[int]:
 def order_by_client(targets: Sequence[Target]) -> list[int]:
     """Return the backend of each bucket, for buckets that are picked by a hash of the client.
 
-    The number of buckets is fixed, so when a backend is added or removed, only its own clients move.
+    The number of buckets is fixed, so when a backend fails or returns, only its own clients move. A bucket gets the
+    same machine on every port.
     """
-    by_bucket = zip(*map(_scores_of, targets), strict=True)
-    return [scores.index(max(scores)) for scores in by_bucket]
+    return _choose_highest(
+        _scores_on_machine(str(it.address), it.machine)[it.port]
+        if it.machine
+        else _scores_of(str(it.address), it.weight)
+        for it in targets
+    )
+
+
+def order_for_direct_return(targets: Sequence[Target]) -> list[int]:
+    """Return the backend of each bucket, for direct server return.
+
+    Open connections survive a failover only if both nodes have the same order, so no release may change it.
+    """
+    return _choose_highest(_scores_of(f"{it.address} {it.port}", it.weight) for it in targets)
+
+
+def _choose_highest(scores_of_backends: Iterable[Sequence[float]]) -> list[int]:
+    return [scores.index(max(scores)) for scores in zip(*scores_of_backends, strict=True)]
 
 
 @lru_cache(maxsize=4096)  # 2 KiB each
-def _scores_of(target: Target) -> Sequence[float]:
+def _scores_of(key: str, weight: int) -> Sequence[float]:
     """Return a backend's score for each bucket. Cached, because hashing for 1,000 backends takes 0.2 s."""
-    key = f"{target.address} {target.port}"
-    return array("d", [Rendezvous.score(key, target.weight, str(bucket)) for bucket in range(MAX_BUCKETS)])
+    return array("d", [Rendezvous.score(key, weight, str(bucket)) for bucket in range(MAX_BUCKETS)])
+
+
+@lru_cache(maxsize=1024)
+def _scores_on_machine(address: str, machine: frozenset[tuple[int, int]]) -> Mapping[int, Sequence[float]]:
+    """Return the scores of several backends that share an address, by their port."""
+    weights = dict(machine)
+    rendezvous = Rendezvous([f"{address} {port}" for port in weights], [*weights.values()], [address] * len(weights))
+    by_bucket = [rendezvous.score_candidates(address, str(bucket)) for bucket in range(MAX_BUCKETS)]
+    return {port: array("d", [scores[index] for scores in by_bucket]) for index, port in enumerate(weights)}
 
 
 #: The order for each value of `Balanced.draws`.

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from functools import lru_cache
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
+
+from attrs import evolve
 
 from kubevip_proxy_nft._conditions import why_no_loopback
 from kubevip_proxy_nft._rules.balanced import Target
@@ -12,7 +15,7 @@ from kubevip_proxy_nft._rules.balanced import Target
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
-    from kubevip import Backend
+    from kubevip import Backend, IPAddress
 
 
 #: Parses an address, with a cache, because parsing is most of the work for 10,000 backends.
@@ -68,3 +71,13 @@ def select(
             up.append((backend, target))
     used = [(backend, target) for backend, target in up if not backend.is_backup] or up
     return tuple(target for _, target in used), reasons
+
+
+def add_machines(targets: Iterable[Target], known: Mapping[tuple[IPAddress, int], Backend]) -> tuple[Target, ...]:
+    """Return the targets with `Target.machine` set. `known` has all backends, by address and port."""
+    ports: defaultdict[tuple[IPAddress, bool], set[tuple[int, int]]] = defaultdict(set)
+    for (address, port), backend in known.items():
+        ports[address, backend.is_backup].add((port, backend.weight))
+    machines = [(address, frozenset(it)) for (address, _), it in ports.items() if len(it) > 1]
+    by_backend = {(address, port, weight): machine for address, machine in machines for port, weight in machine}
+    return tuple(evolve(it, machine=by_backend.get((it.address, it.port, it.weight), frozenset())) for it in targets)

@@ -242,6 +242,8 @@ class KernelListener(ABC):
         if self._backends_source is not self._watch.by_key:
             self._read_backends()
         targets, is_waiting = self._choose_targets()
+        if self._balanced.draws == "source":
+            targets = add_machines(targets, self._known)
         self._balanced = evolve(self._balanced, targets=targets, is_waiting=is_waiting and not targets)
         # After an upgrade, the previous version's rules stay until the first checks have a result.
         keeps_old_rules = is_waiting and self._table.has_inherited(self.key)

@@ -64,6 +64,7 @@ class Backends:
         self.keys: frozenset[str] = frozenset()
         """The keys of all backends, including the inactive ones."""
         self._targets: tuple[Target, ...] = ()  # the backends with a weight; an index refers to this tuple
+        self._configured: tuple[Target, ...] = ()  # `_targets`, followed by the backends of weight 0
         self._inactive: list[Target] = []  # the backends of weight 0 whose traffic is still counted
         self._drained: list[Target] = []  # the inactive backends that still serve their sticky sessions
         self._unchecked: Sequence[Target] = ()
@@ -137,6 +138,12 @@ class Backends:
         self._unchecked = [target for target in targets if target.is_unchecked]
         self._has_started = self._has_started or bool(targets and not self._unchecked)
         self._set_active(active)
+        self._configured = (*active, *(target for target in targets if not target.weight))
+        self._rendezvous = Rendezvous(
+            [target.key for target in self._configured],
+            [target.weight for target in self._configured],
+            [target.address[0] + (" backup" if target.is_backup else "") for target in self._configured],
+        )
         self.changes += 1
 
     def _add_inactive(self, target: Target, old: Target | None) -> None:
@@ -167,7 +174,6 @@ class Backends:
         self._targets = tuple(targets)
         weights = [target.weight for target in targets]
         self._round_robin = RoundRobin(weights)
-        self._rendezvous = Rendezvous([target.key for target in targets], weights)
         self._slow_start.keep_only(targets)
         self._down = sum(1 for target in targets if target.reason)
         self._candidates.clear()
@@ -178,7 +184,7 @@ class Backends:
         """Return the `among` filter for a route with these backends. Empty `names` selects the backends of no route."""
         among = self._of_routes.get(names)
         if among is None:
-            targets = (*self._targets, *self._unchecked, *self._drained)
+            targets = (*self._configured, *self._drained)
             if names:
                 keys = {target.key for target in targets if target.is_among(names)}
             else:
@@ -232,7 +238,7 @@ class Backends:
         if rather is not None:
             usable = [index for index in usable if rather(self._targets[index].key)] or usable
 
-        index = self._pick(usable, client, is_least_first)
+        index = self._pick(usable, client, among, is_least_first)
         if index is None:
             return None
         target = self._targets[index]
@@ -295,10 +301,12 @@ class Backends:
     def _untried(self, indexes: Sequence[int], tried: Collection[Target]) -> Sequence[int]:
         return [index for index in indexes if self._targets[index] not in tried] if tried else indexes
 
-    def _pick(self, candidates: Sequence[int], client: str, is_least_first: bool) -> int | None:
+    def _pick(
+        self, candidates: Sequence[int], client: str, among: Callable[[str], bool] | None, is_least_first: bool
+    ) -> int | None:
         """Apply the balancing algorithm: sticky sessions, least connections or round robin."""
         if client:
-            return self._rendezvous.choose(candidates, client)
+            return self._rendezvous.choose(candidates, client, among)
         if is_least_first and candidates:
             weights = self._round_robin.weights
             loads = [(self._targets[index].connections + 1) / weights[index] for index in candidates]

@@ -9,6 +9,13 @@ and the choices of a heavy candidate are spread over the cycle.
 Rendezvous hashing (Thaler and Ravishankar, 1998): each pair of client and candidate is hashed to a score, and the
 highest score wins. It needs no state, so all workers and nodes make the same choice. When a candidate is added or
 removed, only the clients of that candidate move.
+
+A client has to reach the same machine on every port, so the hash covers the machine and not the port. For several
+candidates on one machine, think of a race in which the inverse of a score is a finishing time, exponentially
+distributed with the weight as its rate. The machine, with the sum of the weights, decides when its first candidate
+finishes. The candidates' own hashes decide which that is, and how far the others are behind. That distribution has no
+memory, so each candidate still wins in proportion to its weight, whichever others are down. The price is that adding or
+removing a candidate also moves some clients of its machine's other candidates.
 """
 
 from __future__ import annotations
@@ -18,7 +25,7 @@ from hashlib import blake2b
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Callable, Iterable, Sequence
 
 
 class RoundRobin:
@@ -51,33 +58,59 @@ class RoundRobin:
 
 
 class Rendezvous:
-    """Gives each client a fixed candidate; candidates are known by their index."""
+    """Gives each client a fixed candidate; candidates are known by their index.
 
-    def __init__(self, keys: Sequence[str], weights: Sequence[int]) -> None:
-        self._keys = [key.encode() for key in keys]
+    :param weights: 0 for a drained candidate, which must not be chosen. It counts like the heaviest candidate of its
+        machine, so that draining one of several equal candidates moves only its own clients.
+    :param machines: the machine of each candidate. By default each candidate is a machine of its own.
+    """
+
+    def __init__(self, keys: Sequence[str], weights: Sequence[int], machines: Sequence[str] = ()) -> None:
+        self._keys = tuple(keys)
         self._weights = tuple(weights)
+        self._machines = tuple(machines or keys)
+        self._on_machine: dict[str, list[int]] = {}
+        for index, machine in enumerate(self._machines):
+            self._on_machine.setdefault(machine, []).append(index)
 
     @staticmethod
     def score(key: str, weight: int, client: str) -> float:
-        """Return the score of one candidate for a client.
+        """Return the score of one machine, or of its only candidate, for a client.
 
         `choose` returns the first candidate with the highest score.
         """
         return _score(blake2b(f"{client} {key}".encode(), digest_size=8).digest(), weight)
 
-    def choose(self, candidates: Iterable[int], client: str) -> int | None:
-        """Return the candidate that belongs to `client`; None when there are none."""
-        start = blake2b(client.encode() + b" ", digest_size=8)
+    def choose(self, candidates: Iterable[int], client: str, among: Callable[[str], bool] | None = None) -> int | None:
+        """Return the candidate that belongs to `client`; None when there are none.
+
+        :param among: returns whether a key belongs to the client's route. Other keys do not affect the choice.
+        """
+        scores: dict[int, float] = {}
         best = None
         highest = -math.inf
         for index in candidates:
-            digest = start.copy()
-            digest.update(self._keys[index])
-            score = _score(digest.digest(), self._weights[index])
-            if score > highest:
+            machine = self._machines[index]
+            if len(self._on_machine[machine]) == 1:
+                scores[index] = self.score(machine, self._weights[index], client)
+            elif index not in scores:
+                scores |= self.score_candidates(machine, client, among)
+            if scores[index] > highest:
                 best = index
-                highest = score
+                highest = scores[index]
         return best
+
+    def score_candidates(
+        self, machine: str, client: str, among: Callable[[str], bool] | None = None
+    ) -> dict[int, float]:
+        """Return the scores of the candidates on one machine, by their index."""
+        indexes = [index for index in self._on_machine[machine] if among is None or among(self._keys[index])]
+        heaviest = max(self._weights[index] for index in indexes)
+        weights = {index: self._weights[index] or heaviest for index in indexes}
+        times = {index: 1 / self.score(self._keys[index], weight, client) for index, weight in weights.items()}
+        earliest = min(times.values())
+        machine_time = 1 / self.score(machine, sum(weights.values()), client)
+        return {index: 1 / (machine_time + (time - earliest)) for index, time in times.items()}
 
 
 def _score(digest: bytes, weight: int) -> float:

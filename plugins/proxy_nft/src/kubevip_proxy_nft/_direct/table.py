@@ -21,7 +21,7 @@ from kubevip_netfilter import translation as to
 from kubevip_netfilter.nftables import keys_of
 from kubevip_netfilter.nftables_socket import NftablesSocket
 from kubevip_netfilter.segments import RawSender, packet
-from kubevip_proxy_nft._buckets import order_by_client
+from kubevip_proxy_nft._buckets import order_for_direct_return
 from kubevip_proxy_nft._kernel.kept_table import KeptTable
 from kubevip_proxy_nft._rules import direct as rules
 from kubevip_proxy_nft._rules.balanced import TRANSPORTS
@@ -62,7 +62,9 @@ class DirectTable(KeptTable):
         if self._pool_of.get(owner) != pool:
             self.leave_pool(owner)
             if pool not in self._pools:
-                self.put(b"p" + pool, self, lambda: rules.elements_of_pool(pool, targets, order_by_client(targets)))
+                self.put(
+                    b"p" + pool, self, lambda: rules.elements_of_pool(pool, targets, order_for_direct_return(targets))
+                )
             self._pools.setdefault(pool, (targets, set()))[1].add(owner)
             self._pool_of[owner] = pool
         return pool

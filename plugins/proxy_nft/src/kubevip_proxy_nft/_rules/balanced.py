@@ -5,7 +5,7 @@ from __future__ import annotations
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from typing import Literal
 
-from attrs import frozen
+from attrs import field, frozen
 
 #: The numbers of the transports that are balanced (RFC 790), by the `type` of a load balancer.
 TRANSPORTS = {"tcp": 6, "udp": 17}
@@ -19,6 +19,8 @@ class Target:
     address: IPv4Address | IPv6Address
     port: int
     weight: int = 1
+    machine: frozenset[tuple[int, int]] = field(default=frozenset(), repr=False)
+    """For sticky sessions: the port and weight of each backend at this address, up or not. Empty for the only one."""
 
 
 @frozen(kw_only=True)
