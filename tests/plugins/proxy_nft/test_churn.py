@@ -24,7 +24,7 @@ from kubevip_proxy_nft._buckets import (
 from kubevip_proxy_nft._conditions import Conditions
 from kubevip_proxy_nft._config import NftOptions
 from kubevip_proxy_nft._rules.balanced import Target
-from kubevip_proxy_nft._selection import add_machines
+from kubevip_proxy_nft._selection import find_shared_machines
 from kubevip_proxy_nft._translating import TranslatingListener
 
 BACKENDS = tuple(Backend(address=f"10.9.{it // 250}.{it % 250 + 1}", port=80) for it in range(1000))
@@ -88,7 +88,8 @@ def test_sticky_client_keeps_its_machine_and_its_backend() -> None:
     def choose(first_port, down=None):
         ends = [(ip_address(f"10.0.0.{host}"), first_port + it) for it, host in enumerate((1, 1, 2, 3))]
         known = {(address, port): Backend(address=str(address), port=port) for address, port in ends}
-        targets = add_machines([Target(address=address, port=port) for address, port in ends if port != down], known)
+        up = [Target(address=address, port=port) for address, port in ends if port != down]
+        targets = [find_shared_machines(known).get(it, it) for it in up]
         return [targets[index] for index in order_by_client(targets)]
 
     before = choose(80)

@@ -49,12 +49,7 @@ def order_by_client(targets: Sequence[Target]) -> list[int]:
     The number of buckets is fixed, so when a backend fails or returns, only its own clients move. A bucket gets the
     same machine on every port.
     """
-    return _choose_highest(
-        _scores_on_machine(str(it.address), it.machine)[it.port]
-        if it.machine
-        else _scores_of(str(it.address), it.weight)
-        for it in targets
-    )
+    return _choose_highest(map(_scores_by_machine, targets))
 
 
 def order_for_direct_return(targets: Sequence[Target]) -> list[int]:
@@ -62,7 +57,7 @@ def order_for_direct_return(targets: Sequence[Target]) -> list[int]:
 
     Open connections survive a failover only if both nodes have the same order, so no release may change it.
     """
-    return _choose_highest(_scores_of(f"{it.address} {it.port}", it.weight) for it in targets)
+    return _choose_highest(map(_scores_by_port, targets))
 
 
 def _choose_highest(scores_of_backends: Iterable[Sequence[float]]) -> list[int]:
@@ -70,8 +65,19 @@ def _choose_highest(scores_of_backends: Iterable[Sequence[float]]) -> list[int]:
 
 
 @lru_cache(maxsize=4096)  # 2 KiB each
+def _scores_by_machine(target: Target) -> Sequence[float]:
+    if target.machine:
+        return _scores_on_machine(str(target.address), target.machine)[target.port]
+    return _scores_of(str(target.address), target.weight)
+
+
+@lru_cache(maxsize=4096)
+def _scores_by_port(target: Target) -> Sequence[float]:
+    return _scores_of(f"{target.address} {target.port}", target.weight)
+
+
 def _scores_of(key: str, weight: int) -> Sequence[float]:
-    """Return a backend's score for each bucket. Cached, because hashing for 1,000 backends takes 0.2 s."""
+    """Return a backend's score for each bucket. Callers cache it, because hashing for 1,000 backends takes 0.2 s."""
     return array("d", [Rendezvous.score(key, weight, str(bucket)) for bucket in range(MAX_BUCKETS)])
 
 

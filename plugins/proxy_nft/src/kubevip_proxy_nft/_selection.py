@@ -73,11 +73,17 @@ def select(
     return tuple(target for _, target in used), reasons
 
 
-def add_machines(targets: Iterable[Target], known: Mapping[tuple[IPAddress, int], Backend]) -> tuple[Target, ...]:
-    """Return the targets with `Target.machine` set. `known` has all backends, by address and port."""
-    ports: defaultdict[tuple[IPAddress, bool], set[tuple[int, int]]] = defaultdict(set)
+def find_shared_machines(known: Mapping[tuple[IPAddress, int], Backend]) -> dict[Target, Target]:
+    """Map each target that shares its address to the same target with `machine`. `known` has all backends."""
+    ports: defaultdict[tuple[IPAddress, bool], list[tuple[int, int]]] = defaultdict(list)
     for (address, port), backend in known.items():
-        ports[address, backend.is_backup].add((port, backend.weight))
-    machines = [(address, frozenset(it)) for (address, _), it in ports.items() if len(it) > 1]
-    by_backend = {(address, port, weight): machine for address, machine in machines for port, weight in machine}
-    return tuple(evolve(it, machine=by_backend.get((it.address, it.port, it.weight), frozenset())) for it in targets)
+        ports[address, backend.is_backup].append((port, backend.weight))
+
+    shared: dict[Target, Target] = {}
+    for (address, _), backends in ports.items():
+        if len(backends) > 1:
+            machine = frozenset(backends)
+            for port, weight in machine:
+                target = Target(address=address, port=port, weight=weight)
+                shared[target] = evolve(target, machine=machine)
+    return shared

@@ -32,7 +32,7 @@ from kubevip_dataplane.pool import (
 from kubevip_proxy_nft._config import NftOptions
 from kubevip_proxy_nft._rules.balanced import TRANSPORTS, Balanced, Target
 from kubevip_proxy_nft._rules.table import key_of
-from kubevip_proxy_nft._selection import read_address, select, without_other_versions
+from kubevip_proxy_nft._selection import find_shared_machines, read_address, select, without_other_versions
 from kubevip_proxy_nft._traffic import TrafficCounter
 
 if TYPE_CHECKING:
@@ -94,6 +94,7 @@ class KernelListener(ABC):
         self._down: dict[str, str] = {}  # why each backend is down, by `str(backend)`
         # Caches, which depend on the list of backends or on the counters, but not on the results of checks.
         self._backends_source: Mapping[str, Backend] | None = None
+        self._shared_machines: Mapping[Target, Target] | None = None  # derived from `_known` when it is needed
         self._known: dict[End, Backend] = {}  # the backends whose addresses are known
         self._used: set[str] = set()  # the backends with a weight above 0
         self._traffic: dict[str, Traffic] | None = None
@@ -243,7 +244,7 @@ class KernelListener(ABC):
             self._read_backends()
         targets, is_waiting = self._choose_targets()
         if self._balanced.draws == "source":
-            targets = add_machines(targets, self._known)
+            targets = self._add_machines(targets)
         self._balanced = evolve(self._balanced, targets=targets, is_waiting=is_waiting and not targets)
         # After an upgrade, the previous version's rules stay until the first checks have a result.
         keeps_old_rules = is_waiting and self._table.has_inherited(self.key)
@@ -258,6 +259,13 @@ class KernelListener(ABC):
         self._backends = without_other_versions(self._watch.backends, self._balanced.versions)
         self._used = {str(it) for it in self._backends if it.weight}
         self._known = {(read_address(host), it.port): it for it in self._backends if (host := address_of(it))}
+        self._shared_machines = None
+
+    def _add_machines(self, targets: tuple[Target, ...]) -> tuple[Target, ...]:
+        """Return the targets with `Target.machine`, which sticky sessions need."""
+        if self._shared_machines is None:
+            self._shared_machines = find_shared_machines(self._known)
+        return tuple(self._shared_machines.get(it, it) for it in targets) if self._shared_machines else targets
 
     def _choose_targets(self) -> tuple[tuple[Target, ...], bool]:
         """Return the backends for new connections, and whether they are provisional until a first check completes."""
