@@ -132,9 +132,9 @@ class Rig:
             yield serving
             serving.set_drain(0)
 
-    def send(self, path="/", fields="", line="GET {} HTTP/1.1"):
+    def send(self, path="/", fields="", line="GET {} HTTP/1.1", host="shop.example"):
         sock = self._stack.enter_context(socket.create_connection((self.host, self.port), 20))
-        sock.sendall(f"{line.format(path)}\r\nHost: shop.example\r\n{fields}\r\n".encode())
+        sock.sendall(f"{line.format(path)}\r\nHost: {host}\r\n{fields}\r\n".encode())
         return sock
 
     def ask(self, *request, **more):
@@ -443,3 +443,49 @@ def test_rsa_and_ecdsa_certificates_of_a_name_both_serve(provider, tmp_path):
                 await until_seen(partial(ask, rig, name, f"ECDHE-{key_type}-AES128-GCM-SHA256"), b"HTTP/1.1 200")
 
     play(provider, tmp_path, act)
+
+
+@pytest.mark.process
+@every_http_proxy
+def test_each_site_has_its_own_backend_connections(provider, tmp_path):
+    authority = Authority(tmp_path)
+    context = authority.server("default.example")
+    sites = {name: authority.server(name) for name in ("shop.example", "blog.example")}
+    context.sni_callback = lambda sock, name, _: setattr(sock, "context", sites.get(name, context))
+    tls = BackendTls(ca_file=authority.file, server_name_from_host=True)
+    check = BackendCheck(type="http", path="/health", host="blog.example", interval=10, timeout=10)
+
+    async def act(rig):
+        async with rig.serve(rig.site("a", context).backend, check=check, backend_tls=tls, connect_timeout=10):
+            await until_seen(rig.who, {"a": 12})
+            ports = [rig.ask("/port", host=name) for name in sites]
+            assert len({it for it in ports if int(it) > 1024}) == 2
+            for unknown in ("other.example", "192.0.2.1", "[::1]", ".a..b", "a." * 200 + "b"):
+                assert rig.ask(host=unknown)[:2] in ("50", "40"), unknown
+            assert [rig.ask("/port", host=f"{name}:8443") for name in sites] == ports
+
+    play(provider, tmp_path, act)
+
+
+@pytest.mark.process
+@every_http_proxy
+def test_old_backend_is_reached_with_chosen_ciphers(provider, tmp_path):
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(Authority(tmp_path).issue("old.example", is_rsa=True))
+    context.maximum_version = ssl.TLSVersion.TLSv1_2
+    context.set_ciphers("AES256-SHA")
+    check = BackendCheck(type="http", path="/health", interval=10, timeout=10)
+
+    async def act(rig):
+        for ciphers, answer in ((None, "503"), ("DEFAULT:@SECLEVEL=0", "a")):
+            tls = BackendTls(verify=False, ciphers=ciphers)
+            async with rig.serve(rig.site("a", context).backend, check=check, backend_tls=tls, connect_timeout=10):
+                await until_seen(rig.who, {answer: 12})
+
+    play(provider, tmp_path, act)
+
+
+@pytest.mark.parametrize("ciphers", ["", "none-such", "DHE-RSA-AES128-SHA"])
+def test_unknown_ciphers_are_refused(ciphers):
+    with pytest.raises(ValueError, match="ciphers"):
+        ENVOY.options(backend_tls=BackendTls(ciphers=ciphers))

@@ -71,6 +71,18 @@ def make_tls_context(
     return context
 
 
+def list_ciphers(text: str) -> list[str]:
+    """Return the names of the ciphers that an OpenSSL cipher list allows; none if OpenSSL refuses the list."""
+    import ssl
+
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    try:
+        context.set_ciphers(text)
+    except (ssl.SSLError, ValueError):
+        return []
+    return [cipher["name"] for cipher in context.get_ciphers()]
+
+
 def _find_foreign_bundle() -> str | None:
     """Return the machine's CA bundle if OpenSSL finds none, as when Python was built for another distribution."""
     import ssl

@@ -11,6 +11,7 @@ from tests.plugins.proxy_http.test_tls import TlsPeer
 
 from kubevip_dataplane.options import Certificate, WorkerTls
 from kubevip_dataplane.pem import key_of, read_pem
+from kubevip_proxy_tcp._config import TcpTls
 
 from .bench import Server, is_readable
 
@@ -77,3 +78,20 @@ def test_client_without_a_handshake_reaches_no_backend(make_bench, authority, ke
         connect(bench, authority, "unknown.example")
     bench.advance(11)
     assert (bench.end_of(silent), bench.connections(), is_readable(server.listening)) == ("RST", 0, False)
+
+
+@pytest.mark.parametrize(("alpn", "chosen"), [((), None), (("h2", "http/1.1"), "h2"), (("imap",), None)])
+def test_client_gets_the_first_common_protocol(make_bench, authority, keys, alpn, chosen):
+    certificates = tuple(Certificate(cert_file=authority.issue(it)) for it in ("a.example", "b.example"))
+    bench = make_bench([Server()], tls=TcpTls(certificates=certificates, alpn=alpn).wire(), pem=keys["pem"])
+    context = authority.client()
+    context.set_alpn_protocols(["http/1.1", "h2"])
+    client = TlsPeer(bench, bench.client(), context, "b.example")
+    client.shake()
+    assert client.tls.selected_alpn_protocol() == chosen
+
+
+@pytest.mark.parametrize("name", ["", "h2,http/1.1", "x" * 256, "é"])
+def test_invalid_protocol_is_refused(tmp_path, name):
+    with pytest.raises(ValueError, match="alpn"):
+        TcpTls(certificate_folder=tmp_path, alpn=(name,))

@@ -74,6 +74,7 @@ class Certificates:
         self._is_http = is_http
         self._min_version = wire["leastVersion"]
         self._ciphers = wire["ciphers"]
+        self._alpn: tuple[str, ...] = ("http/1.1",) if is_http else tuple(wire.get("alpn", ()))
         self._contexts: dict[object, ssl.SSLContext] = {}  # by the certificates and settings that each was built from
         self._by_name: dict[str, ssl.SSLContext] = {}
 
@@ -84,9 +85,10 @@ class Certificates:
         pairs += [tuple(in_directory[start : start + 2]) for start in range(0, len(in_directory), 2)]
         identities = [read_identity(texts[0]) for texts in pairs] if ca_bundle != () else []
 
+        settings = (self._requires_client_certificate, self._min_version, self._ciphers, self._alpn)
         for name, indexes in assign_names(identities).items():
             chosen = tuple(pairs[index] for index in indexes)
-            inputs = (chosen, ca_bundle, self._requires_client_certificate, self._min_version, self._ciphers)
+            inputs = (chosen, ca_bundle, settings)
             context = self._contexts.get(inputs) or known.get(inputs) or self._load(chosen, contents)
             context.sni_callback = self._choose  # type: ignore[assignment]  # it gets the owner of the connection
             self._contexts[inputs] = self._by_name[name] = context
@@ -109,9 +111,9 @@ class Certificates:
         for texts in pairs:  # OpenSSL keeps one chain for each key type
             with opened(["pair"], {"pair": texts}) as (cert_file, key_file):
                 context.load_cert_chain(cert_file, key_file)
-        if self._is_http:
-            context.set_alpn_protocols(["http/1.1"])
-        else:
+        if self._alpn:
+            context.set_alpn_protocols(self._alpn)
+        if not self._is_http:
             context.options |= getattr(ssl, "OP_IGNORE_UNEXPECTED_EOF", 0)  # OpenSSL 3 has it
         return context
 

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Literal
 from kubevip import BackendCheck, Description, Opening, Severity
 from kubevip_dataplane.options import BackendOptions, WorkerTls, path_of
 from kubevip_dataplane.pem import list_directory, read_pem, read_text
+from kubevip_keeper.tls import list_ciphers
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
@@ -136,8 +137,6 @@ def find_tls_problems(balancer: LoadBalancer, section: str, tls: FrontTls | None
     """Yield a warning for each certificate that no client can get, and an error for unknown ciphers."""
     if tls is None:
         return
-    import ssl  # it takes 6 MB, which a node without TLS saves
-
     from kubevip_dataplane.certificates import assign_names, read_identity
 
     readable = [*_read_certificates(tls)]
@@ -151,12 +150,9 @@ def find_tls_problems(balancer: LoadBalancer, section: str, tls: FrontTls | None
                 why = "it has no DNS name in subjectAltName, and is not the first"
             message = f"no client gets the certificate in {file}, because {why}: remove it, or list it first"
             yield balancer.places.problem(message, section, "tls", *path, severity=Severity.WARNING)
-    if isinstance(tls, WorkerTls) and tls.ciphers is not None:
-        try:
-            ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).set_ciphers(tls.ciphers)
-        except (ssl.SSLError, ValueError):
-            message = "OpenSSL knows none of these ciphers; `openssl ciphers` lists its own"
-            yield balancer.places.problem(message, section, "tls", "ciphers")
+    if isinstance(tls, WorkerTls) and tls.ciphers is not None and not list_ciphers(tls.ciphers):
+        message = "OpenSSL knows none of these ciphers; `openssl ciphers` lists its own"
+        yield balancer.places.problem(message, section, "tls", "ciphers")
 
 
 def _read_certificates(tls: FrontTls) -> Iterator[tuple[Sequence[str | int], str, str]]:

@@ -16,6 +16,7 @@ from urllib.parse import urlsplit
 from attrs import field, frozen
 
 from kubevip import CaFile, ClientCertificateFile, Duration, IPAddress, ServerCertificateFile
+from kubevip_keeper.tls import list_ciphers
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
@@ -328,6 +329,16 @@ class BackendTls:
     """
     server_name: str | None = None
     """The name that the certificates of all backends must contain. The default is the host in each backend's URL."""
+    server_name_from_host: bool = False
+    """If true, the proxy asks the backend for the host of each request (SNI), and the certificate must contain that
+    host. Use this key for a backend with several HTTPS sites. Health checks ask for `serverName`, or else for their own
+    `host`.
+    """
+    ciphers: str | None = None
+    """The ciphers that the proxy and its health checks offer with TLS 1.2, as an OpenSSL cipher list. By default they
+    offer only ciphers with forward secrecy. `DEFAULT` reaches most older backends. With the proxy `http`,
+    `DEFAULT:@SECLEVEL=0` also allows short keys and signatures with SHA-1.
+    """
     cert_file: ClientCertificateFile | None = None
     """A PEM file with the client certificate that the proxy presents to backends that ask for one. By default the proxy
     presents no certificate.
@@ -340,6 +351,8 @@ class BackendTls:
             raise ValueError("verify: false ignores caFile; leave one of them out")
         if self.key_file is not None and self.cert_file is None:
             raise ValueError("keyFile without certFile")
+        if self.ciphers is not None and not list_ciphers(self.ciphers):
+            raise ValueError("ciphers: OpenSSL knows none of these ciphers; `openssl ciphers` lists its own")
 
 
 def find_pem_files(front: FrontTls | None, back: BackendTls) -> Iterator[tuple[tuple[str | int, ...], PemFiles]]:

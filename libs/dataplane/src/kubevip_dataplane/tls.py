@@ -219,14 +219,20 @@ def start_handshake(
 
 
 def client_context(
-    *, ca_file: str | None, verify: bool, certificate: tuple[str, str] | None = None, contents: Contents | None = None
+    *,
+    ca_file: str | None,
+    verify: bool,
+    certificate: tuple[str, str] | None = None,
+    contents: Contents | None = None,
+    ciphers: str | None = None,
 ) -> ssl.SSLContext:
     """Return the TLS context for a backend; without `ca_file` it trusts the CAs of the system.
 
     :param contents: the content of the files, from the control process; None: the files are read here.
+    :param ciphers: an OpenSSL cipher list, instead of the default.
     :raises OSError: when a file cannot be read, or has no usable certificate or key.
     """
-    if verify and ca_file is None and certificate is None:
+    if verify and ca_file is None and certificate is None and ciphers is None:
         shared = _shared.get("system")
         if shared is None:
             shared = _shared["system"] = make_tls_context()
@@ -236,6 +242,8 @@ def client_context(
             context = make_tls_context(ca_file=ca_bundle)
     else:
         context = make_tls_context(verify=verify)
+    if ciphers is not None:
+        context.set_ciphers(ciphers)
     if certificate is not None:
         with opened(certificate, contents) as (cert_file, key_file):
             context.load_cert_chain(cert_file, key_file)

@@ -5,6 +5,7 @@ The docstrings of the classes and keys appear in the reference manual.
 
 from __future__ import annotations
 
+import re
 from ipaddress import IPv4Network, IPv6Network
 from pathlib import Path
 from typing import Literal
@@ -13,6 +14,10 @@ from attrs import field, frozen
 
 from kubevip import Duration
 from kubevip_dataplane.options import BackendTls, FrontTls, find_bad_numbers, find_bad_timeouts
+from kubevip_keeper.tls import list_ciphers
+
+#: The ciphers of TLS 1.2 that Envoy's BoringSSL has. It refuses a list that names any other.
+_CIPHERS = re.compile(r"(ECDHE-(RSA|ECDSA)-)?AES(128|256)-(SHA|GCM-SHA\d+)|ECDHE-(RSA|ECDSA)-CHACHA20-POLY1305")
 
 
 @frozen(kw_only=True)
@@ -90,11 +95,19 @@ class EnvoyOptions:
         """`max_header_bytes` in Envoy's unit."""
         return -(-self.max_header_bytes // 1024)  # rounded up
 
+    @property
+    def backend_ciphers(self) -> list[str]:
+        """Those ciphers of `backendTls.ciphers` that Envoy has."""
+        text = self.backend_tls.ciphers
+        return [name for name in list_ciphers(text) if _CIPHERS.fullmatch(name)] if text else []
+
     def __attrs_post_init__(self) -> None:
         problems = find_bad_timeouts(connectTimeout=self.connect_timeout, idleTimeout=self.idle_timeout)
         problems += find_bad_numbers(tries=(self.tries, 1, 16), maxConnections=(self.max_connections, 1, 1_000_000))
         problems += find_bad_numbers(maxHeaderBytes=(self.max_header_bytes, 1024, 1 << 20))
         if self.http3 and self.tls is None:
             problems.append("http3: needs tls as well, because HTTP/3 is always encrypted")
+        if self.backend_tls.ciphers is not None and not self.backend_ciphers:
+            problems.append("backendTls: Envoy has none of these ciphers; add others, or use the proxy http")
         if problems:
             raise ValueError("; ".join(problems))

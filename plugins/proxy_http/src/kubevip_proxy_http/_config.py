@@ -346,7 +346,10 @@ def _wire_headers(headers: Headers) -> Message:
 
 
 def _wire_backend_tls(tls: BackendTls) -> Message:
+    # Unused keys are left out, because an upgrade keeps the results of a check only if its encoding stays the same.
+    optional = {"serverNameFromHost": tls.server_name_from_host, "ciphers": tls.ciphers}
     return {
+        **{key: value for key, value in optional.items() if value},
         "caFile": None if tls.ca_file is None else str(tls.ca_file),
         "verify": tls.verify,
         "serverName": tls.server_name,

@@ -7,6 +7,7 @@ processes that relay the traffic.
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from ipaddress import IPv4Network, IPv6Network
 from typing import TYPE_CHECKING, Literal
@@ -80,6 +81,29 @@ class Route:
 
 
 @frozen(kw_only=True)
+class TcpTls(WorkerTls):
+    """These settings make the load balancer terminate TLS for its clients.
+
+    Set `certificates`, `certificateDirectory` or both.
+    """
+
+    alpn: tuple[str, ...] = ()
+    """The application protocols that the load balancer offers (ALPN), the preferred one first. gRPC needs `[h2]`. The
+    backends are not told the client's choice, so they must understand each protocol. By default none is offered.
+    """
+
+    def __attrs_post_init__(self) -> None:
+        super().__attrs_post_init__()
+        for name in self.alpn:
+            if "," in name or not re.fullmatch(r"[!-~]{1,255}", name):
+                raise ValueError(f"alpn: expected a list of names such as [h2, http/1.1], got {name[:80]!r}")
+
+    def wire(self) -> Message:
+        """Return these settings as a worker reads them."""
+        return super().wire() | {"alpn": self.alpn}
+
+
+@frozen(kw_only=True)
 class TcpOptions(RelayOptions):
     """These options apply to one load balancer that uses the proxy `tcp`."""
 
@@ -97,7 +121,7 @@ class TcpOptions(RelayOptions):
     """Makes the proxy begin each connection to a backend with a PROXY protocol header of this version. The header tells
     the backend the client's address. Set this key only if the backends expect the header. By default no header is sent.
     """
-    tls: WorkerTls | None = None
+    tls: TcpTls | None = None
     """Makes the load balancer terminate TLS, so that the backends get the decrypted data. By default the proxy passes
     all data on unchanged.
     """

@@ -189,12 +189,14 @@ class ProbeSettings:
                 verify=is_like_traffic or ca_file is not None,
                 certificate=self.certificate,
                 contents=self._wire.get("pem"),
+                ciphers=self._backend_tls.get("ciphers"),
             )
         return self._contexts[is_like_traffic]
 
     def server_name_of(self, target: Target) -> str:
         """Return the name that the certificate of `target` has to contain."""
-        host = "" if self._verifies_like_traffic(target) else str(self._wire.get("host") or "")
+        uses_host = self._backend_tls.get("serverNameFromHost") or not self._verifies_like_traffic(target)
+        host = str(self._wire.get("host") or "") if uses_host else ""
         return self._backend_tls.get("serverName") or host.partition(":")[0] or target.name
 
     def request_for(self, target: Target) -> bytes:

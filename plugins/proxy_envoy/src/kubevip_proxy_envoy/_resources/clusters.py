@@ -16,7 +16,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from kubevip import Backend, BackendCheck
-    from kubevip_dataplane.options import BackendTls
     from kubevip_proxy_envoy._config import EnvoyOptions
 
 _POLICIES = {"roundRobin": "ROUND_ROBIN", "leastConnections": "LEAST_REQUEST"}
@@ -60,9 +59,11 @@ def cluster(
     is_traffic_port = all(check.port in (None, backend.port) for backend in used)
     transports = {"plain": extension("plain", "transport_sockets.raw_buffer.v3.RawBuffer")}
     tls = options.backend_tls
-    names = {_server_name(backend, options) for backend in used if _is_encrypted(backend)}
+    names = {_server_name(backend, options, check) for backend in used if _is_encrypted(backend)}
     for server_name in sorted(names):
-        transports[f"tls {server_name}"] = _tls_for_requests(server_name, tls, files, ca_bundle, is_h2=options.http2)
+        transports[f"tls {server_name}"] = _tls_for_requests(
+            server_name, options, files, ca_bundle, is_h2=options.http2
+        )
 
     health_check = _health_check(check, is_h2=options.http2 and is_traffic_port)
     if check.type not in ("tls", "https"):
@@ -70,7 +71,9 @@ def cluster(
             health_check["transport_socket_match_criteria"] = {"transport": "plain"}
     elif check.ca_file or (check.host and not tls.verify) or not is_traffic_port or not all(map(_is_encrypted, used)):
         server_name = tls.server_name or (check.host or "").partition(":")[0] or (min(names) if len(names) == 1 else "")
-        transports["check"] = _tls_for_checks(server_name, tls, files, check, is_h2=options.http2 and is_traffic_port)
+        transports["check"] = _tls_for_checks(
+            server_name, options, files, check, is_h2=options.http2 and is_traffic_port
+        )
         health_check["transport_socket_match_criteria"] = {"transport": "check"}
 
     return typed(
@@ -105,12 +108,15 @@ def _is_encrypted(backend: Backend) -> bool:
     return backend.url is not None and backend.url.lower().startswith("https://")
 
 
-def _server_name(backend: Backend, options: EnvoyOptions) -> str:
-    return (_is_encrypted(backend) and options.backend_tls.server_name) or backend.host or backend.address
+def _server_name(backend: Backend, options: EnvoyOptions, check: BackendCheck) -> str:
+    """Return the server name for checks, and for requests that do not choose their own."""
+    tls = options.backend_tls
+    of_check = (check.host or "").partition(":")[0] if tls.server_name_from_host else ""
+    return (_is_encrypted(backend) and (tls.server_name or of_check)) or backend.host or backend.address
 
 
 def _endpoint(backend: Backend, options: EnvoyOptions, check: BackendCheck) -> Resource:
-    name = _server_name(backend, options)
+    name = _server_name(backend, options, check)
     transport = f"tls {name}" if _is_encrypted(backend) else "plain"
     return {
         "endpoint": {
@@ -137,7 +143,11 @@ def _protocol(options: EnvoyOptions) -> Resource:
         common["max_response_headers_kb"] = options.max_header_kib
     if not options.reuse_connections:
         common["max_requests_per_connection"] = 1
-    return {f"envoy.{kind}": typed(kind, explicit_http_config=version, common_http_protocol_options=common)}
+    settings = typed(kind, explicit_http_config=version, common_http_protocol_options=common)
+    tls = options.backend_tls
+    if tls.server_name_from_host:
+        settings["upstream_http_protocol_options"] = {"auto_sni": True, "auto_san_validation": tls.verify}
+    return {f"envoy.{kind}": settings}
 
 
 def _health_check(check: BackendCheck, *, is_h2: bool) -> Resource:
@@ -168,34 +178,37 @@ def _health_check(check: BackendCheck, *, is_h2: bool) -> Resource:
 
 
 def _tls_for_requests(
-    name: str, tls: BackendTls, files: Mapping[Path, bytes], ca_bundle: str, *, is_h2: bool
+    name: str, options: EnvoyOptions, files: Mapping[Path, bytes], ca_bundle: str, *, is_h2: bool
 ) -> Resource:
     """Return the transport to a backend whose certificate has to contain `name`.
 
     :param ca_bundle: the file of the CAs that this machine trusts.
     """
+    tls = options.backend_tls
     validation: Resource = {}
     if tls.verify:
+        validation["trusted_ca"] = {"filename": ca_bundle} if tls.ca_file is None else inline(files[tls.ca_file])
+    if tls.verify and not tls.server_name_from_host:  # Envoy would demand `name` in addition to the request's host
         matcher = {"san_type": "IP_ADDRESS" if _is_address(name) else "DNS", "matcher": {"exact": name}}
-        validation = {
-            "trusted_ca": {"filename": ca_bundle} if tls.ca_file is None else inline(files[tls.ca_file]),
-            "match_typed_subject_alt_names": [matcher],
-        }
-    return _transport(name, tls, files, validation, is_h2=is_h2)
+        validation["match_typed_subject_alt_names"] = [matcher]
+    return _transport(name, options, files, validation, is_h2=is_h2)
 
 
 def _tls_for_checks(
-    name: str, tls: BackendTls, files: Mapping[Path, bytes], check: BackendCheck, *, is_h2: bool
+    name: str, options: EnvoyOptions, files: Mapping[Path, bytes], check: BackendCheck, *, is_h2: bool
 ) -> Resource:
     """Return the TLS transport of a health check, which has its own CA. `name` is the SNI name, or "" for none."""
     validation = {} if check.ca_file is None else {"trusted_ca": inline(files[check.ca_file])}
-    return _transport(name, tls, files, validation, is_h2=is_h2)
+    return _transport(name, options, files, validation, is_h2=is_h2)
 
 
 def _transport(
-    name: str, tls: BackendTls, files: Mapping[Path, bytes], validation: Resource, *, is_h2: bool
+    name: str, options: EnvoyOptions, files: Mapping[Path, bytes], validation: Resource, *, is_h2: bool
 ) -> Resource:
+    tls = options.backend_tls
     common: Resource = {"tls_params": {"tls_maximum_protocol_version": "TLSv1_3"}}  # as a client it stops at 1.2
+    if tls.ciphers is not None:
+        common["tls_params"]["cipher_suites"] = options.backend_ciphers
     if is_h2:
         common["alpn_protocols"] = ["h2"]
     if validation:
@@ -204,7 +217,10 @@ def _transport(
         key = files[tls.key_file or tls.cert_file]
         common["tls_certificates"] = [{"certificate_chain": inline(files[tls.cert_file]), "private_key": inline(key)}]
     sni = {"sni": name} if name and not _is_address(name) else {}
-    return extension("tls", "transport_sockets.tls.v3.UpstreamTlsContext", common_tls_context=common, **sni)
+    # Envoy would resume the session of one site for another, and the backend would then present no certificate.
+    sessions = {"max_session_keys": 0} if tls.server_name_from_host else {}
+    kind = "transport_sockets.tls.v3.UpstreamTlsContext"
+    return extension("tls", kind, common_tls_context=common, **sni, **sessions)
 
 
 def _is_address(name: str) -> bool:

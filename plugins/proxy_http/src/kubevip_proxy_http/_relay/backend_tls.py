@@ -7,6 +7,7 @@ A backend uses the option `backendTls` of its route if the route has one, and ot
 from __future__ import annotations
 
 import json
+import re
 from typing import TYPE_CHECKING
 
 from kubevip_dataplane.pem import key_of
@@ -16,6 +17,11 @@ if TYPE_CHECKING:
 
     from kubevip_dataplane.worker import Message, Target
     from kubevip_proxy_http._relay.settings import HttpSettings
+
+#: Finds a `Host` that is a valid server name (RFC 6066 3): no address, and without the port and a final dot.
+_find_host_name = re.compile(
+    rb"(?i)\r\nHost:[ \t]*(?=[^:\r]{1,253}[:\r])((?:[\w-]{1,63}\.)*(?![0-9]+\.?[:\r])[\w-]{1,63})\.?[:\r]"
+).search
 
 
 class BackendTls:
@@ -37,6 +43,14 @@ class BackendTls:
                 return self._of_routes[name]
         return self._default
 
+    def site_of(self, target: Target, request: bytes) -> str:
+        """Return the server name for a forwarded request; empty without `serverNameFromHost`."""
+        tls = self.settings_of(target)
+        if not tls.get("serverNameFromHost"):
+            return ""
+        found = _find_host_name(request, 0, request.find(b"\r\n\r\n") + 1)
+        return str(tls["serverName"] or target.name) if found is None else found[1].decode().lower()
+
     def context_of(self, target: Target) -> SSLContext:
         """Return the TLS context for `target`.
 
@@ -52,6 +66,7 @@ class BackendTls:
                 verify=bool(tls["verify"]),
                 certificate=tls["certificate"],
                 contents=self._contents,
+                ciphers=tls.get("ciphers"),
             )
         return self._contexts[key]
 

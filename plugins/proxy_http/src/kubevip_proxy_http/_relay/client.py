@@ -224,7 +224,7 @@ class Client(Requester):
             if target is None:
                 break
             self._tried = (*self._tried, target)
-            server = listener.pool.connection_to(target, self)
+            server = listener.pool.connection_to(target, self, self._message)
             if server is not None:
                 self.server = server
                 server.assign(self, self._message)

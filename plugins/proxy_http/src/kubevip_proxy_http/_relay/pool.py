@@ -87,15 +87,18 @@ class ServerPool:
         probe = self._probes[target] = Probe(self._loop, settings, target, on_probe_done)
         probe.begin()
 
-    def connection_to(self, target: Target, client: Requester) -> Server | None:
+    def connection_to(self, target: Target, client: Requester, request: bytes) -> Server | None:
         """Return an idle or new connection to `target` for `client`; None after an immediate, recorded refusal."""
+        site = self.backend_tls.site_of(target, request) if target.is_encrypted else ""
         if client.own_servers and (own := client.own_servers.pop(target.key, None)) is not None:
-            if own.target is target and not own.is_closed and not target.reason:
+            if own.target is target and own.site == site and not own.is_closed and not target.reason:
                 own.is_reused = True
                 return own
             own.close()
 
         idle = None if target.reason else self._idle.get(target)  # only a new connection shows that it is back
+        if idle and idle[-1].site != site and not _move_to_end(idle, site):
+            idle = None
         if idle and (client.is_repeatable or self._is_safe(idle[-1], client)):
             server = idle.pop()
             server.is_reused = True
@@ -111,6 +114,7 @@ class ServerPool:
             return None
         self._listener.keep_alive(sock)
         server = Server(self._listener, self, sock, target, client.service.connect_seconds)
+        server.site = site
         server.watch(WATCH_ALL)
         self._listener.connecting[server] = None
         return server
@@ -136,10 +140,9 @@ class ServerPool:
                 return
             idle = self._idle[server.target] = []
         server.idle_since = self._loop.now
-        if len(idle) < MAX_IDLE:
-            idle.append(server)
-        else:
-            server.close()
+        idle.append(server)
+        if len(idle) > MAX_IDLE:
+            idle[0].close()  # the oldest, so that rarely used sites cannot fill the pool
 
     def forget_server(self, server: Server) -> None:
         """Forget a connection that is closed."""
@@ -172,3 +175,12 @@ class ServerPool:
             probe.end(None)
         for target in tuple(self._idle):
             self.close_idle(target)
+
+
+def _move_to_end(idle: list[Server], site: str) -> bool:
+    """Make the most recently used connection for `site` the last one. Return False if there is none."""
+    for index in reversed(range(len(idle))):
+        if idle[index].site == site:
+            idle.append(idle.pop(index))
+            return True
+    return False

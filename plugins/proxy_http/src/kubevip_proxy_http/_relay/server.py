@@ -136,6 +136,7 @@ class Server(Wire):
         "is_up",
         "response",
         "response_counts",
+        "site",
         "started_at",
         "target",
     )
@@ -150,6 +151,8 @@ class Server(Wire):
         self.response_counts = pool.counts_of(target)
         self._reader = ResponseReader(listener.options.max_response_header_bytes)
         self.backend_tls = pool.backend_tls  # the TLS settings with which this connection began
+        self.site = ""
+        """The TLS server name, if requests choose it. The connection then serves only that host."""
         self.client: Requester | None = None
         self.response: Response | None = None
         """The head of the response whose body is coming."""
@@ -215,7 +218,7 @@ class Server(Wire):
         except OSError as error:
             self.on_no_encryption(f"backendTls: its files cannot be used ({error.strerror or error})")
             return
-        self.encrypt(context, str(backend_tls.settings_of(self.target)["serverName"] or self.target.name))
+        self.encrypt(context, self.site or str(backend_tls.settings_of(self.target)["serverName"] or self.target.name))
 
     def on_no_encryption(self, reason: str) -> None:
         """Abandon the backend, because the TLS handshake with it failed."""
@@ -223,7 +226,8 @@ class Server(Wire):
         if self.tls is not None and self.tls.is_unverified:
             why = "the backend's certificate cannot be verified"
             reason += "; name its CA in backendTls.caFile, or skip the verification with backendTls.verify: false"
-        self._listener.failed(self.target, reason, is_silent=False)
+        if not self.site:  # otherwise any client could take the backend out of service, by asking for an unknown host
+            self._listener.failed(self.target, reason, is_silent=False)
         self._give_up(why)
 
     def watch_client(self) -> None:
