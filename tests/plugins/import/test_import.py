@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+import shutil
+import subprocess
 from pathlib import Path
 from random import Random
 
@@ -14,8 +16,9 @@ from kubevip import Kind, Machine
 from kubevip.errors import ConfigError
 from kubevip_daemon._cli.main import main
 from kubevip_import._command import convert
-from kubevip_import._draft import RemarkKind
+from kubevip_import._draft import MISSING_FEATURE, RemarkKind
 from kubevip_import._files import File, read_file
+from kubevip_import._haproxy.keywords import KEYWORDS
 from kubevip_import._statement import Statement
 from kubevip_import._writing import write_draft
 from kubevip_source_file._text.yaml import read_yaml
@@ -702,3 +705,54 @@ def test_source_address_is_converted(line, option, source, is_lost) -> None:
 def test_one_active_database_is_converted(lines, options, key) -> None:
     config, lost = run(LISTEN % (lines, options) + "server s2 192.0.2.82:8080 check backup\n")
     assert (config["loadBalancers"][0]["tcp"][key], lost) == (True, [])
+
+
+@pytest.mark.parametrize(
+    ("options", "keys"),
+    [
+        ("verify none sni req.hdr(Host),field(1,:)", {"verify": False, "serverNameFromHost": True}),
+        ("sni ssl_fc_sni verifyhost a.test", {"serverName": "a.test", "serverNameFromHost": True}),
+        ("sni str(b.test) verifyhost a.test ciphers AES128-SHA", {"serverName": "b.test", "ciphers": "AES128-SHA"}),
+    ],
+)
+def test_server_name_and_ciphers_are_kept(options, keys) -> None:
+    config, lost = run("global\nssl-default-server-ciphers HIGH\n" + LISTEN % ("mode http", f"ssl {options}"))
+    assert (config["loadBalancers"][0]["http"]["backendTls"], lost) == ({"ciphers": "HIGH"} | keys, [])
+
+
+@pytest.mark.parametrize("option", ["sni req.hdr(x-site)", "ciphers none-such"])
+def test_unusable_tls_option_is_lost(option) -> None:
+    assert len(run(LISTEN % ("mode http", f"ssl verify none {option}"))[1]) == 1
+
+
+def test_alpn_of_a_tcp_port_is_kept() -> None:
+    config, lost = run(LISTEN % ("bind :443 ssl crt /a.pem alpn h2,http/1.1", ""))
+    assert (config["loadBalancers"][1]["tcp"]["tls"]["alpn"], lost) == (["h2", "http/1.1"], [])
+
+
+@pytest.mark.parametrize("option", ["secure", "attr SameSite=None", "maxidle 1h", "maxlife 8h", "postonly", "preserve"])
+def test_dropped_option_of_a_cookie_is_lost(option) -> None:
+    config, lost = run(LISTEN % (f"mode http\ncookie S insert {option}", "cookie a"))
+    assert (config["loadBalancers"][0]["http"]["cookieAffinity"], lost) == ("S", [f"cookie S insert {option}"])
+
+
+def test_key_of_cookies_is_neither_lost_nor_shown() -> None:
+    text = LISTEN % ("mode http\ncookie S insert dynamic\ndynamic-cookie-key hunter2", "")
+    assert run(text)[1] == []
+    assert "hunter2" not in write_draft(convert([File(name="f", text=text)]))
+
+
+@pytest.mark.parametrize("lines", ["crt-store web\nload crt a.pem", "global\nthread-groups 2", "acme le\ncontact a@b"])
+def test_lines_of_newer_versions_are_no_mistakes(lines) -> None:
+    remarks = convert([File(name="f", text=LISTEN % ("", "") + lines)]).remarks
+    assert {it.reason for it in remarks} == {MISSING_FEATURE}
+
+
+@pytest.mark.process
+@pytest.mark.skipif(not shutil.which("haproxy"), reason="haproxy is not installed")
+def test_import_knows_the_keywords_that_haproxy_lists() -> None:
+    command = ["haproxy", "-dKcfg", "-q", "-c", "-f", "/dev/null"]
+    listed = subprocess.run(command, capture_output=True, text=True, check=False).stdout.partition("\nuserlist")[0]
+    words = set(re.findall(r"\t(?:.*<addr> (?:ssl )?|option )?([\w-]+)", listed))
+    assert len(words) > 100
+    assert words - KEYWORDS == set()

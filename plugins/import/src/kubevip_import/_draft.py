@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 Section = dict[str, Any]  # Any: the values of YAML
 
-_SECRET = re.compile(r"(auth_pass|\bauth|authorization:?|password|secret|token) .*", re.IGNORECASE)
+_SECRET = re.compile(r"(auth_pass|\bauth|authorization:?|password|secret|cookie-key|token) .*", re.IGNORECASE)
 _MAX_SHOWN_LENGTH = 160
 #: The reason for a line that the other program accepts, and that no reader converts.
 MISSING_FEATURE = "kubevip lacks this feature, or lacks it in this place"
@@ -155,7 +155,7 @@ class Draft:
 
 def find_typo(word: str, keywords: Collection[str], program: str) -> str:
     """Return a message if `word` is none of the `keywords` of `program`; otherwise ""."""
-    if word in keywords:
+    if word.partition("(")[0] in keywords:  # some have an argument, as in `set-proxy-v2-tlv-fmt(0x20)`
         return ""
     # The word itself is not repeated, because a line that is broken in two may begin with a password.
     similar = get_close_matches(word[:_MAX_SHOWN_LENGTH], keywords, n=1, cutoff=0.8)

@@ -16,6 +16,7 @@ from attrs import frozen
 from kubevip_import._draft import RemarkKind, find_typo, parse_address, without_empty, write_duration
 from kubevip_import._haproxy.checks import read_check
 from kubevip_import._haproxy.keywords import KEYWORDS
+from kubevip_import._haproxy.server_tls import read_server_tls, remark_on_tls
 from kubevip_import._haproxy.syntax import read_options, read_seconds, read_timeout
 from kubevip_import._statement import Statement
 
@@ -37,12 +38,14 @@ SERVER_OPTIONS = {
     "minconn": 1,
     "on-marked-up": 1,
     "source": 1,
+    "sni": 1,
+    "ciphers": 1,
     "tfo": 0,
 }
 BALANCES = {"roundrobin": None, "static-rr": None, "source": None, "random": None, "leastconn": "leastConnections"}
 _MODES = ("http-keep-alive", "http-server-close", "httpclose")
-#: The options of `ssl-default-server-options` that change nothing for a server that speaks TLS 1.2 or 1.3.
-_USUAL_TLS = {"no-sslv3", "no-tlsv10", "no-tlsv11", "no-tls-tickets", "ssl-min-ver", "TLSv1.2"}
+#: The options of `cookie` that kubevip's cookie lacks, and whose loss browsers or servers would notice.
+_LOST_COOKIE_OPTIONS = ("secure", "attr", "maxidle", "maxlife", "postonly", "preserve")
 _SHARED_KEY = re.compile(r"dst|dst_port|be_id|fe_id|be_name|always_true|(?:int|str)\(\w+\)")
 _LOCAL_RESOLVERS = {"127.0.0.11", "127.0.0.53"}  # of Docker and of systemd-resolved
 _HOST_NAME = re.compile(r"(?:\w[\w-]{0,62}\.){0,16}[A-Za-z_][\w-]{0,62}\.?", re.ASCII)
@@ -98,7 +101,7 @@ def read_pool(backend: Proxy, frontend: Proxy, port: int, settings: Statement, d
         if not own_check:
             unchecked.append(name)
         if server.last("ssl", "check-ssl"):
-            _read_tls_defaults(settings, draft)
+            remark_on_tls(server, settings, draft)
 
     if check:
         for name in unchecked:
@@ -150,18 +153,6 @@ def _reuses_connections(frontend: Proxy, backend: Proxy, draft: Draft) -> bool:
     return modes == {"http-keep-alive"}
 
 
-def _read_tls_defaults(settings: Statement, draft: Draft) -> None:
-    """Remark on the lines of `global` that apply to a server that is reached by TLS.
-
-    An example is `ssl-default-server-options no-sslv3`.
-    """
-    for line in settings.take("ssl-default-server-ciphers", "ssl-default-server-ciphersuites"):
-        draft.remark(RemarkKind.CHANGED, line, "servers are offered kubevip's ciphers, which all have forward secrecy")
-    for line in settings.take("ssl-default-server-options"):
-        if not _USUAL_TLS.issuperset(line.words[1:]):
-            draft.remark_lost(line, "kubevip speaks TLS 1.2 and 1.3 with servers, and has no options for that")
-
-
 def _list_servers(backend: Proxy, settings: Statement, draft: Draft) -> Iterator[Statement]:
     """Yield each `server` line, with its options as children. The options of `default-server` come first.
 
@@ -169,6 +160,10 @@ def _list_servers(backend: Proxy, settings: Statement, draft: Draft) -> Iterator
     and `check`.
     """
     defaults = [Statement(("verify", "none"))] if settings.value("ssl-server-verify") == "none" else []
+    # Not marked as handled yet, because the line has no effect unless a server uses TLS.
+    defaults += [
+        Statement(("ciphers", it.word(1))) for it in settings.children if it.begins("ssl-default-server-ciphers")
+    ]
     base = settings.value("ca-base")
     for line in backend.servers:
         line.is_handled = True
@@ -258,7 +253,7 @@ def _read_server_keys(backend: Statement, server: Statement, port: int, draft: D
         keys["proxyProtocol"] = "v2" if header.begins("send-proxy-v2") else "v1"
     keys["sourceAddress"] = _read_source(backend, server, draft)
     if server.last("ssl"):
-        keys["backendTls"] = _read_server_tls(server, draft)
+        keys["backendTls"] = read_server_tls(server, draft)
     return keys
 
 
@@ -274,16 +269,6 @@ def _read_source(backend: Statement, server: Statement, draft: Draft) -> str | N
         draft.remark(RemarkKind.LOST, line, reason)
         return None
     return None if address.is_unspecified else str(address)
-
-
-def _read_server_tls(server: Statement, draft: Draft) -> Section:
-    """Return the key `backendTls`, from options such as `ssl verify required ca-file ca.pem verifyhost app`."""
-    if server.value("verify") == "none":
-        return {"verify": False}
-    server_name = server.value("verifyhost")
-    if not server_name:
-        _remark_on_server(server, "kubevip also verifies the name in a certificate; see `backendTls.serverName`", draft)
-    return without_empty({"caFile": server.value("ca-file"), "serverName": server_name})
 
 
 def _read_limits(frontend: Proxy, backend: Proxy, draft: Draft) -> Section:
@@ -348,7 +333,7 @@ def _read_cookie(backend: Statement, values: list[str], draft: Draft) -> str:
     if not any(values) and "dynamic" not in options:
         draft.remark(RemarkKind.LEFT_OUT, line, "no server has a value for this cookie, so it binds no client")
     elif "insert" in options and "domain" not in options and re.fullmatch(r"[\w-]{1,64}", line.word(1), re.ASCII):
-        draft.remark(RemarkKind.CHANGED, line, "the cookie gets new values, so each client may change its backend once")
+        _remark_on_cookie(line, draft)
         return line.word(1)
     elif len(values) == 1:
         draft.remark(
@@ -357,3 +342,19 @@ def _read_cookie(backend: Statement, values: list[str], draft: Draft) -> str:
     else:
         draft.remark_lost(line, "kubevip only inserts a cookie of its own, for one host; see `cookieAffinity`")
     return ""
+
+
+def _remark_on_cookie(line: Statement, draft: Draft) -> None:
+    """Report how kubevip's cookie differs from that of a line such as `cookie SERVERID insert secure`."""
+    options = line.words[2:]
+    attributes = "kubevip's cookie always has `Path=/; HttpOnly; SameSite=Lax`"
+    lost = [it for it in _LOST_COOKIE_OPTIONS if it in options]
+    if lost:
+        draft.remark_lost(line, f"the cookie is kept without `{'`, `'.join(lost)}`: {attributes}")
+        return
+    reason = f"the cookie gets new values, so each client may change its backend once; {attributes}"
+    if "indirect" in options:
+        reason += "; servers see it despite `indirect`"
+    if "nocache" in options:
+        reason += "; `nocache` is dropped, so a shared cache may store it"
+    draft.remark(RemarkKind.CHANGED, line, reason)

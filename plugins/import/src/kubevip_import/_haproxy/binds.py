@@ -10,7 +10,6 @@ import itertools
 import os
 import posixpath
 import re
-import ssl
 from ipaddress import IPv4Address
 from typing import TYPE_CHECKING
 
@@ -20,6 +19,7 @@ from kubevip_import._draft import RemarkKind, find_typo, parse_address, without_
 from kubevip_import._haproxy.keywords import KEYWORDS
 from kubevip_import._haproxy.syntax import read_options
 from kubevip_import._statement import Statement
+from kubevip_keeper.tls import list_ciphers
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -171,7 +171,7 @@ def _read_certificate(path: str) -> Section:
 
 
 def _read_protocol(bind: Statement, line: Statement, settings: Statement, draft: Draft, *, is_http: bool) -> Section:
-    """Return the keys for the version of TLS and for the ciphers.
+    """Return the keys for the version of TLS, the ciphers and ALPN.
 
     Example options are `ssl-min-ver TLSv1.2 ciphers HIGH alpn http/1.1`.
     """
@@ -179,17 +179,14 @@ def _read_protocol(bind: Statement, line: Statement, settings: Statement, draft:
     offered = bind.value("alpn")
     if min_version not in ("", "TLSv1.2", "TLSv1.3"):
         draft.remark_lost(line, "kubevip lets in no clients with less than TLS 1.2")
-    if offered and not is_http:
-        draft.remark_lost(line, "a load balancer of type tcp negotiates no protocol by ALPN")
-    elif offered and offered != "http/1.1":
+    if is_http and offered and offered != "http/1.1":
         draft.remark(RemarkKind.CHANGED if "http/1.1" in offered else RemarkKind.LOST, line, "clients get HTTP/1.1")
     if bind.last("ciphersuites"):
         draft.remark(RemarkKind.CHANGED, line, "TLS 1.3 has OpenSSL's ciphers")
     ciphers = bind.value("ciphers") or settings.value("ssl-default-bind-ciphers")
-    try:
-        ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).set_ciphers(ciphers or "DEFAULT")
-    except (ssl.SSLError, ValueError):
+    if ciphers and not list_ciphers(ciphers):
         draft.remark(RemarkKind.CHANGED, line, "OpenSSL refuses its list of ciphers here, so clients get kubevip's")
         ciphers = ""
     needs_tls_1_3 = min_version == "TLSv1.3" or (not min_version and bind.last("no-tlsv12", "force-tlsv13"))
-    return {"minVersion": "1.3"} if needs_tls_1_3 else {"ciphers": ciphers}
+    keys: Section = {"minVersion": "1.3"} if needs_tls_1_3 else {"ciphers": ciphers}
+    return keys if is_http else keys | {"alpn": [name for name in offered.split(",") if name]}

@@ -72,6 +72,7 @@ _DEPENDENT = (
 LEFT_OUT = {
     **HARMLESS,
     "no converted server uses this line, which applies only to servers that have `check`": CHECK_OPTIONS + _CHECK_STEPS,
+    "kubevip derives its cookie's values from the servers' addresses, without a key": ("dynamic-cookie-key",),
     "it has no effect here": _DEPENDENT,
     "no line that is kept uses this section": _split("mailers, peers, cache, ring, http-errors, userlist"),
 }

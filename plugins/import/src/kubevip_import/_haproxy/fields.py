@@ -95,7 +95,10 @@ class HeaderChanges:
     def apply_forwardfor(self, line: Statement, draft: Draft) -> None:
         """Apply a line such as `option forwardfor header X-Client`, which sends the client's address in a header."""
         name = dict(pairwise(line.words)).get("header", "x-forwarded-for")
-        if name.lower() == "x-forwarded-for":
+        if name.lower() == "x-forwarded-for" and {"except", "if-none"} & {*line.words}:
+            reason = "kubevip lacks `except` and `if-none`, and adds the client's address to every X-Forwarded-For"
+            draft.remark(RemarkKind.CHANGED, line, reason)
+        elif name.lower() == "x-forwarded-for":
             draft.remark(RemarkKind.LEFT_OUT, line, "a load balancer of type http always sends X-Forwarded-For")
         elif "if-none" in line.words:
             draft.remark_lost(line, "kubevip sets this header in every request; see `requestHeaders.clientAddress`")

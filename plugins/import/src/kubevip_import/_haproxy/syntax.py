@@ -33,6 +33,12 @@ _OTHER_SECTIONS = (
     "http-errors",
     "log-forward",
     "fcgi-app",
+    "crt-store",
+    "acme",
+    "traces",
+    "log-profile",
+    "healthcheck",
+    "namespace_list",
 )
 
 _WORD = re.compile(r"""#.*|(?:"(?:\\.|[^"\\])*"?|'[^']*'?|\\.?|[^\s"'\\#])+""")
