@@ -150,6 +150,16 @@ async def test_user_works_before_and_after_auth_is_enabled(tmp_path: Path) -> No
             assert nodes["n2"].election.status()["groups_without_spare"] == ["api"]
 
 
+@pytest.mark.parametrize("stored", [PASSWORD, "\ufeff" + PASSWORD], ids=["without", "with"])
+async def test_user_works_with_a_byte_order_mark(tmp_path: Path, stored: str) -> None:
+    with running(tmp_path) as (member,):
+        add_users(member)
+        member.ask("auth/user/changepw", {"name": USER, "password": stored})
+        member.ask("auth/enable", {})
+        async with standing(tmp_path, member.url, "n1", **user(tmp_path, "\ufeff" + PASSWORD)) as nodes:
+            assert await nodes.holder() is nodes["n1"]
+
+
 async def test_node_says_why_a_user_is_refused(guarded: Member, tmp_path: Path) -> None:
     said = await problem(tmp_path, guarded.url, **user(tmp_path, password="wrong"))
     assert "authentication failed, invalid user ID or password" in said

@@ -2,6 +2,7 @@
 
 import anyio
 import pytest
+from tests.plugins.election_vrrp.segment import config_of, open_segment
 from tests.waiting import until
 
 from kubevip.testing import make_host
@@ -17,7 +18,32 @@ async def test_election_takes_a_new_password_and_keeps_it(tmp_path, monkeypatch)
     async with open_election(VrrpConfig(id=1, version=2, password_file=file), make_host(tmp_path)) as election:
         file.write_text("second\n")
         with anyio.fail_after(20):
-            await until(lambda: election._password, b"second")
+            await until(lambda: election._password.text, b"second")
             file.unlink()
             await until(lambda: "No such file" in str(election.status()))
-        assert election._password == b"second"
+        assert election._password.text == b"second"
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize(
+    ("saved", "heard", "sent", "ignored"),
+    [
+        ("\ufeffsecret12", "secret12", "secret12", 0),
+        ("\ufeffsecret12", "\ufeffsecre", "\ufeffsecre", 0),
+        ("secret12", "\ufeffsecre", "secret12", 0),
+        ("\ufeffsecret12", "\ufeffother", "secret12", 1),
+    ],
+)
+async def test_node_follows_its_peers_byte_order_mark(tmp_path, saved, heard, sent, ignored):
+    (file := tmp_path / "password").write_bytes(saved.encode())
+    async with open_segment(tmp_path) as segment:
+        node = segment.start("n1", config_of(id=1, version=2, passwordFile=str(file)))
+        peer = segment.start("n2", config_of(id=1, version=2, password=heard))
+        await until(lambda: len(segment.links), 2)
+        port_of(peer).send(100, 1)
+        list(port_of(node).receive())
+        assert (port_of(node).advertisement.password, port_of(node).ignored["password"]) == (sent.encode(), ignored)
+
+
+def port_of(node):
+    return node.election._candidates["web"].ports[0]

@@ -28,6 +28,7 @@ from kubevip_election_vrrp._protocol.router import GOODBYE, UPGRADED, PeerAdvert
 if TYPE_CHECKING:
     from kubevip import Candidacy, Host, IPAddress, VirtualIP
     from kubevip_election_vrrp._config import VrrpConfig
+    from kubevip_election_vrrp._password import Password
     from kubevip_election_vrrp._port import Network
 
 logger = logging.getLogger("kubevip.vrrp")
@@ -42,7 +43,9 @@ _ANNOUNCE_AGAIN_SECONDS = 1.1
 class Candidate:
     """This node as a candidate for one group. Call `wake` after changing `config` or `is_cut_off`."""
 
-    def __init__(self, candidacy: Candidacy, config: VrrpConfig, password: bytes, host: Host, network: Network) -> None:
+    def __init__(
+        self, candidacy: Candidacy, config: VrrpConfig, password: Password, host: Host, network: Network
+    ) -> None:
         routers = config.routers_of(candidacy.group)
         self.config = config
         self.is_cut_off = False

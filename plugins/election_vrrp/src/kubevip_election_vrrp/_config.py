@@ -13,12 +13,12 @@ from typing import Literal
 from attrs import field, frozen
 
 from kubevip import Duration, GroupName, IPAddress, MemberName, Secret
+from kubevip_election_vrrp._password import Password
+from kubevip_keeper.secret_files import read_mark, read_secret
 
 #: The checksum variants. keepalived includes a pseudo-header. Before version 1.3.6 that header had the multicast
 #: destination even for unicast.
 Checksum = Literal["keepalived", "keepalived-1.3", "rfc9568"]
-
-PASSWORD_BYTES = 8  # RFC 3768 5.3.10
 
 
 @frozen(kw_only=True)
@@ -259,15 +259,14 @@ class VrrpConfig:
             return min(self.priority + bonus, max(self.priority, 254))  # 255 is reserved for the address owner
         return self.priority
 
-    def read_password(self) -> bytes:
-        """Return the whole password; b"" if there is none.
+    def read_password(self) -> Password:
+        """Return the password, from the configuration or from its file.
 
         :raises OSError: when its file cannot be read.
         """
         if self.password_file is None:
-            return self.password.encode()
-        with self.password_file.open("rb") as file:
-            return file.readline(1024).strip()
+            return Password(self.password.encode())
+        return Password(read_secret(self.password_file), read_mark(self.password_file))
 
 
 def _check_byte(key: str, value: int) -> None:

@@ -15,8 +15,8 @@ from anyio import create_task_group, move_on_after
 from kubevip import Description, Finding, Machine, Opening, Place, Problem, Severity
 from kubevip.errors import NotPermittedError
 from kubevip.status import problems_of
-from kubevip_election_vrrp._config import PASSWORD_BYTES
 from kubevip_election_vrrp._network.link import Link
+from kubevip_election_vrrp._password import PASSWORD_BYTES
 from kubevip_election_vrrp._port import Network, Port
 from kubevip_election_vrrp._protocol.router import weigh
 from kubevip_election_vrrp._site import NoSite, find_site, list_addresses
@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
     from kubevip import Outlook, VirtualIP
     from kubevip_election_vrrp._config import RouterConfig, VrrpConfig
+    from kubevip_election_vrrp._password import Password
 
 #: `doctor` listens for two advertisements, at keepalived's default or the configured interval, within its time limit.
 _MIN_LISTENING_SECONDS = 2.2
@@ -104,7 +105,7 @@ def _check_password(config: VrrpConfig, outlook: Outlook) -> Iterator[Problem]:
     problems = outlook.try_file(key, config.password_file, lambda _: config.read_password())
     if problems:
         yield from problems
-    elif len(config.read_password()) > PASSWORD_BYTES:
+    elif len(config.read_password().text) > PASSWORD_BYTES:
         yield _warning(f"only its first {PASSWORD_BYTES} bytes are used, as by keepalived", key)
 
 
@@ -117,7 +118,7 @@ async def examine(config: VrrpConfig, outlook: Outlook) -> Sequence[Finding]:
     async def read_machine() -> Machine:
         return outlook.machine
 
-    async def listen(router: RouterConfig, password: bytes) -> None:
+    async def listen(router: RouterConfig, password: Password) -> None:
         with closing(Port(router, config, password, Network(read_machine=read_machine, open_link=Link))) as port:
             port.logs_problems = False
             port.set_vips(_vips_of(router, outlook))

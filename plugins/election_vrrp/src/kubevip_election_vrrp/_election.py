@@ -23,6 +23,7 @@ from kubevip.status import ProblemDetail
 from kubevip_election_vrrp._candidate import Candidate
 from kubevip_election_vrrp._network import neighbours
 from kubevip_election_vrrp._network.link import Link
+from kubevip_election_vrrp._password import Password
 from kubevip_election_vrrp._port import Network
 from kubevip_election_vrrp._protocol.router import State
 from kubevip_election_vrrp._startup import read_process_age
@@ -86,7 +87,7 @@ class Vrrp:
 
     follows_fitness = True
 
-    def __init__(self, config: VrrpConfig, password: bytes, host: Host, network: Network) -> None:
+    def __init__(self, config: VrrpConfig, password: Password, host: Host, network: Network) -> None:
         self._config = config
         self._password = password
         self._host = host
@@ -145,11 +146,11 @@ class Vrrp:
                 password = await in_background(self._config.read_password)
                 why = "it is empty"
             except OSError as error:
-                password = b""
+                password = Password(b"")
                 why = str(error.strerror)
-            is_broken = not password and bool(self._password)
+            is_broken = not password.text and bool(self._password.text)
             self._password_problem = f"{self._config.password_file} cannot be used ({why})" if is_broken else ""
-            if password and password != self._password:
+            if password.text and password != self._password:
                 self._password = password
                 for port in (port for candidate in self._candidates.values() for port in candidate.ports):
                     port.set_password(password)

@@ -10,6 +10,7 @@ from __future__ import annotations
 import errno
 import logging
 import math
+from codecs import BOM_UTF8
 from collections import Counter
 from contextlib import suppress
 from typing import TYPE_CHECKING
@@ -31,6 +32,7 @@ if TYPE_CHECKING:
     from kubevip import IPAddress, Machine, VirtualIP
     from kubevip_election_vrrp._config import RouterConfig, VrrpConfig
     from kubevip_election_vrrp._network.link import Link
+    from kubevip_election_vrrp._password import Password
     from kubevip_election_vrrp._protocol.advertisement import Advertisement, Packet
     from kubevip_election_vrrp._protocol.mismatch import Mismatch
     from kubevip_election_vrrp._site import Site
@@ -75,9 +77,11 @@ class Port:
     ignored packets by reason.
     """
 
-    def __init__(self, router: RouterConfig, config: VrrpConfig, password: bytes, network: Network) -> None:
+    def __init__(self, router: RouterConfig, config: VrrpConfig, password: Password, network: Network) -> None:
         self.site: Site | None = None
-        self.advertisement = make_advertisement(router, config, (), password)
+        self.advertisement = make_advertisement(router, config, (), password.text)
+        self._peer_sends_mark = False  # see `Password`
+        self._password = password
         self.ignored = Counter[str]()
         self.listens_until = -math.inf
         """Until this time the switch port may still block, because the link has just returned."""
@@ -248,6 +252,7 @@ class Port:
             if is_foreign(advertisement, self.advertisement):
                 self.ignored["other router"] += 1
                 continue
+            advertisement = self._follow_spelling(advertisement)
             mismatch = find_mismatch(packet, advertisement, self.advertisement, self.site.peers)
             if mismatch is None:
                 self._mismatches = {key: it for key, it in self._mismatches.items() if it.source != packet.source}
@@ -288,9 +293,19 @@ class Port:
         until = current_time() + max(_SHOWN_INTERVALS * interval_seconds, _SHOWN_SECONDS)
         self._mismatches[mismatch.key] = _RecentMismatch(problem, source, until)
 
-    def set_password(self, password: bytes) -> None:
-        """Send and expect another password from now on."""
-        advertisement = make_advertisement(self._router, self._config, (), password)
+    def _follow_spelling(self, theirs: Advertisement) -> Advertisement:
+        """Adopt a peer's spelling of the right password, and return its advertisement with this node's spelling."""
+        if theirs.password == self.advertisement.password or not self._password.matches(theirs.password):
+            return theirs
+        self._peer_sends_mark = theirs.password.startswith(BOM_UTF8)
+        self.set_password(self._password)
+        return evolve(theirs, password=self.advertisement.password)
+
+    def set_password(self, password: Password) -> None:
+        """Send and expect this password from now on."""
+        self._password = password
+        sent = password.mark + password.text if self._peer_sends_mark else password.text
+        advertisement = make_advertisement(self._router, self._config, (), sent)
         self.advertisement = evolve(advertisement, addresses=self.advertisement.addresses)
 
     def _list_addresses(self) -> None:

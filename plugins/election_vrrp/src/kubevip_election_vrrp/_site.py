@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from attrs import frozen
 
 from kubevip.errors import ElectionError
-from kubevip_election_vrrp._config import PASSWORD_BYTES
+from kubevip_election_vrrp._password import PASSWORD_BYTES
 from kubevip_election_vrrp._protocol.advertisement import MULTICAST, NO_AUTHENTICATION, PASS, Advertisement
 
 if TYPE_CHECKING:

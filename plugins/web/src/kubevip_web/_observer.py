@@ -14,6 +14,7 @@ from anyio import create_task_group, current_time, sleep, to_thread
 
 from kubevip.control import Client
 from kubevip.errors import KubevipError
+from kubevip_keeper.secret_files import read_secret
 from kubevip_observing.server import serving
 from kubevip_web._access import MIN_TOKEN_LENGTH
 from kubevip_web._facts.history import History
@@ -69,7 +70,7 @@ def read_token(path: Path | None) -> str | None:
     if path is None:
         return None
     try:
-        token = path.read_text().partition("\n")[0].strip()
+        token = read_secret(path).decode().strip()  # also the spaces of Unicode
     except (OSError, UnicodeDecodeError) as error:
         raise WebError(f"web: tokenFile {path} cannot be read: {error}") from None
     if len(token) < MIN_TOKEN_LENGTH:

@@ -16,6 +16,7 @@ from urllib.request import HTTPHandler, HTTPSHandler, OpenerDirector, ProxyHandl
 from anyio import move_on_after, sleep, to_thread
 
 from kubevip import make_tls_context
+from kubevip_keeper.secret_files import read_secret
 from kubevip_observing.changes import DeliveryError
 
 if TYPE_CHECKING:
@@ -134,8 +135,7 @@ def read_token(path: Path) -> str:
     :raises DeliveryError: when the first line is not a valid token.
     :raises OSError: when the file cannot be read.
     """
-    with path.open(encoding="ascii", errors="replace") as file:
-        token = file.readline(TOKEN_LIMIT).strip()
+    token = read_secret(path)[:TOKEN_LIMIT].decode(errors="replace")
     if not (token and token.isascii() and token.isprintable()):
         raise DeliveryError(f"{path}: expected a token in the first line")
     return token

@@ -22,6 +22,7 @@ from kubevip_k8s._access import KUBECONFIG, Access, Credentials
 from kubevip_k8s._errors import NoAccess
 from kubevip_k8s._login.kubeconfig import Login, disk, read_login
 from kubevip_k8s._login.tls import tls_context
+from kubevip_keeper.secret_files import read_secret
 
 if TYPE_CHECKING:
     import ssl
@@ -129,7 +130,7 @@ def _of_service_account(access: Access) -> Credentials:
 
 
 def _bearer(token_file: Path) -> str:
-    token = token_file.read_text(encoding="ascii").strip()
+    token = read_secret(token_file, all_lines=True).decode("ascii")
     if not token:
         raise ValueError(f"{token_file}: the file is empty")
     return f"Bearer {token}"

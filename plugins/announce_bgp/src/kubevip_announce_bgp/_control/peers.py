@@ -19,6 +19,7 @@ from anyio import move_on_after, sleep, wait_readable
 from kubevip.errors import AnnounceError
 from kubevip_announce_bgp._protocol.bfd import BfdSettings
 from kubevip_announce_bgp._protocol.session import Session
+from kubevip_keeper.secret_files import read_secret
 from kubevip_netfilter.bgp_options import MAX_PASSWORD_BYTES
 
 if TYPE_CHECKING:
@@ -49,8 +50,7 @@ def read_password(peer: PeerConfig) -> str:
     password = peer.password.encode()
     if peer.password_file is not None:
         try:
-            with peer.password_file.open("rb") as file:
-                password = file.read(MAX_PASSWORD_BYTES + 3).rstrip(b"\r\n")
+            password = read_secret(peer.password_file, all_lines=True, keeps_spaces=True)
         except OSError as error:
             raise AnnounceError(f"{peer.password_file} cannot be read: {error.strerror}") from error
         if not 0 < len(password) <= MAX_PASSWORD_BYTES:

@@ -6,11 +6,10 @@ import re
 from typing import TYPE_CHECKING
 
 from kubevip_announce_cloud._driver import CloudError
+from kubevip_keeper.secret_files import read_secret
 
 if TYPE_CHECKING:
     from pathlib import Path
-
-_MAX_TOKEN_BYTES = 4096
 
 
 def read_token(file: Path) -> str:
@@ -19,8 +18,7 @@ def read_token(file: Path) -> str:
     :raises CloudError: if the file cannot be read, or has anything but one token.
     """
     try:
-        with file.open("rb") as opened:
-            token = opened.read(_MAX_TOKEN_BYTES).strip()
+        token = read_secret(file, all_lines=True)
     except OSError as error:
         raise CloudError(f"{file}: {error.strerror}; put the API token there") from error
     if not re.fullmatch(rb"[!-~]+", token):

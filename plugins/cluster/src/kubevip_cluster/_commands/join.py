@@ -21,6 +21,7 @@ from kubevip_cluster._setup import checks, service
 from kubevip_cluster._setup.installation import Authority, Installation, SetupError
 from kubevip_cluster._token import Token
 from kubevip_cluster._versions.version import Version
+from kubevip_keeper.secret_files import read_secret, to_utf8
 
 if TYPE_CHECKING:
     import argparse
@@ -54,11 +55,10 @@ def run(parsed: argparse.Namespace, client: Client) -> None:
 
 def _read_token(parsed: argparse.Namespace) -> str:
     if "-" in (parsed.token, parsed.token_file):
-        return sys.stdin.buffer.readline(_MAX_TOKEN_BYTES).decode(errors="replace")
+        return to_utf8(sys.stdin.buffer.readline(_MAX_TOKEN_BYTES)).decode(errors="replace")
     if parsed.token_file is None:
         return str(parsed.token)
-    with open(parsed.token_file, "rb") as file:
-        return file.readline(_MAX_TOKEN_BYTES).decode(errors="replace")
+    return read_secret(parsed.token_file).decode(errors="replace")
 
 
 def _set_up(installation: Installation, token: Token, parsed: argparse.Namespace, client: Client) -> None:

@@ -11,6 +11,7 @@ from attrs import field, frozen
 from kubevip import make_tls_context
 from kubevip_control_plane._config import ApiServerConfig
 from kubevip_control_plane._tls_files import TlsFiles, list_default_files
+from kubevip_keeper.secret_files import read_secret
 
 
 class CredentialsError(Exception):
@@ -71,7 +72,7 @@ class Credentials:
 
 
 def _read_token(path: Path) -> str:
-    token = path.read_text(encoding="ascii", errors="replace").strip()
+    token = read_secret(path, all_lines=True).decode(errors="replace")
     if not (token.isascii() and token.isprintable()):
         raise CredentialsError(f"{path}: expected one line of ASCII text")
     return token

@@ -65,7 +65,17 @@ class Connection:
         credentials = self._credentials
         if not credentials.username:
             return
-        request = messages.AuthenticateRequest(name=credentials.username, password=credentials.password())
+        password = credentials.password()
+        try:
+            await self._log_in(password)
+        except EtcdError:
+            marked = credentials.password(with_mark=True)  # as `etcdctl user add <FILE` stores it
+            if marked == password:
+                raise
+            await self._log_in(marked)
+
+    async def _log_in(self, password: str) -> None:
+        request = messages.AuthenticateRequest(name=self._credentials.username, password=password)
         try:
             self.token = (await self._request_once("Auth/Authenticate", request, messages.AuthenticateResponse)).token
         except AuthenticationOffError:  # after `auth enable`, the first rejected request authenticates again

@@ -14,6 +14,7 @@ from attrs import frozen
 
 from kubevip import make_tls_context
 from kubevip_election_etcd._client.errors import EtcdError
+from kubevip_keeper.secret_files import read_mark, read_secret
 
 
 @frozen(kw_only=True)
@@ -42,15 +43,17 @@ class Credentials:
                 context.load_cert_chain(self.cert_file, self.key_file, password="")  # never prompt for a passphrase
         return context
 
-    def password(self) -> str:
+    def password(self, *, with_mark: bool = False) -> str:
         """Return the first line of the password file.
 
+        :param with_mark: keep the file's byte-order mark, if it has one.
         :raises EtcdError: the file cannot be read.
         """
         if self.password_file is None:
             return ""
         with _naming_file("passwordFile", self.password_file):
-            return self.password_file.read_text().partition("\n")[0]
+            mark = read_mark(self.password_file) if with_mark else b""
+            return (mark + read_secret(self.password_file, keeps_spaces=True)).decode()
 
 
 @contextmanager

@@ -15,6 +15,7 @@ import ssl
 import time
 
 from kubevip_keeper.memory import open_memory
+from kubevip_keeper.secret_files import read_secret
 from kubevip_keeper.tls import make_tls_context
 
 TYPE_CHECKING = False  # avoids importing `typing`, to save memory
@@ -152,8 +153,8 @@ def _request(access: Mapping[str, Any], method: str, path: str, body: bytes) -> 
         *(f"{name}: {value}" for name, value in access.get("headers", ())),
     ]
     if access.get("token_file"):  # read now: it is renewed every hour
-        with open(access["token_file"], encoding="ascii") as file:
-            lines.append(f"Authorization: Bearer {file.read().strip()}")
+        token = read_secret(access["token_file"], all_lines=True).decode("ascii")
+        lines.append(f"Authorization: Bearer {token}")
     elif access.get("authorization"):
         lines.append(f"Authorization: {access['authorization']}")
     return "\r\n".join([*lines, "", ""]).encode() + body
