@@ -46,9 +46,12 @@ shared:
   tls.clientCertificate: optional
   tls.minVersion: "1.3"
   backendTls.serverName: backend.example
+  backendTls.ciphers: DEFAULT
   backendTls.certFile: $other
   backendTls.keyFile: $other2
   backendTls.verify & backendTls.caFile: [false, null]
+  backendTls.serverNameFromHost: true
+  backendTls.serverNameFromHost & backendTls.ciphers: [false, HIGH]
   backendTls.caFile & backendTls.verify: [$ca, true]
 - &api
   kubeconfig: $kubeconfig2
@@ -180,6 +183,7 @@ proxies:
     tls.clientCertificate: optional
     tls.minVersion: "1.3"
     tls.ciphers: ECDHE+AESGCM
+    tls.alpn: [h2, http/1.1]
     tls.certificateDirectory: $folder
 - {of: proxy tcp options, at: loadBalancers.0.tcp, latent: true, start: *checked, edits: *switching}
 - {of: proxy tcp, at: proxies.tcp, edits: {workers: 2}}

@@ -359,9 +359,10 @@ class _Writer:
             trust = (
                 "verify none",
                 "ca-file ca.pem verifyhost inside.example",
+                "ca-file ca.pem verifyhost inside.example sni str(inside.example) ciphers ECDHE+AESGCM",
                 "ca-file ca.pem verifyhost wrong.example",
             )
-            port, options = servers.HTTPS, ["ssl", rng.choice(trust[: 3 - bool(check)]) if self._verifies else ""]
+            port, options = servers.HTTPS, ["ssl", rng.choice(trust[: 4 - bool(check)]) if self._verifies else ""]
         elif kind == "tcp" and "connect" not in lines and rng.random() < 0.4:
             options = [rng.choice(("send-proxy", "send-proxy-v2"))]
         self._add(
