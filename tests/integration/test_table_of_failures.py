@@ -13,7 +13,7 @@ PAGE = ROOT / "docs/explanation/kubernetes-services.md"
 
 PAIRS = [Shape(2), Shape(2, servers=1), Shape(2, servers=2)]
 CLUSTERS = {
-    "any": [Shape(1), Shape(2), Shape(3)],
+    "any, with all nodes running": [Shape(1), Shape(2), Shape(3)],
     "any pair": PAIRS,
     "two workers": [Shape(2)],
     "one server and one worker": [Shape(2, servers=1)],

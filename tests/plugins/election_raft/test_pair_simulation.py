@@ -224,3 +224,29 @@ def test_frozen_voter_counts_no_old_response_as_contact(world):
     world.leave_alone_with_api(world.machines["n2"])
     wait(world, 15)
     assert watch_holders(world, 10) == ["n2"]
+
+
+@pytest.mark.parametrize("starting", ["n1", "n3"])
+def test_survivor_takes_no_lease_for_a_dead_partner(world, starting):
+    world.crash(world.machines["n2"])
+    wait(world, ABSENCE_SECONDS + 3)
+    world.crash(world.machines[starting])
+    world.join(starting)
+    wait(world, 5)
+    world.without_api = set(world.machines)
+    assert watch_holders(world, 8) == ["n1"]
+
+
+def test_new_voter_is_recorded_before_it_departs(world):
+    world._cordon(world.machines["n1"])
+    while len(world.machines["n1"].node.members) == 1:
+        assert world.now < 30
+        wait(world, 0.01)
+    world.without_api = set(BOTH)
+    wait(world, 2)
+    assert world.machines["n2"].node.members == ("n2",)
+    world.do(world.machines["n2"], lambda node, now: node.offer((), now, is_leaving=True))
+    wait(world, 0.4)
+    world.without_api.clear()
+    wait(world, 4)
+    assert world.machines["n1"].node.members == ("n1",)

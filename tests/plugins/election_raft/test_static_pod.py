@@ -46,3 +46,15 @@ async def test_pod_notices_manifests_that_come_after_its_start(tmp_path, monkeyp
     for path in tmp_path.iterdir():
         path.unlink()
     assert not pod.is_removed()
+
+
+def test_pod_forgets_a_manifest_that_has_long_been_gone(tmp_path):
+    for name in (OWN, "other.yaml"):
+        (tmp_path / name).touch()
+    pod = StaticPod(tmp_path / OWN)
+    for path in tmp_path.iterdir():
+        path.unlink()
+    for _ in range(static_pod.REMEMBERED_POLLS):
+        assert not pod.is_removed()
+        pod.poll()
+    assert pod.is_removed()

@@ -242,7 +242,8 @@ class RaftElection:
 
         Returns early when no other member can take the groups, else within 1.1 s (3 s with 3,000 groups). From now on
         this member keeps only the groups that no other can take. The only voter, or one that leaves for good, also
-        passes its vote on, within `VOTE_SECONDS` more.
+        passes its vote on, within `VOTE_SECONDS` more. A node of a pair then waits until its partner knows of its
+        departure. The core may cut that wait short; the responses to heartbeats announce the departure too.
         """
         self._offering.is_leaving = True
         self._mark_offers()

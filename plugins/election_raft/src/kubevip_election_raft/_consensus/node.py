@@ -220,10 +220,13 @@ class Node:
         return self.raft.leader is not None and bool(self.raft.leader.successors(now))
 
     def hears_peer(self, now: float) -> bool:
-        """Return whether this member follows a leader, or leads a member that responds."""
+        """Return whether this member follows a leader, or leads a recorded voter that responds."""
         if self.raft.leader is None:
             return self.raft.leader_name is not None
-        return any(now - peer.alive_at < 2 * NON_VOTER_HEARTBEAT_SECONDS for peer in self.roster.peers.values())
+        recorded = self.roster.cluster.recorded
+        followers = self.raft.leader.followers
+        names = [name for name in recorded.names if name in followers] if recorded is not None else []
+        return any(now - followers[name].contact < 2 * NON_VOTER_HEARTBEAT_SECONDS for name in names)
 
     def is_cluster_lost(self, now: float) -> bool:
         """Return whether this member has to put its state aside, because most voters have lost their disks."""

@@ -14,6 +14,9 @@ from anyio import sleep, to_thread
 #: The interval at which the directory is read. kubeadm writes its manifests after kubevip has started.
 POLL_SECONDS = 5.0
 
+#: A manifest that has been gone for this many readings (ten minutes) was not moved away together with kubevip's.
+REMEMBERED_POLLS = 120
+
 
 class StaticPod:
     """Watches kubevip's own `manifest` and the manifests beside it."""
@@ -21,13 +24,18 @@ class StaticPod:
     def __init__(self, manifest: Path) -> None:
         self._manifest = manifest
         self._existed = os.path.exists(manifest)
-        self._others = self._list_others()  # all that this process has seen
+        self._others = dict.fromkeys(self._list_others(), REMEMBERED_POLLS)  # each with its remaining readings
 
     async def run(self) -> None:
         """Note new manifests, until cancelled."""
         while True:
             await sleep(POLL_SECONDS)
-            self._others |= await to_thread.run_sync(self._list_others)
+            await to_thread.run_sync(self.poll)
+
+    def poll(self) -> None:
+        """Read the directory once. May block."""
+        remembered = {name: polls - 1 for name, polls in self._others.items() if polls > 1}
+        self._others = remembered | dict.fromkeys(self._list_others(), REMEMBERED_POLLS)
 
     def is_removed(self) -> bool:
         """Return whether kubevip's manifest is gone, while most of the others, if there were any, are still there."""

@@ -81,7 +81,7 @@ def _describe_in_kubernetes(node: Node, present: Sequence[str]) -> str:
     if not off:  # they may hold the addresses behind a partition, or the API server is down too
         return f"{cause}. Start kubevip there, or repair the network between the nodes"
     command = f"kubectl taint node {' '.join(off)} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
-    return f"{cause}. If these nodes are powered off, run: {command}"
+    return f"{cause}. They may still hold addresses. Only if they are powered off, run: {command}"
 
 
 def describe_lease_failures(node: Node) -> Iterator[str]:

@@ -64,7 +64,7 @@ MAX_RETRY_SECONDS = 60.0
 
 #: A new Pod of a pair is not ready until both nodes have leases, but at most for this long: a partner of an earlier
 #: release may never take one, and must not block the rollout that replaces it.
-FORMING_SECONDS = 30.0
+MAX_UNREADY_SECONDS = 30.0
 
 #: The polling interval of the Secret. A watch would need more permissions than the released manifests grant.
 SECRET_SECONDS = 15.0
@@ -112,7 +112,7 @@ class GroupAgent:
         self._revision = 0  # of the record, as this process has last seen it
         self._departure_revision = 0  # see `MemberReport`; 0 until the note of the departure is on disk
         self._is_pair_forming = False
-        self._ready_at = current_time() + FORMING_SECONDS
+        self._ready_at = current_time() + MAX_UNREADY_SECONDS
         self._problem = ""
         self._presumed_off: list[str] = []  # the nodes that the operator is advised to taint
 
@@ -165,7 +165,10 @@ class GroupAgent:
     async def _follow_departures(self) -> None:
         """Take the steps for a node that leaves a pair, on either node. They need no API server."""
         member = read_report(self._report.value, self._files.key)
-        if member.is_leaving and member.hears_peer and len(member.voters) == 2 and not self._departure_revision:
+        leaves_pair = member.is_leaving and member.hears_peer and len(member.voters) == 2
+        # A departure ends the rounds, but a voter needs the present record to pass its vote on.
+        needs_record = member.is_voter and member.index != self._files.fields.get("voters_index")
+        if leaves_pair and not needs_record and not self._departure_revision:
             await self._files.note_departure()
             self._departure_revision = self._revision + 1
             self._publish()
@@ -291,7 +294,8 @@ class GroupAgent:
         await self._files.save({**node_fields, **epoch_fields, **lease_fields, "suspended": is_suspended}, founding.key)
 
     def _update_readiness(self, record: EpochRecord, member: MemberReport, nodes: Nodes) -> None:
-        self._is_pair_forming = api_lease.is_pair_forming(record, self._node, member, nodes)
+        has_record = self._files.fields.get("needs_record") is True
+        self._is_pair_forming = has_record and api_lease.is_pair_forming(record, self._node, member, nodes)
         if member.has_leader and not self._is_pair_forming:
             self._ready_at = -math.inf
 
@@ -376,11 +380,12 @@ class GroupAgent:
         nodes_off = nodes.without_running(record)
         unresponsive = self._rules.list_silent(record, member, nodes_off, current_time()) if member else []
         self._presumed_off = [name for name in unresponsive if name not in nodes.ready]
-        if unresponsive and not self._presumed_off:
-            self._set_problem(describe_partition(unresponsive))
-        elif unresponsive:
-            self._set_problem(describe_silence(self._presumed_off, record, self._config.secret))
-            when = f"{record.epoch} {record.index}"
+        if unresponsive:
+            if self._presumed_off:
+                self._set_problem(describe_silence(self._presumed_off, record, self._config.secret))
+            else:
+                self._set_problem(describe_partition(unresponsive))
+            when = f"{record.epoch} {record.index} {len(self._presumed_off)}"
             self._events.send(Notice(about=secret, kind="Secret", reason="NoQuorum", note=self._problem, when=when))
         elif self._node in nodes.out_of_service:
             command = f"kubectl taint node {self._node} {OUT_OF_SERVICE_TAINT}-"
@@ -396,5 +401,5 @@ class GroupAgent:
 
 def _cannot_wait(before: MemberReport, member: MemberReport) -> bool:
     """Return whether a new report has to interrupt the round, which may hang in a request for longer than a lease."""
-    has_departure = member.is_leaving != before.is_leaving or member.departure_revision > before.departure_revision
+    has_departure = (member.is_leaving and member != before) or member.departure_revision > before.departure_revision
     return has_departure or (member.needs_renewal and not before.needs_renewal)

@@ -140,7 +140,8 @@ def describe_silence(silent: Sequence[str], record: EpochRecord, secret: str) ->
     if record.voters:
         names = " ".join(silent)
         command = f"kubectl taint node {names} {OUT_OF_SERVICE_TAINT}=nodeshutdown:NoExecute"
-        return f"there is no quorum without {', '.join(silent)}. If these nodes are powered off, run: {command}"
+        cause = f"there is no quorum without {', '.join(silent)}"
+        return f"{cause}. They may still hold addresses. Only if they are powered off, run: {command}"
     namespace, _, name = secret.partition("/")
     command = f"""kubectl -n {namespace} patch secret {name} --type merge -p '{{"data":null}}'"""
     return f"there is no quorum, and the voters are not recorded. If the missing ones are powered off, run: {command}"

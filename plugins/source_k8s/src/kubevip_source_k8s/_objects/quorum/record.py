@@ -40,7 +40,7 @@ class MemberReport:
     """The last report of this node's election. The election asks the agent to record `voters` and `index`.
 
     `needs_renewal` means that the member depends on its lease now. `older_members` run a release before 0.3.0.
-    `hears_peer` means that it has contact with another member. The member `departed` has announced its departure,
+    `hears_peer` means that it has contact with another voter. The member `departed` has announced its departure,
     and its next write of the record will have at least the revision `departure_revision`; see `api_lease`.
     """
 
