@@ -33,7 +33,7 @@ def send(bench, request, client=None):
 def respond(bench, taken, client):
     bench.receive(taken, END)
     taken.send(OK)
-    assert bench.receive(client, b"ok") == OK
+    bench.receive(client, b"\r\n\r\nok")
 
 
 def leave_idle(bench, *servers):
@@ -95,14 +95,35 @@ def test_unacknowledged_post_is_not_sent_again(make_bench):
 
 
 @pytest.mark.parametrize("is_new", [True, False])
-def test_only_a_new_client_reconnects_to_the_last_backend(make_bench, is_new):
+def test_request_waits_for_the_last_backend(make_bench, is_new):
     bench = make_bench([server := Server()])
-    client, dead = leave_idle(bench, server)
+    client, spare, dead = leave_idle(bench, server, server)
     cut_off(dead)
     client = send(bench, GET, None if is_new else client)
     bench.advance(2)
-    assert bench.is_quiet(client)
-    assert bench.is_quiet(server.listening) != is_new
+    assert all(map(bench.is_quiet, (client, spare, server.listening)))
+
+
+def test_sticky_client_waits_longer_before_it_moves(make_bench):
+    bench = make_bench(servers := [Server(), Server()], cookie_affinity="id")
+    client, dead, alive = leave_idle(bench, *servers)
+    cut_off(dead)
+    send(bench, GET, client)
+    bench.advance(3.8)
+    assert bench.is_quiet(alive)
+    bench.advance(0.3)
+    assert not bench.is_quiet(alive)
+
+
+def test_get_finds_the_healthy_backend_among_failed_ones(make_bench):
+    bench = make_bench(servers := [Server(), Server(), Server()])
+    client, dead, _, alive = leave_idle(bench, *servers)
+    cut_off(dead)
+    send(bench, GET, client)
+    servers[1].stop()
+    bench.listener.failed(bench.listener.backends._targets[1], "refused", is_silent=False)
+    bench.advance(3)
+    assert not bench.is_quiet(alive)
 
 
 def test_slow_backend_keeps_its_request(make_bench):

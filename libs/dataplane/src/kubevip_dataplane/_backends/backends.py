@@ -246,6 +246,10 @@ class Backends:
             target.is_asked = True
         return target
 
+    def has_untried(self, tried: Collection[Target], among: Callable[[str], bool]) -> bool:
+        """Return whether `among` allows a backend that is up and is not in `tried`."""
+        return any(among(it.key) and not (it.illness or it.reason or it in tried) for it in self._targets)
+
     def _find_candidates(self, among: Callable[[str], bool] | None) -> _Candidates:
         """Return the backends that `among` allows.
 

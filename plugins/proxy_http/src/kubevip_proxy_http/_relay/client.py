@@ -73,7 +73,7 @@ class Client(Requester):
         "_tried",
         "_tunnel",
         "began_at",
-        "is_new",
+        "is_first_request",
         "is_repeatable",
         "line",
         "own_servers",
@@ -97,7 +97,7 @@ class Client(Requester):
         """The backends of the request's route. This is also the key of the queue in which the request waits."""
         self.request = None
         self._message = b""  # the head and the bytes received with it, as they are forwarded
-        self.is_new = True
+        self.is_first_request = True
         self.is_repeatable = False
         self._tried: tuple[Target, ...] = ()  # the backends that the current request has tried
         self._last_error = ""  # why the last backend failed, for the response 502
@@ -273,25 +273,13 @@ class Client(Requester):
 
     def on_unacknowledged(self, server: Server) -> None:
         """Send the request again if that is safe and can help. Otherwise the kernel keeps retransmitting it."""
-        self._listener.pool.close_idle(server.target)  # a new connection will show whether the backend is down
-        if not self.is_repeatable:
-            return
-        if self._has_other_backend():
+        listener = self._listener
+        if not listener.backends.has_untried(self._tried, listener.backends.of_route(self.line)):
+            return  # open connections survive a short outage, while new ones would time out
+        listener.pool.close_idle(server.target)  # a new connection will show whether the backend is down
+        if self.is_repeatable and len(self._tried) < listener.options.tries:
             server.send_reset()  # after a plain close, the kernel would still deliver the request
             self.redirect()
-        elif self.is_new:  # a firewall may have forgotten only this connection
-            server.reset()
-            self.repeat(server)
-
-    def _has_other_backend(self) -> bool:
-        """Return whether the request may try a further backend that is up."""
-        if len(self._tried) >= self._listener.options.tries:
-            return False
-        target = self._choose_backend()
-        if target is None:
-            return False
-        self._listener.backends.spared(target)
-        return not target.reason
 
     def on_body_end(self) -> None:
         """Note that the whole request was passed on."""
@@ -352,7 +340,7 @@ class Client(Requester):
         if self._listener.log is not None:
             self._log_request(status, size, target)
         self.server = self.request = None
-        self.is_new = False
+        self.is_first_request = False
         if self.is_closed:
             return
         if self._is_last or self.left != 0:

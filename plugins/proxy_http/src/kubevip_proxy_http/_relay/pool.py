@@ -121,7 +121,7 @@ class ServerPool:
 
     def _is_safe(self, server: Server, client: Requester) -> bool:
         """Return whether the idle `server` may carry a request that cannot be repeated."""
-        if client.is_new and not client.service.always_reuses:
+        if client.is_first_request and not client.service.always_reuses:
             return False
         if self._loop.now - server.idle_since >= FRESH_SECONDS:
             return False

@@ -45,7 +45,7 @@ class Requester(Wire):
     """When the head of the current request arrived."""
     service: Service
     """The options of the route of the current request, or of the last request."""
-    is_new: bool
+    is_first_request: bool
     """Whether the client has had no response on this connection yet."""
     is_repeatable: bool
     """Whether the request can be sent again: its method allows that, and the proxy still has all its bytes."""

@@ -27,6 +27,8 @@ if TYPE_CHECKING:
     from kubevip_proxy_http._message.heads import Request
 
 _MAX_ACK_DELAY_SECONDS = 0.5  # RFC 9293 3.8.6.3
+#: A client loses its sticky session when it moves, so it waits for more retransmissions first.
+_STICKY_ACK_FACTOR = 4
 _NO_EDITS: Message = {"set": {}, "remove": (), "add": {}, "clientAddress": ()}
 
 
@@ -91,13 +93,15 @@ class Service:
         merged = wire | own["own"]
         self.name = str(own["name"])
         self.connect_seconds = float(merged["connectSeconds"])
-        self.ack_seconds = max(self.connect_seconds, _MAX_ACK_DELAY_SECONDS)
-        """How long a backend may take to acknowledge a request on a reused connection."""
         self.idle_seconds = float(merged["idleSeconds"])
         self.response_seconds = float(merged["responseSeconds"])
         self.has_affinity = bool(merged["clientAffinity"])
         self.is_least_first = merged["balance"] == "leastConnections"
         self.cookie = AffinityCookie(merged["cookieAffinity"].encode()) if merged["cookieAffinity"] else None
+        self.ack_seconds = max(self.connect_seconds, _MAX_ACK_DELAY_SECONDS)
+        """How long a backend may take to acknowledge a request on a reused connection."""
+        if self.has_affinity or self.cookie is not None:
+            self.ack_seconds *= _STICKY_ACK_FACTOR
         self.request_edits = _read_edits(wire["requestHeaders"], then=_read_edits(own["requestHeaders"]))
         self.reuses_connections = merged["reuseConnections"] is not False
         self.always_reuses = merged["reuseConnections"] is True
