@@ -1,6 +1,7 @@
 """A UDP flow never ends by itself while its client sends, so the proxy has to take it from a drained backend."""
 
 import pytest
+from anyio import sleep
 from attrs import evolve
 from tests.plugins.proxy_nft.kernels import ignore, listener, play, say, say_soon
 from tests.plugins.proxy_nft.test_direct_netns import until_used
@@ -39,6 +40,24 @@ def test_only_udp_leaves_a_drained_backend_after_the_drain(is_direct):
                 return [first, say(connection)[0]]
 
     assert play(act) == ["a", "a"]
+
+
+def test_udp_stays_while_no_other_backend_is_up(is_direct):
+    async def act(scene, proxy):
+        a, b = backends_of(scene, is_direct)
+        keys = {"options": NftOptions(direct=is_direct), "drain_seconds": 0}
+        async with proxy.serve(listener("udp", 4, a, **keys), ignore) as serving:
+            await until(lambda: ask_soon(scene), "a")
+            with scene.connect("udp", 4) as flow:
+                assert say(flow) == say(flow)
+                serving.set_backends([evolve(a, weight=0)])
+                await sleep(0.5)  # nothing shows that the flow was spared
+                alone = say(flow)[0]
+                serving.set_backends([evolve(a, weight=0), b])
+                await until(lambda: say_soon(flow)[:1], "b")
+                return alone
+
+    assert play(act) == "a"
 
 
 def test_udp_leaves_a_draining_backend_that_stops(is_direct):

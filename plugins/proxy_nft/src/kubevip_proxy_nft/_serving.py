@@ -314,9 +314,10 @@ class KernelListener(ABC):
     def _find_lasting_ends(self) -> Set[End]:
         """Return the backends whose connections are not limited by the drain time.
 
-        A drained backend keeps its TCP connections. It loses its UDP flows, because those need never end by themselves.
+        A drained backend keeps its TCP connections. It loses its UDP flows, because those need never end by themselves,
+        but only while another backend can take them.
         """
-        if self._listener.protocol == "udp":
+        if self._listener.protocol == "udp" and self._balanced.targets:
             return {end for end, backend in self._known.items() if backend.weight}
         return self._known.keys()
 

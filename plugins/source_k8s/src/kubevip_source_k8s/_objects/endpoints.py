@@ -162,7 +162,8 @@ def backends_of(endpoints: Sequence[Endpoint], port: ServicePort, version: int =
 def draining_backends_of(endpoints: Sequence[Endpoint], port: ServicePort, version: int = 4) -> tuple[Backend, ...]:
     """Return the backends of one port that get no new connections but keep their open connections.
 
-    These are the endpoints that are still listed but not ready. kube-proxy keeps their connections too.
+    These are the endpoints that are still listed but not ready. kube-proxy keeps their connections too. The proxy moves
+    their UDP flows to ready endpoints after the drain time.
     """
     some_are_ready = any(it.is_ready for it in endpoints)
     draining = [it for it in endpoints if not (it.is_ready if some_are_ready else it.is_serving)]
