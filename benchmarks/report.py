@@ -51,11 +51,11 @@ def measure(case: str, rounds: int, act: Callable[[], object]) -> Row:
 
 def publish(rows: Sequence[Row], file: Path | None) -> None:
     width = max(len(each.case) for each in rows)
-    print(f"{'case':<{width}}  {'subject':<10}  {'median':>10}  {'worst':>10}")
+    print(f"{'case':<{width}}  {'subject':<12}  {'median':>10}  {'worst':>10}")
     for each in rows:
         beside = "" if each.ratio is None else f"  {each.ratio:.2f} of {each.peer}"
         figures = f"{each.median:>10.4g}  {each.worst:>10.4g}  {each.unit}"
-        print(f"{each.case:<{width}}  {each.subject:<10}  {figures}{beside}")
+        print(f"{each.case:<{width}}  {each.subject:<12}  {figures}{beside}")
     if file is not None:
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_text(json.dumps([asdict(each) for each in rows], indent=1) + "\n")

@@ -1,0 +1,188 @@
+"""The hosts of `backends.py`, the programs on them, and the faults of the backend `a`."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import socket
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+from anyio import connect_unix, run_process, sleep
+from attrs import frozen
+from balancers import wait_until
+
+from kubevip_lab._network.network import SUBNET, Network
+
+VIP = SUBNET[100]
+BODY = "served"
+
+NGINX = """
+daemon off; user root; pid {directory}/{name}.pid; error_log /dev/null;
+events {{ worker_connections 1000; }}
+http {{ log_format short $request; access_log {directory}/requests.log short;
+    server {{ listen 80 backlog=4096; return 200 {body}; }} }}
+"""
+KUBEVIP = """
+apiVersion: kubevip/v1
+elections: {{single: {{}}}}
+virtualIPs: [{{name: web, address: {address}}}]
+loadBalancers: {balancers}
+"""
+HAPROXY = """
+global
+    nbthread 1
+    maxconn 2000
+    stats socket {directory}/haproxy.sock level admin
+defaults
+    timeout connect 1s
+    timeout check 1s
+    timeout client 60s
+    timeout server 60s
+    option redispatch
+    option httpchk GET /
+    balance roundrobin
+"""
+
+
+@frozen(kw_only=True)
+class Frontend:
+    """One port of a proxy, and the kind of traffic that it gets."""
+
+    port: int
+    proxy: str
+    has_check: bool
+    method: str
+    is_kept: bool
+
+    @property
+    def mode(self) -> str:
+        return "http" if self.proxy.endswith("http") else "tcp"
+
+
+class Rig:
+    """A client, a node with HAProxy and the kubevip `program`, and the backends."""
+
+    def __init__(
+        self, network: Network, directory: Path, frontends: Sequence[Frontend], program: Path, *, has_one_backend: bool
+    ) -> None:
+        self._network = network
+        self._directory = directory
+        self._program = str(program)
+        self._state = f"--state-dir={directory}/state"
+        self._of_haproxy = [it for it in frontends if it.proxy.startswith("haproxy")]
+        self._of_kubevip = [it for it in frontends if it not in self._of_haproxy]
+        self._node = network.add_host("node", SUBNET[11])
+        self.client = network.add_host("client", SUBNET[12])
+        names = ("a",) if has_one_backend else ("a", "b")
+        self._backends = {name: network.add_host(name, SUBNET[last]) for last, name in enumerate(names, 21)}
+        self._pids: dict[str, int] = {}
+
+    def start(self) -> None:
+        """Start all programs, and wait until each port answers."""
+        self._network.forward("node")
+        for name, host in self._backends.items():
+            self._start_nginx(name)
+            wait_until(partial(self._answers, str(host.address), 80), f"backend {name} answers")
+        self._start_haproxy()
+        self._start_kubevip()
+        for it in (*self._of_haproxy, *self._of_kubevip):
+            wait_until(partial(self._answers, str(VIP), it.port), f"{it.proxy} answers")
+
+    def list_posts(self) -> list[str]:
+        """Return the first line of each POST request that a backend has served."""
+        lines = (self._directory / "requests.log").read_text().splitlines()
+        return [line for line in lines if line.startswith("POST ")]
+
+    def _answers(self, address: str, port: int) -> bool:
+        with self.client.entered(), socket.create_connection((address, port), 1) as sock:
+            sock.sendall(b"GET / HTTP/1.0\r\n\r\n")
+            return sock.recv(4096).endswith(BODY.encode())
+
+    def _start_nginx(self, name: str) -> None:
+        file = self._directory / f"{name}.conf"
+        file.write_text(NGINX.format(directory=self._directory, name=name, body=BODY))
+        self._pids[name] = self._backends[name].start(["nginx", "-c", str(file)]).pid
+
+    def _start_haproxy(self) -> None:
+        lines = [HAPROXY.format(directory=self._directory)]
+        for it in self._of_haproxy:
+            check = "check" if it.has_check else ""
+            lines += [f"listen p{it.port}", f"mode {it.mode}", f"bind :{it.port}"]
+            lines += [f"server {name} {host.address}:80 {check}" for name, host in self._backends.items()]
+        file = self._directory / "haproxy.cfg"
+        file.write_text("\n".join(lines) + "\n")
+        self._node.start(["haproxy", "-db", "-f", str(file)])
+
+    def _start_kubevip(self) -> None:
+        backends = [f"{host.address}:80" for host in self._backends.values()]
+        balancers: list[dict[str, object]] = []
+        for it in self._of_kubevip:
+            check = {"healthCheck": {"type": "http"}} if it.has_check else {}
+            keys = {"name": f"p{it.port}", "type": it.mode, "proxy": it.proxy, "port": it.port, "bindTo": ["web"]}
+            balancers.append({**keys, **check, "backends": backends})
+        file = self._directory / "config.yaml"
+        file.write_text(KUBEVIP.format(address=VIP, balancers=json.dumps(balancers)))
+        command = [self._program, "run", f"--config={file}", self._state, "--log-level=error"]
+        self._node.start(command, errors=sys.stderr.fileno())
+
+    async def revive(self) -> None:
+        """Let a frozen or unreachable backend serve the requests that still wait for it."""
+        self._backends["a"].start(["ip", "link", "set", "e0", "up"])
+        with suppress(ProcessLookupError):
+            os.killpg(self._pids["a"], signal.SIGCONT)
+        await sleep(2)
+
+    # Faults
+
+    async def cut(self) -> None:
+        """Take the link down, which looks like a power cut."""
+        self._backends["a"].start(["ip", "link", "set", "e0", "down"])
+
+    async def kill(self) -> None:
+        """Kill nginx; its machine refuses connections."""
+        os.killpg(self._pids["a"], signal.SIGKILL)
+
+    async def freeze(self) -> None:
+        """Freeze nginx; its machine still accepts connections."""
+        os.killpg(self._pids["a"], signal.SIGSTOP)
+
+    async def reload(self) -> None:
+        """Reload nginx 16 times. Each reload closes the idle connections."""
+        for _ in range(16):
+            os.kill(self._pids["a"], signal.SIGHUP)
+            await sleep(0.53)  # out of step with the requests
+
+    async def drain(self) -> None:
+        """Drain the backend in each proxy, and stop nginx two seconds later."""
+        await run_process([self._program, "backend", "drain", f"{self._backends['a'].address}:80", self._state])
+        for it in self._of_haproxy:
+            async with await connect_unix(self._directory / "haproxy.sock") as control:
+                await control.send(f"set server p{it.port}/a state drain\n".encode())
+                error = (await control.receive()).strip()
+                assert not error, error
+        await sleep(2)
+        os.kill(self._pids["a"], signal.SIGTERM)
+
+    async def restart(self) -> None:
+        """Stop nginx, and start it two seconds later."""
+        os.kill(self._pids["a"], signal.SIGTERM)
+        await sleep(2)
+        self._start_nginx("a")
+
+
+#: A restart without a second backend. kubevip turns clients away at once, while HAProxy retries for three seconds.
+ONLY_BACKEND = "restart-alone"
+FAULTS = {
+    "cut": Rig.cut,
+    "kill": Rig.kill,
+    "freeze": Rig.freeze,
+    "reload": Rig.reload,
+    "drain": Rig.drain,
+    "restart": Rig.restart,
+    ONLY_BACKEND: Rig.restart,
+}
