@@ -8,14 +8,16 @@ from argparse import Namespace
 
 import pytest
 
+from kubevip import Severity
 from kubevip_announce_bgp._control import peers
+from kubevip_announce_bgp._describe import _check_peer
 from kubevip_announce_cloud._drivers import token
 from kubevip_cluster._commands import join
 from kubevip_control_plane._check import credentials
 from kubevip_election_etcd._client.credentials import Credentials
 from kubevip_election_vrrp._config import VrrpConfig
 from kubevip_k8s._login.credentials import _bearer
-from kubevip_web import _observer
+from kubevip_web import _access, _observer
 from kubevip_webhook import _posting
 
 SECRET = "0123456789abcdef" * 2
@@ -32,7 +34,7 @@ READERS = {
 }
 
 
-@pytest.mark.parametrize("name", READERS)
+@pytest.mark.parametrize("name", [it for it in READERS if it != "bgp"])
 def test_secret_is_read_however_it_was_saved(tmp_path, name):
     file = tmp_path / "secret"
     for mark, encoding in (("", "utf-8"), ("\ufeff", "utf-8"), ("\ufeff", "utf-16-le"), ("\ufeff", "utf-16-be")):
@@ -46,6 +48,18 @@ def test_only_bgp_and_etcd_keep_outer_spaces(tmp_path, name):
     file = tmp_path / "secret"
     file.write_text(f" {SECRET} \n")
     assert READERS[name](file) == (f" {SECRET} " if name in ("bgp", "etcd") else SECRET)
+
+
+@pytest.mark.parametrize("mark", [b"", b"\xef\xbb\xbf", b"\xff\xfe"])
+def test_bgp_keeps_a_byte_order_mark_and_warns(tmp_path, mark):
+    (file := tmp_path / "secret").write_bytes(mark + b"secret\r\n")
+    peer = Namespace(password="", password_file=file, bfd=None)
+    assert base64.b64decode(peers.read_password(peer)) == mark + b"secret"
+    assert [it.severity for it in _check_peer(peer, 0)] == [Severity.WARNING] * bool(mark)
+
+
+def test_status_page_accepts_a_token_with_its_mark():
+    assert _access.is_token("\ufeff" + SECRET, SECRET)
 
 
 @pytest.mark.process

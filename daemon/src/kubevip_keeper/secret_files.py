@@ -15,30 +15,23 @@ if TYPE_CHECKING:
 MAX_SECRET_BYTES = 64 << 10
 
 
-def read_secret(path: str | PathLike[str], *, all_lines: bool = False, keeps_spaces: bool = False) -> bytes:
+def read_secret(
+    path: str | PathLike[str], *, all_lines: bool = False, keeps_spaces: bool = False, keeps_mark: bool = False
+) -> bytes:
     """Return the first line of a file, without a byte-order mark and without white space around it. Blocks.
 
     :param all_lines: return the whole file instead.
     :param keeps_spaces: remove only the line ends at the end, for a password that may begin or end with a space.
+    :param keeps_mark: keep a byte-order mark and the encoding, for a peer that uses the bytes of the same file.
     :raises OSError: when the file cannot be read.
     """
     with open(path, "rb") as file:
-        secret = to_utf8(file.read(MAX_SECRET_BYTES))
+        secret = file.read(MAX_SECRET_BYTES)
+    if not keeps_mark:
+        secret = to_utf8(secret)
     if secret and not all_lines:
         secret = secret.splitlines()[0]
     return secret.rstrip(b"\r\n") if keeps_spaces else secret.strip()
-
-
-def read_mark(path: str | PathLike[str]) -> bytes:
-    """Return the UTF-8 byte-order mark that a file begins with; empty if it has none. Blocks.
-
-    A peer that got its password from a copy of the file may have taken the mark for a part of the password.
-
-    :raises OSError: when the file cannot be read.
-    """
-    with open(path, "rb") as file:
-        start = file.read(len(codecs.BOM_UTF8))
-    return start if start == codecs.BOM_UTF8 else b""
 
 
 def to_utf8(content: bytes) -> bytes:

@@ -6,6 +6,7 @@ There is a function for each of the announcers "bgp" and "route", which advertis
 
 from __future__ import annotations
 
+from base64 import b64decode
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -15,6 +16,7 @@ from kubevip.status import list_some
 from kubevip_announce_bgp._advertisements import make_routes
 from kubevip_announce_bgp._config import BgpOptions, WhenUnfit
 from kubevip_announce_bgp._protocol.session import family_of
+from kubevip_keeper.secret_files import to_utf8
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -134,9 +136,16 @@ def _check_peer(peer: PeerConfig, index: int) -> Iterator[Problem]:
     from kubevip_announce_bgp._control.peers import read_password
 
     try:
-        read_password(peer)
+        password = b64decode(read_password(peer))
     except AnnounceError as error:
         yield Places().problem(str(error), "peers", index, "passwordFile")
+    else:
+        if peer.password_file is not None and to_utf8(password) != password:
+            message = (
+                "the file's byte-order mark counts as a part of the password; "
+                "save it as UTF-8 without the mark, unless the router's password has the mark too"
+            )
+            yield Places().problem(message, "peers", index, "passwordFile", severity=Severity.WARNING)
     if peer.bfd is not None and peer.bfd.passive and (peer.multihop or 1) == 1:
         message = "it has no effect over one hop, where both sides have to begin (RFC 5881)"
         yield Places().problem(message, "peers", index, "bfd", "passive", severity=Severity.WARNING)

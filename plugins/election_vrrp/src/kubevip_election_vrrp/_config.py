@@ -13,8 +13,8 @@ from typing import Literal
 from attrs import field, frozen
 
 from kubevip import Duration, GroupName, IPAddress, MemberName, Secret
-from kubevip_election_vrrp._password import Password
-from kubevip_keeper.secret_files import read_mark, read_secret
+from kubevip_election_vrrp._password import PASSWORD_BYTES, Password
+from kubevip_keeper.secret_files import read_secret
 
 #: The checksum variants. keepalived includes a pseudo-header. Before version 1.3.6 that header had the multicast
 #: destination even for unicast.
@@ -265,8 +265,13 @@ class VrrpConfig:
         :raises OSError: when its file cannot be read.
         """
         if self.password_file is None:
-            return Password(self.password.encode())
-        return Password(read_secret(self.password_file), read_mark(self.password_file))
+            return Password(self.password.encode(), self.password.encode())
+        text = read_secret(self.password_file)
+        content = read_secret(self.password_file, all_lines=True, keeps_spaces=True, keeps_mark=True)
+        saved = content.partition(b"\n")[0].strip()
+        if saved[:PASSWORD_BYTES].endswith(b"\0"):  # as in UTF-16LE; no peer can expect that, because NUL is padding
+            return Password(text, text)
+        return Password(text, saved)
 
 
 def _check_byte(key: str, value: int) -> None:

@@ -105,7 +105,15 @@ def _check_password(config: VrrpConfig, outlook: Outlook) -> Iterator[Problem]:
     problems = outlook.try_file(key, config.password_file, lambda _: config.read_password())
     if problems:
         yield from problems
-    elif len(config.read_password().text) > PASSWORD_BYTES:
+        return
+    password = config.read_password()
+    if password.saved != password.text:
+        yield _warning(
+            "the file has a byte-order mark, so keepalived ignores this node's first advertisements; "
+            "save it as UTF-8 without the mark, once all nodes run this version of kubevip",
+            key,
+        )
+    if len(password.text) > PASSWORD_BYTES:
         yield _warning(f"only its first {PASSWORD_BYTES} bytes are used, as by keepalived", key)
 
 

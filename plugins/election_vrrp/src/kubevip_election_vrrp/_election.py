@@ -146,7 +146,7 @@ class Vrrp:
                 password = await in_background(self._config.read_password)
                 why = "it is empty"
             except OSError as error:
-                password = Password(b"")
+                password = Password(b"", b"")
                 why = str(error.strerror)
             is_broken = not password.text and bool(self._password.text)
             self._password_problem = f"{self._config.password_file} cannot be used ({why})" if is_broken else ""

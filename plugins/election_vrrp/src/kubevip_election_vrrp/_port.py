@@ -10,7 +10,6 @@ from __future__ import annotations
 import errno
 import logging
 import math
-from codecs import BOM_UTF8
 from collections import Counter
 from contextlib import suppress
 from typing import TYPE_CHECKING
@@ -79,8 +78,8 @@ class Port:
 
     def __init__(self, router: RouterConfig, config: VrrpConfig, password: Password, network: Network) -> None:
         self.site: Site | None = None
-        self.advertisement = make_advertisement(router, config, (), password.text)
-        self._peer_sends_mark = False  # see `Password`
+        self.advertisement = make_advertisement(router, config, (), password.saved)
+        self._peer_omits_mark = False  # see `_password.py`
         self._password = password
         self.ignored = Counter[str]()
         self.listens_until = -math.inf
@@ -297,14 +296,14 @@ class Port:
         """Adopt a peer's spelling of the right password, and return its advertisement with this node's spelling."""
         if theirs.password == self.advertisement.password or not self._password.matches(theirs.password):
             return theirs
-        self._peer_sends_mark = theirs.password.startswith(BOM_UTF8)
+        self._peer_omits_mark = self._password.text.startswith(theirs.password)
         self.set_password(self._password)
         return evolve(theirs, password=self.advertisement.password)
 
     def set_password(self, password: Password) -> None:
         """Send and expect this password from now on."""
         self._password = password
-        sent = password.mark + password.text if self._peer_sends_mark else password.text
+        sent = password.text if self._peer_omits_mark else password.saved
         advertisement = make_advertisement(self._router, self._config, (), sent)
         self.advertisement = evolve(advertisement, addresses=self.advertisement.addresses)
 

@@ -21,6 +21,7 @@ MIN_TOKEN_LENGTH = 16
 
 def is_token(given: str, token: str) -> bool:
     """Return whether `given` equals the token, comparing in constant time."""
+    given = given.removeprefix("\N{BYTE ORDER MARK}")  # a client may send the whole content of the file
     return hmac.compare_digest(given.encode(errors="replace"), token.encode())
 
 

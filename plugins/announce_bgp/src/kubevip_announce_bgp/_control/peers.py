@@ -50,7 +50,8 @@ def read_password(peer: PeerConfig) -> str:
     password = peer.password.encode()
     if peer.password_file is not None:
         try:
-            password = read_secret(peer.password_file, all_lines=True, keeps_spaces=True)
+            # The router may have the mark too. It silently drops a wrong signature, so there is no second try.
+            password = read_secret(peer.password_file, all_lines=True, keeps_spaces=True, keeps_mark=True)
         except OSError as error:
             raise AnnounceError(f"{peer.password_file} cannot be read: {error.strerror}") from error
         if not 0 < len(password) <= MAX_PASSWORD_BYTES:

@@ -14,7 +14,7 @@ from attrs import frozen
 
 from kubevip import make_tls_context
 from kubevip_election_etcd._client.errors import EtcdError
-from kubevip_keeper.secret_files import read_mark, read_secret
+from kubevip_keeper.secret_files import read_secret
 
 
 @frozen(kw_only=True)
@@ -52,8 +52,8 @@ class Credentials:
         if self.password_file is None:
             return ""
         with _naming_file("passwordFile", self.password_file):
-            mark = read_mark(self.password_file) if with_mark else b""
-            return (mark + read_secret(self.password_file, keeps_spaces=True)).decode()
+            secret = read_secret(self.password_file, keeps_spaces=True, keeps_mark=with_mark)
+            return secret.decode(errors="replace" if with_mark else "strict")  # the mark may be that of UTF-16
 
 
 @contextmanager
