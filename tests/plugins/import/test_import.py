@@ -711,7 +711,7 @@ def test_one_active_database_is_converted(lines, options, key) -> None:
     ("options", "keys"),
     [
         ("verify none sni req.hdr(Host),field(1,:)", {"verify": False, "serverNameFromHost": True}),
-        ("sni ssl_fc_sni verifyhost a.test", {"serverName": "a.test", "serverNameFromHost": True}),
+        ("sni ssl_fc_sni verifyhost a.test", {"serverName": "a.test"}),
         ("sni str(b.test) verifyhost a.test ciphers AES128-SHA", {"serverName": "b.test", "ciphers": "AES128-SHA"}),
     ],
 )
@@ -723,6 +723,33 @@ def test_server_name_and_ciphers_are_kept(options, keys) -> None:
 @pytest.mark.parametrize("option", ["sni req.hdr(x-site)", "ciphers none-such"])
 def test_unusable_tls_option_is_lost(option) -> None:
     assert len(run(LISTEN % ("mode http", f"ssl verify none {option}"))[1]) == 1
+
+
+def test_server_name_of_a_client_is_passed_on_behind_tls() -> None:
+    config, _ = run(LISTEN % ("mode http\nbind :443 ssl crt /a.pem", "ssl verify none sni ssl_fc_sni"))
+    assert ["serverNameFromHost" in it["http"]["backendTls"] for it in config["loadBalancers"]] == [False, True]
+
+
+@pytest.mark.parametrize(("options", "count"), [("", 0), ("check", 1), ("check check-sni a.test", 0)])
+def test_verified_check_without_a_name_is_lost(options, count) -> None:
+    _, lost = run(LISTEN % ("mode http\noption httpchk", f"ssl ca-file /ca.pem sni req.hdr(host) {options}"))
+    assert len(lost) == count
+
+
+@pytest.mark.parametrize(("second", "shared"), [("b.test", None), ("a.test", "a.test")])
+def test_each_server_keeps_its_server_name(second, shared) -> None:
+    start = "listen shop\nbind :80\nmode http\ndefault-server ssl ca-file /ca.pem\n"
+    config, lost = run(f"{start}server a a.test:443 sni str(a.test)\nserver b b.test:443 sni str({second})\n")
+    assert (config["loadBalancers"][0]["http"]["backendTls"].get("serverName"), lost) == (shared, [])
+
+
+@pytest.mark.parametrize(
+    ("mode", "reuses"),
+    [("never", False), ("safe", None), ("aggressive", True), ("always", True), ("always\noption httpclose", False)],
+)
+def test_reuse_of_connections_is_converted(mode, reuses) -> None:
+    config, lost = run(LISTEN % (f"mode http\nhttp-reuse {mode}", ""))
+    assert (config["loadBalancers"][0]["http"].get("reuseConnections"), lost) == (reuses, [])
 
 
 def test_alpn_of_a_tcp_port_is_kept() -> None:

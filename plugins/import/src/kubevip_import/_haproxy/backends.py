@@ -16,7 +16,7 @@ from attrs import frozen
 from kubevip_import._draft import RemarkKind, find_typo, parse_address, without_empty, write_duration
 from kubevip_import._haproxy.checks import read_check
 from kubevip_import._haproxy.keywords import KEYWORDS
-from kubevip_import._haproxy.server_tls import read_server_tls, remark_on_tls
+from kubevip_import._haproxy.server_tls import read_server_tls, remark_on_tls, use_own_names
 from kubevip_import._haproxy.syntax import read_options, read_seconds, read_timeout
 from kubevip_import._statement import Statement
 
@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from kubevip_import._draft import Draft, Section
+    from kubevip_import._haproxy.binds import Bind
     from kubevip_import._haproxy.proxies import Proxy
 
 #: The options of `server` that the import accepts, with the number of their arguments.
@@ -59,8 +60,8 @@ class Pool:
     keys: Section
 
 
-def read_pool(backend: Proxy, frontend: Proxy, port: int, settings: Statement, draft: Draft) -> Pool:
-    """Return the servers of a backend, for clients that come to `port`. `settings` has the lines of `global`.
+def read_pool(backend: Proxy, frontend: Proxy, bind: Bind, settings: Statement, draft: Draft) -> Pool:
+    """Return the servers of a backend, for clients that come to `bind`. `settings` has the lines of `global`.
 
     Each server comes from a line such as `server web1 10.0.0.5:8080 check weight 2`.
     """
@@ -72,8 +73,10 @@ def read_pool(backend: Proxy, frontend: Proxy, port: int, settings: Statement, d
     unchecked: list[str] = []  # the servers without `check`
     cookies: list[str] = []
     closes_backups = False
-    for server in _list_servers(backend, settings, draft):
-        endpoint = _read_endpoint(server, port)
+    lines = [*_list_servers(backend, settings, draft)]
+    has_own_name = use_own_names(lines)
+    for server in lines:
+        endpoint = _read_endpoint(server, bind.port)
         if endpoint is None or (server.last("ssl") and not is_http):
             _remark_on_server(
                 server, "only HTTP is encrypted to servers" if endpoint else "expected a host and a port", draft
@@ -84,6 +87,9 @@ def read_pool(backend: Proxy, frontend: Proxy, port: int, settings: Statement, d
             _remark_on_server(server, "kubevip asks this machine's name servers; see that they know this name", draft)
         keys = _read_server_keys(backend.settings, server, own_port, draft, is_http=is_http)
         own_check = keys.pop("healthCheck")
+        keys["backendTls"] = read_server_tls(
+            server, own_check, draft, has_own_name=has_own_name, is_behind_tls=bool(bind.tls)
+        )
         check = check or own_check
         if not servers:
             first = keys
@@ -117,7 +123,7 @@ def read_pool(backend: Proxy, frontend: Proxy, port: int, settings: Statement, d
     if not keys["clientAffinity"] and not keys["cookieAffinity"]:
         for line in backend.settings.take("ignore-persist"):
             draft.remark(RemarkKind.LEFT_OUT, line, "no client is bound to a server here")
-    reuse = {"reuseConnections": False} if is_http and not _reuses_connections(frontend, backend, draft) else {}
+    reuse = _read_reuse(frontend, backend, draft) if is_http else {}
     return Pool(servers=servers, keys=without_empty(keys) | reuse)
 
 
@@ -143,14 +149,16 @@ def read_connection_mode(proxy: Statement) -> str:
     return mode
 
 
-def _reuses_connections(frontend: Proxy, backend: Proxy, draft: Draft) -> bool:
-    """Return whether connections to servers are reused. `http-reuse never` or `option httpclose` prevents that."""
+def _read_reuse(frontend: Proxy, backend: Proxy, draft: Draft) -> Section:
+    """Return the key `reuseConnections`, from `http-reuse` or `option httpclose`. Its default is `http-reuse safe`."""
     modes = {read_connection_mode(it.settings) for it in (frontend, backend)}
     line = backend.settings.last("http-reuse")
     if line and line.word(1) == "never":
         draft.remark(RemarkKind.CHANGED, line, "each request gets a new connection, so no two clients share one")
-        return False
-    return modes == {"http-keep-alive"}
+        return {"reuseConnections": False}
+    if modes != {"http-keep-alive"}:
+        return {"reuseConnections": False}
+    return {"reuseConnections": True} if line and line.word(1) in ("aggressive", "always") else {}
 
 
 def _list_servers(backend: Proxy, settings: Statement, draft: Draft) -> Iterator[Statement]:
@@ -252,8 +260,6 @@ def _read_server_keys(backend: Statement, server: Statement, port: int, draft: D
     elif header:
         keys["proxyProtocol"] = "v2" if header.begins("send-proxy-v2") else "v1"
     keys["sourceAddress"] = _read_source(backend, server, draft)
-    if server.last("ssl"):
-        keys["backendTls"] = read_server_tls(server, draft)
     return keys
 
 

@@ -118,7 +118,7 @@ class Balancer:
 
     def _read_pool(self, backend: Proxy) -> Pool:
         """Return a backend's servers and settings; for HTTP, also its changes to headers."""
-        pool = read_pool(backend, self._frontend, self._bind.port, self._settings, self._draft)
+        pool = read_pool(backend, self._frontend, self._bind, self._settings, self._draft)
         if self._type == "tcp":
             return pool
         if not backend.is_http and not self._frontend.is_http:
@@ -314,7 +314,7 @@ def _exempt_unchecked(pools: Mapping[Proxy, Pool]) -> dict[Proxy, Pool]:
 
 
 def _write_keys(keys: Section) -> Section:
-    """Return the keys that have a value. Keep `reuseConnections: false`, because that key defaults to true."""
+    """Return the keys that have a value. Keep `reuseConnections: false`, which differs from the default."""
     return without_empty(keys) | ({"reuseConnections": False} if keys.get("reuseConnections") is False else {})
 
 

@@ -9,6 +9,8 @@ from kubevip_import._draft import RemarkKind, without_empty
 from kubevip_keeper.tls import list_ciphers
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from kubevip_import._draft import Draft, Section
     from kubevip_import._statement import Statement
 
@@ -19,9 +21,22 @@ _HOST = re.compile(r"(req\.f?)?hdr\((?i:host)\)(,(lower|host_only|(field|word)\(
 _TEXT = re.compile(r"str\(([\w.-]+)\)", re.ASCII)
 
 
-def read_server_tls(server: Statement, draft: Draft) -> Section:
-    """Return the key `backendTls`, from options such as `ssl verify required ca-file ca.pem sni req.hdr(host)`."""
-    names = _read_sni(server, draft)
+def use_own_names(servers: Iterable[Statement]) -> bool:
+    """Return whether each server's `sni` is its own host name, which kubevip sends by default."""
+    return all(it.value("sni") == f"str({it.word(2).partition(':')[0]})" for it in servers if it.last("ssl"))
+
+
+def read_server_tls(
+    server: Statement, check: Section | None, draft: Draft, *, has_own_name: bool, is_behind_tls: bool
+) -> Section:
+    """Return the key `backendTls`, from options such as `ssl verify required ca-file ca.pem sni req.hdr(host)`.
+
+    :param has_own_name: the result of `use_own_names` for the server's backend.
+    :param is_behind_tls: the clients connect with TLS.
+    """
+    if not server.last("ssl"):
+        return {}
+    names = {} if has_own_name else _read_sni(server, draft, is_behind_tls=is_behind_tls)
     ciphers = server.value("ciphers")
     if ciphers and not list_ciphers(ciphers):
         draft.remark(RemarkKind.LOST, server, "OpenSSL refuses its list of ciphers here, so it is offered kubevip's")
@@ -29,14 +44,16 @@ def read_server_tls(server: Statement, draft: Draft) -> Section:
     if server.value("verify") == "none":
         return {"verify": False} | without_empty({**names, "ciphers": ciphers})
 
-    names = without_empty({"serverName": server.value("verifyhost")} | names)  # HAProxy also prefers `sni`
-    if not names:
-        reason = "kubevip also verifies the name in a certificate; see `backendTls.serverName`"
-        draft.remark(RemarkKind.LOST, server, reason)
+    if not has_own_name:
+        names = without_empty({"serverName": server.value("verifyhost")} | names)  # HAProxy also prefers `sni`
+        check_lacks_name = check and check["type"] in ("tls", "https") and not check.get("host")
+        if not names or (check_lacks_name and "serverName" not in names):
+            reason = "kubevip also verifies the name in a certificate; see `backendTls.serverName`"
+            draft.remark(RemarkKind.LOST, server, reason)
     return without_empty({"caFile": server.value("ca-file"), **names, "ciphers": ciphers})
 
 
-def _read_sni(server: Statement, draft: Draft) -> Section:
+def _read_sni(server: Statement, draft: Draft, *, is_behind_tls: bool) -> Section:
     """Return the key for the option `sni`, whose argument is an expression such as `str(shop.example.org)`."""
     expression = server.value("sni")
     if found := _TEXT.fullmatch(expression):
@@ -44,6 +61,8 @@ def _read_sni(server: Statement, draft: Draft) -> Section:
     if _HOST.fullmatch(expression):
         return {"serverNameFromHost": True}
     if expression == "ssl_fc_sni":
+        if not is_behind_tls:
+            return {}
         draft.remark(RemarkKind.CHANGED, server, "the server name comes from the request's Host header")
         return {"serverNameFromHost": True}
     if expression:
