@@ -7,6 +7,7 @@ from collections import Counter
 from ipaddress import ip_address
 from random import Random
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given
@@ -96,3 +97,15 @@ def test_sticky_client_keeps_its_machine_and_its_backend() -> None:
     assert [it.address for it in before] == [it.address for it in choose(443)]
     assert all(40 < before.count(it) < 88 for it in before)
     assert {old.port for old, new in zip(before, choose(80, down=81), strict=True) if old != new} == {81}
+
+
+def test_further_port_of_a_machine_takes_few_hashes(monkeypatch) -> None:
+    def order(count):
+        known = {(ip_address("10.0.0.9"), it): Backend(address="10.0.0.9", port=it) for it in range(1, count + 1)}
+        order_by_client([*find_shared_machines(known).values()])
+
+    order(20)
+    score = Mock(wraps=Rendezvous.score)
+    monkeypatch.setattr(Rendezvous, "score", score)
+    order(21)
+    assert score.call_count <= 2 * MAX_BUCKETS

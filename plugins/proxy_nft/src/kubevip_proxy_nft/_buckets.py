@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import lru_cache
 
+from kubevip import IPAddress
 from kubevip_dataplane.pool import Rendezvous
 from kubevip_proxy_nft._rules.balanced import Target
 
@@ -57,7 +58,7 @@ def order_for_direct_return(targets: Sequence[Target]) -> list[int]:
 
     Open connections survive a failover only if both nodes have the same order, so no release may change it.
     """
-    return _choose_highest(map(_scores_by_port, targets))
+    return _choose_highest(_scores_by_port(it.address, it.port, it.weight) for it in targets)
 
 
 def _choose_highest(scores_of_backends: Iterable[Sequence[float]]) -> list[int]:
@@ -66,14 +67,16 @@ def _choose_highest(scores_of_backends: Iterable[Sequence[float]]) -> list[int]:
 
 @lru_cache(maxsize=4096)  # 2 KiB each
 def _scores_by_machine(target: Target) -> Sequence[float]:
-    if target.machine:
-        return _scores_on_machine(str(target.address), target.machine)[target.port]
-    return _scores_of(str(target.address), target.weight)
+    if not target.machine:
+        return _scores_of(str(target.address), target.weight)
+    scores = _scores_by_port(target.address, target.port, target.weight)
+    delays = _delays_of(target.address, target.machine)
+    return array("d", [1 / (1 / score + delay) for score, delay in zip(scores, delays, strict=True)])
 
 
 @lru_cache(maxsize=4096)
-def _scores_by_port(target: Target) -> Sequence[float]:
-    return _scores_of(f"{target.address} {target.port}", target.weight)
+def _scores_by_port(address: IPAddress, port: int, weight: int) -> Sequence[float]:
+    return _scores_of(f"{address} {port}", weight)
 
 
 def _scores_of(key: str, weight: int) -> Sequence[float]:
@@ -81,13 +84,17 @@ def _scores_of(key: str, weight: int) -> Sequence[float]:
     return array("d", [Rendezvous.score(key, weight, str(bucket)) for bucket in range(MAX_BUCKETS)])
 
 
-@lru_cache(maxsize=1024)
-def _scores_on_machine(address: str, machine: frozenset[tuple[int, int]]) -> Mapping[int, Sequence[float]]:
-    """Return the scores of several backends that share an address, by their port."""
-    weights = dict(machine)
-    rendezvous = Rendezvous([f"{address} {port}" for port in weights], [*weights.values()], [address] * len(weights))
-    by_bucket = [rendezvous.score_candidates(address, str(bucket)) for bucket in range(MAX_BUCKETS)]
-    return {port: array("d", [scores[index] for scores in by_bucket]) for index, port in enumerate(weights)}
+@lru_cache(maxsize=128)
+def _delays_of(address: IPAddress, machine: frozenset[tuple[int, int]]) -> Sequence[float]:
+    """Return for each bucket the time to add, so that a machine's best backend gets the score of the whole machine.
+
+    A time is the inverse of a score. The dataplane's `choice.py` explains the method.
+    """
+    heaviest = max(weight for _, weight in machine)
+    weights = {port: weight or heaviest for port, weight in machine}
+    of_ports = zip(*(_scores_by_port(address, port, weight) for port, weight in weights.items()), strict=True)
+    of_machine = _scores_of(str(address), sum(weights.values()))
+    return array("d", [1 / whole - 1 / max(scores) for whole, scores in zip(of_machine, of_ports, strict=True)])
 
 
 #: The order for each value of `Balanced.draws`.

@@ -19,7 +19,7 @@ from __future__ import annotations
 from itertools import cycle
 from typing import TYPE_CHECKING, NamedTuple
 
-from kubevip_dataplane._backends.choice import Rendezvous, RoundRobin
+from kubevip_dataplane._backends.choice import MachineRendezvous, RoundRobin
 from kubevip_dataplane._backends.slow_start import SlowStart
 from kubevip_dataplane._backends.target import Target
 
@@ -73,7 +73,7 @@ class Backends:
         self._slow_start = SlowStart()
         self._has_started = False  # the initial backends skip slow start, whichever passes its check first
         self._round_robin = RoundRobin(())
-        self._rendezvous = Rendezvous((), ())
+        self._rendezvous = MachineRendezvous((), (), ())
         self._rotation: Iterator[Target] | None = None  # the fast path, while all backends have equal weights
         self._down = 0  # the number of backends whose last connection failed
         self.changes = 0
@@ -139,7 +139,7 @@ class Backends:
         self._has_started = self._has_started or bool(targets and not self._unchecked)
         self._set_active(active)
         self._configured = (*active, *(target for target in targets if not target.weight))
-        self._rendezvous = Rendezvous(
+        self._rendezvous = MachineRendezvous(
             [target.key for target in self._configured],
             [target.weight for target in self._configured],
             [target.address[0] + (" backup" if target.is_backup else "") for target in self._configured],

@@ -58,28 +58,40 @@ class RoundRobin:
 
 
 class Rendezvous:
-    """Gives each client a fixed candidate; candidates are known by their index.
+    """Gives each client a fixed candidate; candidates are known by their index."""
 
-    :param weights: 0 for a drained candidate, which must not be chosen. It counts like the heaviest candidate of its
-        machine, so that draining one of several equal candidates moves only its own clients.
-    :param machines: the machine of each candidate. By default each candidate is a machine of its own.
-    """
-
-    def __init__(self, keys: Sequence[str], weights: Sequence[int], machines: Sequence[str] = ()) -> None:
+    def __init__(self, keys: Sequence[str], weights: Sequence[int]) -> None:
         self._keys = tuple(keys)
         self._weights = tuple(weights)
-        self._machines = tuple(machines or keys)
-        self._on_machine: dict[str, list[int]] = {}
-        for index, machine in enumerate(self._machines):
-            self._on_machine.setdefault(machine, []).append(index)
 
     @staticmethod
     def score(key: str, weight: int, client: str) -> float:
-        """Return the score of one machine, or of its only candidate, for a client.
+        """Return the score of one candidate for a client.
 
         `choose` returns the first candidate with the highest score.
         """
         return _score(blake2b(f"{client} {key}".encode(), digest_size=8).digest(), weight)
+
+    def choose(self, candidates: Iterable[int], client: str) -> int | None:
+        """Return the candidate that belongs to `client`; None when there are none."""
+        return max(candidates, key=lambda it: self.score(self._keys[it], self._weights[it], client), default=None)
+
+
+class MachineRendezvous:
+    """Gives each client a fixed machine, and a fixed candidate on it; candidates are known by their index.
+
+    :param weights: 0 for a drained candidate, which must not be chosen. It counts like the heaviest candidate of its
+        machine, so that draining one of several equal candidates moves only its own clients.
+    :param machines: the machine of each candidate.
+    """
+
+    def __init__(self, keys: Sequence[str], weights: Sequence[int], machines: Sequence[str]) -> None:
+        self._keys = tuple(keys)
+        self._weights = tuple(weights)
+        self._machines = tuple(machines)
+        self._on_machine: dict[str, list[int]] = {}
+        for index, machine in enumerate(self._machines):
+            self._on_machine.setdefault(machine, []).append(index)
 
     def choose(self, candidates: Iterable[int], client: str, among: Callable[[str], bool] | None = None) -> int | None:
         """Return the candidate that belongs to `client`; None when there are none.
@@ -92,24 +104,22 @@ class Rendezvous:
         for index in candidates:
             machine = self._machines[index]
             if len(self._on_machine[machine]) == 1:
-                scores[index] = self.score(machine, self._weights[index], client)
+                scores[index] = Rendezvous.score(machine, self._weights[index], client)
             elif index not in scores:
-                scores |= self.score_candidates(machine, client, among)
+                scores |= self._score_candidates(machine, client, among)
             if scores[index] > highest:
                 best = index
                 highest = scores[index]
         return best
 
-    def score_candidates(
-        self, machine: str, client: str, among: Callable[[str], bool] | None = None
-    ) -> dict[int, float]:
+    def _score_candidates(self, machine: str, client: str, among: Callable[[str], bool] | None) -> dict[int, float]:
         """Return the scores of the candidates on one machine, by their index."""
         indexes = [index for index in self._on_machine[machine] if among is None or among(self._keys[index])]
         heaviest = max(self._weights[index] for index in indexes)
         weights = {index: self._weights[index] or heaviest for index in indexes}
-        times = {index: 1 / self.score(self._keys[index], weight, client) for index, weight in weights.items()}
+        times = {index: 1 / Rendezvous.score(self._keys[index], weight, client) for index, weight in weights.items()}
         earliest = min(times.values())
-        machine_time = 1 / self.score(machine, sum(weights.values()), client)
+        machine_time = 1 / Rendezvous.score(machine, sum(weights.values()), client)
         return {index: 1 / (machine_time + (time - earliest)) for index, time in times.items()}
 
 
