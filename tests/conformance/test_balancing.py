@@ -447,7 +447,7 @@ def test_rsa_and_ecdsa_certificates_of_a_name_both_serve(provider, tmp_path):
 
 @pytest.mark.process
 @every_http_proxy
-def test_each_site_has_its_own_backend_connections(provider, tmp_path):
+def test_each_site_has_its_own_backend_connections(provider, tmp_path, caplog):
     authority = Authority(tmp_path)
     context = authority.server("default.example")
     sites = {name: authority.server(name) for name in ("shop.example", "blog.example")}
@@ -463,6 +463,8 @@ def test_each_site_has_its_own_backend_connections(provider, tmp_path):
             for unknown in ("other.example", "192.0.2.1", "[::1]", ".a..b", "a." * 200 + "b"):
                 assert rig.ask(host=unknown)[:2] in ("50", "40"), unknown
             assert [rig.ask("/port", host=f"{name}:8443") for name in sites] == ports
+            if provider is not ENVOY:
+                await until_seen(lambda: sum("other.example" in it for it in caplog.messages), 1)
 
     play(provider, tmp_path, act)
 

@@ -47,3 +47,10 @@ def test_headers_agree_with_a_configured_scheme():
 
 def test_other_clients_cannot_state_a_scheme():
     assert forward(f"Front-End-Https: on\r\nForwarded: {STATED}") == forward("A: b")
+
+
+@pytest.mark.parametrize(("stated", "client"), [(STATED, "192.0.2.7"), (f"{STATED}, for=unknown", "unknown")])
+def test_client_is_the_last_untrusted_hop_of_forwarded(stated, client):
+    forwarding = Forwarding("10.0.0.1", b"http", trusts=lambda it: it == "10.0.0.1")
+    forwarding.set_fields(read_fields(f"\r\nForwarded: {stated}".encode()), b"inner")
+    assert forwarding.source == client

@@ -1,5 +1,7 @@
 """Responses of careless servers reach the client in the usual syntax, unless they are ambiguous."""
 
+import socket
+
 import pytest
 from tests.libs.dataplane.bench import Server
 
@@ -7,7 +9,7 @@ from kubevip_proxy_http._message.bodies import Chunks
 from kubevip_proxy_http._message.grammar import Refused
 from kubevip_proxy_http._message.heads import RequestReader, ResponseReader
 
-from .bench import OK
+from .bench import GET, OK
 from .test_legal import CHUNKED
 from .test_reuse import begin
 
@@ -70,3 +72,27 @@ def test_careless_request_is_refused():
     for body in CHUNKS:
         with pytest.raises(Refused):
             Chunks().cut(body)
+
+
+def test_corrected_response_leaves_no_port_in_use(make_bench):
+    server = Server()
+    bench = make_bench([server])
+    client, taken = begin(bench, server)
+    source = taken.getpeername()
+    taken.send(OK.replace(b"\r", b""))
+    bench.receive(client, b"ok")
+    assert bench.rest(taken) == b""
+    taken.close()
+    with socket.socket() as sock:
+        sock.bind(source)  # fails during TIME_WAIT
+
+
+def test_ntlm_keeps_its_connection_after_a_correction(make_bench):
+    server = Server()
+    bench = make_bench([server])
+    request = GET.replace(b"Host", b"Authorization: NTLM abc\r\nHost")
+    client, taken = begin(bench, server, request)
+    taken.send(OK.replace(b"\r", b""))
+    bench.receive(client, b"ok")
+    client.send(request)
+    assert bench.read(taken, 4) == b"GET "

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from tests.libs.dataplane.bench import Server, reset
+from tests.libs.dataplane.bench import Server, is_readable, reset
 
 from kubevip_dataplane.worker import Target
 from kubevip_proxy_http._config import BackendTls, Certificate, FrontTls
@@ -198,3 +198,38 @@ def test_broken_response_gets_no_clean_end_of_tls(make_bench: Make, authority: A
         client.receive(b"half")
         end(taken)
         assert client.do(client.tls.read) == b"" if is_clean else bench.end_of(sock) == "RST"
+
+
+def ask_site(bench, server, context, site):
+    """Return a client that has sent a POST for `site`, and the backend's new connection, which has read it."""
+    client = bench.client()
+    client.send(b"POST / HTTP/1.1\r\nHost: %b\r\n\r\n" % site)
+    backend = TlsPeer(bench, bench.taken(server), context)
+    backend.receive(b"\r\n\r\n")
+    return client, backend
+
+
+def serve_sites(make_bench, **tls):
+    bench = make_bench([], backend_tls=BackendTls(server_name_from_host=True, **tls))
+    server = bench.server()
+    bench.listener.set_backends([encrypted(server)], 0.0)
+    return bench, server
+
+
+def test_site_without_responses_starts_no_probe(make_bench: Make, authority: Authority) -> None:
+    bench, server = serve_sites(make_bench, ca_file=authority.file)
+    for _ in range(3):
+        client, _ = ask_site(bench, server, authority.server("a.test"), b"a.test")
+        reset(server.taken[-1])
+        assert bench.receive(client, b"\n").startswith(b"HTTP/1.1 502 ")
+    assert bench.is_quiet(server.listening)
+
+
+def test_many_sites_keep_few_idle_connections(make_bench: Make, authority: Authority) -> None:
+    bench, server = serve_sites(make_bench, verify=False)
+    context = authority.server("a.test")
+    for number in range(34):
+        client, backend = ask_site(bench, server, context, b"site%d" % number)
+        backend.send(OK)
+        bench.receive(client, b"ok")
+    assert [is_readable(it) for it in server.taken] == [True] * 2 + [False] * 32

@@ -19,7 +19,7 @@ control -> worker
 worker -> control
 `health`              id, connections, waiting, down ({key: reason}), problem, and since it was opened accepted
                       (connections), connectErrors and traffic ({key: [connections, accepted, bytes]}); on changes, at
-                      most one a second
+                      most one a second. The optional lastError is logged when it changes
 `checked`             id, found ({key: reason, "" if it passed}), problem: the results of a `watch` that have changed
 `closed`              id: nothing listens and nothing is relayed any more
 `pong`                no fields: the answer to `ping`

@@ -59,6 +59,8 @@ class _Report:
     route_requests: Mapping[str, Any] = field(factory=dict[str, Any])
     has_ended: bool = False
     """Whether the worker has ended, which the pool has logged."""
+    last_error: str = ""
+    """Why a request failed, if no backend is down for it. It goes to the log, and not into the status."""
 
 
 class ServedListener:
@@ -137,6 +139,9 @@ class ServedListener:
             case "health":
                 if index not in self._reports:
                     self._pool.predecessors.stop_accepting(self._listener, index)
+                last_error = str(message.get("lastError", ""))
+                if last_error and all(it.last_error != last_error for it in self._reports.values()):
+                    logger.warning("listener %s: %s", self._listener.name, last_error)
                 self._reports[index] = _Report(
                     connections=int(message["connections"]),
                     waiting=int(message["waiting"]),
@@ -147,6 +152,7 @@ class ServedListener:
                     traffic=message.get("traffic", {}),
                     requests=message.get("requests", {}),
                     route_requests=message.get("routes", {}),
+                    last_error=last_error,
                 )
                 self._report()
             case other:

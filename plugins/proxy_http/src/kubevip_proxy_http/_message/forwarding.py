@@ -30,7 +30,7 @@ _transfer_encoding = re.compile(rb"(?i)\r\nTransfer-Encoding:[^\r\n]*")
 #: The parameters of the header `Forwarded` (RFC 7239 5).
 _find_proto = re.compile(rb'(?i)\bproto="?(https?)\b').search
 _has_host = re.compile(rb"(?i)\bhost=").search
-_find_addresses = re.compile(rb'(?i)\bfor="?(?:\[([0-9a-f:.]+)\]|([0-9.]+))').findall
+_find_nodes = re.compile(rb'(?i)(?:^|[;, \t])for="?(?:\[([0-9a-f:.]+)\]|([\w.-]+))').findall
 
 #: The headers that describe the client to a backend, if no trusted proxy has done so.
 _FIRST_HOP = (
@@ -145,7 +145,7 @@ class Forwarding:
         """
         scheme = stated_scheme or self._scheme
         own_host = b"" if fields.forwarded_host or _has_host(fields.forwarded) else self.host
-        earlier = fields.forwarded_for or b", ".join(ipv6 or ipv4 for ipv6, ipv4 in _find_addresses(fields.forwarded))
+        earlier = _earlier_hops(fields)
 
         lines = b"\r\nX-Forwarded-For: " + (earlier + b", " + address if earlier else address)
         if fields.forwarded_host or own_host:
@@ -200,7 +200,7 @@ class Forwarding:
         """Return the original client of a trusted proxy's request: the last hop that is not a trusted proxy."""
         assert self._trusts is not None
         address = self._address
-        for hop in reversed(fields.forwarded_for.split(b",")):
+        for hop in reversed(_earlier_hops(fields).split(b",")):
             hop = hop.strip()
             if not hop:
                 continue
@@ -216,6 +216,11 @@ class Forwarding:
         """Return the id that a request brings; empty when it has none, or comes from no trusted proxy."""
         found = _request_id.search(fields.text) if self._is_trusted else None
         return found[1] if found is not None else b""
+
+
+def _earlier_hops(fields: Fields) -> bytes:
+    """Return the client and the proxies that a request has passed, in the syntax of `X-Forwarded-For`."""
+    return fields.forwarded_for or b", ".join(ipv6 or other for ipv6, other in _find_nodes(fields.forwarded))
 
 
 def _stated_scheme(fields: Fields) -> bytes:

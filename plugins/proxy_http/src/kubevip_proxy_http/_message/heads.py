@@ -51,7 +51,7 @@ class Request:
 class Response:
     """The head of a response; `line` is its first line."""
 
-    __slots__ = ("fields", "is_1_0", "is_last", "line", "passed_by", "passed_on", "size", "status")
+    __slots__ = ("fields", "is_1_0", "is_last", "is_normalized", "line", "passed_by", "passed_on", "size", "status")
 
     def __init__(self, status: int, line: bytes, fields: Fields, size: int, is_1_0: bool) -> None:
         self.status = status
@@ -61,6 +61,8 @@ class Response:
         self.is_1_0 = is_1_0
         self.is_last = fields.ends_1_0 if is_1_0 else fields.ends_1_1
         """Whether the backend wants no other request on this connection."""
+        self.is_normalized = False
+        """Whether the head had to be rewritten in the usual syntax."""
         self.passed_on = b""
         """The head as most clients get it, cached for the next equal response; empty: not made yet."""
         self.passed_by: object = None
@@ -165,7 +167,7 @@ class ResponseReader:
         except Refused:
             self._response = _read_response(normalize_head(head))
             self._response.size = len(head)
-            self._response.is_last = True  # if this server also miscounts, no other client may get the extra bytes
+            self._response.is_normalized = True
         self._head = head
         return self._response
 

@@ -95,6 +95,7 @@ class Frontend(BalancedListener[HttpSettings]):
             for key, response_counts in (("", self.own_counts), *self.pool.response_counts.items())
         }
         health["routes"] = {name: response_counts.wire() for name, response_counts in self._route_counts.items()}
+        health["lastError"] = self.pool.site_error
         if self.log is not None and not health["problem"]:
             health["problem"] = self.log.problem
         return health

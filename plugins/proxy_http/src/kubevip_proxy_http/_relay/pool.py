@@ -28,6 +28,9 @@ if TYPE_CHECKING:
 MAX_IDLE = 256
 IDLE_SECONDS = 60.0
 
+#: With this many idle connections, a connection for a further TLS server name replaces the oldest one.
+MAX_IDLE_OF_OTHER_SITES = 32
+
 #: A backend may close an idle connection just as a request is sent on it. So a request that cannot be retried reuses a
 #: connection only if that was used within this time; no common server closes a connection that soon.
 FRESH_SECONDS = 1.0
@@ -35,6 +38,9 @@ FRESH_SECONDS = 1.0
 #: After this many requests in a row without a response, a backend is probed with a request that every server answers.
 MAX_UNANSWERED = 3
 _PROBE = {"type": "http", "method": "OPTIONS", "path": "*", "timeoutSeconds": 2.0}
+
+#: Clients can cause failed handshakes, so at most one is logged in this time.
+SITE_ERROR_SECONDS = 60.0
 
 
 class ServerPool:
@@ -49,6 +55,9 @@ class ServerPool:
         """The current TLS settings. A connection that began with other settings is not kept."""
         self.response_counts: dict[str, Tally] = {}
         """The response counters of each backend, by its key."""
+        self.site_error = ""
+        """A failed handshake for one TLS server name. The control process logs each new value."""
+        self._next_site_error_at = 0.0
 
     def set_backend_tls(self, settings: HttpSettings) -> None:
         """Use the TLS settings in `settings`. If they have changed, close the idle encrypted connections."""
@@ -87,6 +96,12 @@ class ServerPool:
         probe = self._probes[target] = Probe(self._loop, settings, target, on_probe_done)
         probe.begin()
 
+    def note_failed_site(self, server: Server, reason: str) -> None:
+        """Note that the TLS handshake for the `site` of `server` failed."""
+        if self._loop.now >= self._next_site_error_at:
+            self._next_site_error_at = self._loop.now + SITE_ERROR_SECONDS
+            self.site_error = f"backend {server.target.key} cannot serve {server.site}: {reason}"
+
     def connection_to(self, target: Target, client: Requester, request: bytes) -> Server | None:
         """Return an idle or new connection to `target` for `client`; None after an immediate, recorded refusal."""
         site = self.backend_tls.site_of(target, request) if target.is_encrypted else ""
@@ -98,6 +113,8 @@ class ServerPool:
 
         idle = None if target.reason else self._idle.get(target)  # only a new connection shows that it is back
         if idle and idle[-1].site != site and not _move_to_end(idle, site):
+            if len(idle) >= MAX_IDLE_OF_OTHER_SITES:
+                idle[0].discard()
             idle = None
         if idle and (client.is_repeatable or self._is_safe(idle[-1], client)):
             server = idle.pop()
@@ -142,7 +159,7 @@ class ServerPool:
         server.idle_since = self._loop.now
         idle.append(server)
         if len(idle) > MAX_IDLE:
-            idle[0].close()  # the oldest, so that rarely used sites cannot fill the pool
+            idle[0].discard()  # the oldest, so that rarely used sites cannot fill the pool
 
     def forget_server(self, server: Server) -> None:
         """Forget a connection that is closed."""

@@ -112,6 +112,9 @@ class Pool(Protocol):
     def note_unanswered(self, target: Target) -> None:
         """Note that `target` accepted a request and sent no response."""
 
+    def note_failed_site(self, server: Server, reason: str) -> None:
+        """Note that the TLS handshake for the `site` of `server` failed."""
+
     def keep(self, server: Server) -> None:
         """Keep a connection for the next request, or close it."""
 
@@ -226,7 +229,9 @@ class Server(Wire):
         if self.tls is not None and self.tls.is_unverified:
             why = "the backend's certificate cannot be verified"
             reason += "; name its CA in backendTls.caFile, or skip the verification with backendTls.verify: false"
-        if not self.site:  # otherwise any client could take the backend out of service, by asking for an unknown host
+        if self.site:  # the backend stays up, because any client can ask for an unknown host
+            self._pool.note_failed_site(self, reason)
+        else:
             self._listener.failed(self.target, reason, is_silent=False)
         self._give_up(why)
 
@@ -325,6 +330,8 @@ class Server(Wire):
             self.close()
         elif client.own_servers is not None:
             client.own_servers[self.target.key] = self
+        elif response.is_normalized:
+            self.discard()  # if this backend also miscounts, no other client may get the extra bytes
         elif client.service.reuses_connections:
             self._pool.keep(self)
         else:
@@ -369,9 +376,10 @@ class Server(Wire):
     def _count_unanswered(self) -> None:
         """Report to the pool that a new connection got no response.
 
-        A reused connection does not count, because a backend may close it at any time.
+        A reused connection does not count, because a backend may close it at any time. Nor does a connection for one
+        `site`, because the other sites may work.
         """
-        if self.client is not None and self.response is None and not self.is_reused:
+        if self.client is not None and self.response is None and not self.is_reused and not self.site:
             self._pool.note_unanswered(self.target)
 
     def _fail(self, reason: str) -> None:
