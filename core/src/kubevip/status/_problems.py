@@ -40,7 +40,7 @@ class ProblemKind(StrEnum):
     MEMBER_DIFFERS = "member-differs"  #: A member's configuration differs from this node's.
     SERVICE_CLOSED = "service-closed"  #: A service or an agent does not run.
     SERVICE_PROBLEM = "service-problem"  #: A service reports a problem, and does not specify the problem's kind.
-    SOURCE_UNREAD = "source-unread"  #: A source has published nothing yet.
+    SOURCE_UNREAD = "source-unread"  #: A source has published nothing yet, or an agent is not ready yet.
     VIP_FAILED = "vip-failed"  #: This node cannot hold an address.
     VIP_DEGRADED = "vip-degraded"  #: This node can serve an address only in part.
     VIP_WARNING = "vip-warning"  #: An address works, but one of its announcers reports a warning.
