@@ -35,7 +35,6 @@ def test_headers_agree_with_a_trusted_proxy(header, expected):
 
 def test_headers_agree_with_a_trusted_forwarded():
     assert forward(f"Forwarded: {STATED}", trusts=lambda _: True) == {
-        "For": "2001:db8::7, 192.0.2.7, 10.0.0.1",
         "Proto": "https",
         "Forwarded": f"{STATED}, for=10.0.0.1;proto=https",
     }
@@ -49,8 +48,11 @@ def test_other_clients_cannot_state_a_scheme():
     assert forward(f"Front-End-Https: on\r\nForwarded: {STATED}") == forward("A: b")
 
 
-@pytest.mark.parametrize(("stated", "client"), [(STATED, "192.0.2.7"), (f"{STATED}, for=unknown", "unknown")])
-def test_client_is_the_last_untrusted_hop_of_forwarded(stated, client):
+def test_clients_host_cannot_state_a_scheme():
+    assert forward('Forwarded: host="x;proto=https";proto=http', trusts=lambda _: True)["Proto"] == "http"
+
+
+def test_forwarded_does_not_decide_the_clients_address():
     forwarding = Forwarding("10.0.0.1", b"http", trusts=lambda it: it == "10.0.0.1")
-    forwarding.set_fields(read_fields(f"\r\nForwarded: {stated}".encode()), b"inner")
-    assert forwarding.source == client
+    forwarding.set_fields(read_fields(f"\r\nForwarded: {STATED}".encode()), b"inner")
+    assert forwarding.source == "10.0.0.1"

@@ -30,7 +30,7 @@ _transfer_encoding = re.compile(rb"(?i)\r\nTransfer-Encoding:[^\r\n]*")
 #: The parameters of the header `Forwarded` (RFC 7239 5).
 _find_proto = re.compile(rb'(?i)\bproto="?(https?)\b').search
 _has_host = re.compile(rb"(?i)\bhost=").search
-_find_nodes = re.compile(rb'(?i)(?:^|[;, \t])for="?(?:\[([0-9a-f:.]+)\]|([\w.-]+))').findall
+_quoted_host = re.compile(rb'(?i)\bhost="[^"]*"')
 
 #: The headers that describe the client to a backend, if no trusted proxy has done so.
 _FIRST_HOP = (
@@ -145,9 +145,12 @@ class Forwarding:
         """
         scheme = stated_scheme or self._scheme
         own_host = b"" if fields.forwarded_host or _has_host(fields.forwarded) else self.host
-        earlier = _earlier_hops(fields)
 
-        lines = b"\r\nX-Forwarded-For: " + (earlier + b", " + address if earlier else address)
+        lines = b""
+        if fields.forwarded_for:
+            lines += b"\r\nX-Forwarded-For: %b, %b" % (fields.forwarded_for, address)
+        elif not fields.forwarded:  # its addresses are not copied, because many proxies pass on a client's forgery
+            lines += b"\r\nX-Forwarded-For: " + address
         if fields.forwarded_host or own_host:
             lines += b"\r\nX-Forwarded-Host: " + (fields.forwarded_host or own_host)
         lines += b"\r\nX-Forwarded-Proto: " + (fields.forwarded_proto or scheme)
@@ -200,7 +203,7 @@ class Forwarding:
         """Return the original client of a trusted proxy's request: the last hop that is not a trusted proxy."""
         assert self._trusts is not None
         address = self._address
-        for hop in reversed(_earlier_hops(fields).split(b",")):
+        for hop in reversed(fields.forwarded_for.split(b",")):
             hop = hop.strip()
             if not hop:
                 continue
@@ -218,16 +221,11 @@ class Forwarding:
         return found[1] if found is not None else b""
 
 
-def _earlier_hops(fields: Fields) -> bytes:
-    """Return the client and the proxies that a request has passed, in the syntax of `X-Forwarded-For`."""
-    return fields.forwarded_for or b", ".join(ipv6 or other for ipv6, other in _find_nodes(fields.forwarded))
-
-
 def _stated_scheme(fields: Fields) -> bytes:
     """Return the client's scheme as an earlier proxy states it; empty if it states none."""
     if fields.forwarded_proto:
         return b"https" if fields.forwarded_proto.lower().startswith((b"https", b"wss")) else b"http"
-    found = _find_proto(fields.forwarded)
+    found = _find_proto(_quoted_host.sub(b"", fields.forwarded))  # the client chooses the host
     return find_scheme(fields.text) if found is None else found[1].lower()
 
 
