@@ -745,7 +745,7 @@ def test_each_server_keeps_its_server_name(second, shared) -> None:
 
 @pytest.mark.parametrize(
     ("mode", "reuses"),
-    [("never", False), ("safe", None), ("aggressive", True), ("always", True), ("always\noption httpclose", False)],
+    [("never", False), ("safe", None), ("aggressive", None), ("always", True), ("always\noption httpclose", False)],
 )
 def test_reuse_of_connections_is_converted(mode, reuses) -> None:
     config, lost = run(LISTEN % (f"mode http\nhttp-reuse {mode}", ""))

@@ -158,7 +158,7 @@ def _read_reuse(frontend: Proxy, backend: Proxy, draft: Draft) -> Section:
         return {"reuseConnections": False}
     if modes != {"http-keep-alive"}:
         return {"reuseConnections": False}
-    return {"reuseConnections": True} if line and line.word(1) in ("aggressive", "always") else {}
+    return {"reuseConnections": True} if line and line.word(1) == "always" else {}
 
 
 def _list_servers(backend: Proxy, settings: Statement, draft: Draft) -> Iterator[Statement]:
