@@ -48,8 +48,9 @@ async def test_pod_notices_manifests_that_come_after_its_start(tmp_path, monkeyp
     assert not pod.is_removed()
 
 
-def test_pod_forgets_a_manifest_that_has_long_been_gone(tmp_path):
-    for name in (OWN, "other.yaml"):
+@pytest.mark.parametrize("other", ["other.yaml", *KUBEADM])
+def test_pod_remembers_only_the_control_plane_for_long(tmp_path, other):
+    for name in (OWN, other):
         (tmp_path / name).touch()
     pod = StaticPod(tmp_path / OWN)
     for path in tmp_path.iterdir():
@@ -57,4 +58,4 @@ def test_pod_forgets_a_manifest_that_has_long_been_gone(tmp_path):
     for _ in range(static_pod.REMEMBERED_POLLS):
         assert not pod.is_removed()
         pod.poll()
-    assert pod.is_removed()
+    assert pod.is_removed() == (other not in KUBEADM)

@@ -17,6 +17,9 @@ POLL_SECONDS = 5.0
 #: A manifest that has been gone for this many readings (ten minutes) was not moved away together with kubevip's.
 REMEMBERED_POLLS = 120
 
+#: These manifests are never forgotten, because a restore of etcd can take hours.
+CONTROL_PLANE = frozenset({"etcd.yaml", "kube-apiserver.yaml", "kube-controller-manager.yaml", "kube-scheduler.yaml"})
+
 
 class StaticPod:
     """Watches kubevip's own `manifest` and the manifests beside it."""
@@ -34,7 +37,7 @@ class StaticPod:
 
     def poll(self) -> None:
         """Read the directory once. May block."""
-        remembered = {name: polls - 1 for name, polls in self._others.items() if polls > 1}
+        remembered = {name: polls - 1 for name, polls in self._others.items() if polls > 1 or name in CONTROL_PLANE}
         self._others = remembered | dict.fromkeys(self._list_others(), REMEMBERED_POLLS)
 
     def is_removed(self) -> bool:
