@@ -12,7 +12,7 @@ from tests.cluster.cluster import Cluster
 @pytest.fixture(scope="module")
 def nodes(request):
     """A cluster that has no node yet, named after the file."""
-    cluster = Cluster(request.path.stem.removeprefix("test_"))
+    cluster = Cluster(request.path.stem.removeprefix("test_").replace("_", ""))
     cluster.tool("down")
     yield cluster
     if not os.environ.get("KEEP_CLUSTER"):
