@@ -72,7 +72,8 @@ def _describe_in_kubernetes(node: Node, present: Sequence[str]) -> str:
     absent = sorted(set(node.members) - known)
     if node.roster.cluster.recorded is None:
         return (
-            "the cluster has no quorum, and no permission to start the next epoch. Apply the manifest of this release"
+            "the cluster has no quorum, and no permission to start the next epoch. Start the missing nodes. If the "
+            "API server is up, you can apply the manifest of this release instead"
         )
     if not absent:
         return "the cluster has no quorum. The nodes start the next epoch by themselves when they reach the API server"
