@@ -66,6 +66,7 @@ RELEASED := 9f08c301
 
 test-cluster: setup ## As root: the documentation's commands in such clusters; TESTS=upstream or neighbours for those
 	@tools/cluster/cluster prepare $(RELEASED)
+	-@$(if $(filter routing upstream,$(or $(TESTS),routing)),tools/apiserver upstream) # the tests cannot download
 	@$(PYTEST) --timeout 5400 --verbose --capture no $(ARGS) \
 		$(patsubst %,tests/cluster/test_%.py,$(or $(TESTS),guides first_service upgrade pair shrinking recipes routing anycast manager removal))
 
