@@ -16,7 +16,6 @@ from kubevip.status import list_some
 from kubevip_announce_bgp._advertisements import make_routes
 from kubevip_announce_bgp._config import BgpOptions, WhenUnfit
 from kubevip_announce_bgp._protocol.session import family_of
-from kubevip_keeper.secret_files import to_utf8
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -134,6 +133,7 @@ def _check_failover(config: BgpConfig, outlook: Outlook) -> Iterator[Problem]:
 
 def _check_peer(peer: PeerConfig, index: int) -> Iterator[Problem]:
     from kubevip_announce_bgp._control.peers import read_password
+    from kubevip_keeper.secret_files import to_utf8
 
     try:
         password = b64decode(read_password(peer))

@@ -14,7 +14,6 @@ from attrs import field, frozen
 
 from kubevip import Duration, GroupName, IPAddress, MemberName, Secret
 from kubevip_election_vrrp._password import PASSWORD_BYTES, Password
-from kubevip_keeper.secret_files import read_secret
 
 #: The checksum variants. keepalived includes a pseudo-header. Before version 1.3.6 that header had the multicast
 #: destination even for unicast.
@@ -264,6 +263,8 @@ class VrrpConfig:
 
         :raises OSError: when its file cannot be read.
         """
+        from kubevip_keeper.secret_files import read_secret  # the entry module imports this one, and must stay light
+
         if self.password_file is None:
             return Password(self.password.encode(), self.password.encode())
         text = read_secret(self.password_file)
