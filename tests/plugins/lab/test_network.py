@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 import pytest
+from tests.waiting import wait_until
 
 from kubevip.errors import NotPermittedError
 from kubevip_lab._network.network import SUBNET, Network, open_network
@@ -212,9 +213,13 @@ def test_br_netfilter_cuts_off_what_follows_a_packet(uses_br_netfilter: bool, tr
                 packet_socket(target, ETH_P_IPV6) as receiving,
             ):
                 macs = bytes.fromhex((target.mac + source.mac).replace(":", ""))
-                sending.send(macs + ETH_P_IPV6.to_bytes(2, "big") + packet + b"after the packet")
-                while not (frame := receiving.recv(200)).startswith(macs):
-                    pass
+
+                def exchange():
+                    sending.send(macs + ETH_P_IPV6.to_bytes(2, "big") + packet + b"after the packet")
+                    frame = receiving.recv(200, socket.MSG_DONTWAIT)
+                    return frame.startswith(macs) and frame
+
+                frame = wait_until(exchange, ignoring=BlockingIOError)  # a new port may not forward yet
                 return frame[14 + len(packet) :].hex()
 
     try:
