@@ -161,6 +161,13 @@ class WithGuests(World):
         self.crash(machine)
         self.at(self.now + 0.2, partial(self._lose_disk, machine))
 
+    def _lose_state(self, machine: Machine) -> None:
+        # A reinstalled first node runs `search_cluster` before raft starts. That returns the other members, even
+        # while they have no leader, so the node never starts again from a list that has only itself.
+        if self.weather.founders == 1:
+            self._founders.discard(machine.name)
+        super()._lose_state(machine)
+
     def _lose_disk(self, machine: Machine) -> None:
         """Start a machine without its disk, if nobody knows it as a voter."""
         nodes = [other.node for other in self.machines.values() if other.node is not None]
