@@ -1,9 +1,10 @@
 """Responses of careless servers reach the client in the usual syntax, unless they are ambiguous."""
 
 import socket
+from ipaddress import ip_address
 
 import pytest
-from tests.libs.dataplane.bench import Server
+from tests.libs.dataplane.bench import Server, own_address
 
 from kubevip_proxy_http._message.bodies import Chunks
 from kubevip_proxy_http._message.grammar import Refused
@@ -76,7 +77,8 @@ def test_careless_request_is_refused():
 
 def test_corrected_response_leaves_no_port_in_use(make_bench):
     server = Server()
-    bench = make_bench([server])
+    # On 127.0.0.1, a connection to another destination may have the same source port.
+    bench = make_bench([server], source_address=ip_address(own_address()))
     client, taken = begin(bench, server)
     source = taken.getpeername()
     taken.send(OK.replace(b"\r", b""))
