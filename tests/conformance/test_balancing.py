@@ -298,6 +298,8 @@ def test_legal_requests_pass_and_forged_hops_do_not(provider, tmp_path):
             assert "\nforwarded:" not in seen
             for stated, scheme in (
                 ('Forwarded: for=192.0.2.7;proto="https"', "https"),
+                ('Forwarded: host="x;proto=https";proto=http', "http"),
+                ('Forwarded: for="[::1]";host="x;proto=http";proto=https', "https"),
                 ("X-Forwarded-Ssl: on", "https"),
                 ("X-Forwarded-Proto: http\r\nForwarded: proto=https", "http"),
                 ("A: b", "http"),

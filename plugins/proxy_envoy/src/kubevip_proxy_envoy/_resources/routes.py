@@ -47,7 +47,7 @@ _UNTRUSTED_HEADERS = [
 #: Envoy sets a missing X-Forwarded-Proto from its own connection, which would contradict a trusted proxy that states
 #: the scheme in one of these headers. Each has a pattern, in which {} stands for the words for that scheme.
 _SCHEME_HEADERS = {
-    "forwarded": "proto=.?({})([^s]|$)",
+    "forwarded": '^([^"]|"[^"]*")*proto="?({})([^s]|$)',  # outside quotes, because the client chooses the host
     **dict.fromkeys(("x-forwarded-protocol", "x-forwarded-scheme", "x-forwarded-ssl", "front-end-https"), "^({})$"),
 }
 _SCHEME_WORDS = {"https": "https|ssl|on", "http": "http|off"}
