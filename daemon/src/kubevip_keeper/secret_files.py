@@ -25,10 +25,20 @@ def read_secret(
     :param keeps_mark: keep a byte-order mark and the encoding, for a peer that uses the bytes of the same file.
     :raises OSError: when the file cannot be read.
     """
+    return parse_secret(read_content(path), all_lines=all_lines, keeps_spaces=keeps_spaces, keeps_mark=keeps_mark)
+
+
+def read_content(path: str | PathLike[str]) -> bytes:
+    """Return the unchanged bytes of a secret file. Blocks, and may raise `OSError`."""
     with open(path, "rb") as file:
-        secret = file.read(MAX_SECRET_BYTES)
-    if not keeps_mark:
-        secret = to_utf8(secret)
+        return file.read(MAX_SECRET_BYTES)
+
+
+def parse_secret(
+    content: bytes, *, all_lines: bool = False, keeps_spaces: bool = False, keeps_mark: bool = False
+) -> bytes:
+    """Return the secret in the content of a file. `read_secret` describes the options."""
+    secret = content if keeps_mark else to_utf8(content)
     if secret and not all_lines:
         secret = secret.splitlines()[0]
     return secret.rstrip(b"\r\n") if keeps_spaces else secret.strip()

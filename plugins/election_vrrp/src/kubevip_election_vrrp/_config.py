@@ -263,12 +263,13 @@ class VrrpConfig:
 
         :raises OSError: when its file cannot be read.
         """
-        from kubevip_keeper.secret_files import read_secret  # the entry module imports this one, and must stay light
+        # The entry module imports this one, and must stay light.
+        from kubevip_keeper.secret_files import parse_secret, read_content
 
         if self.password_file is None:
             return Password(self.password.encode(), self.password.encode())
-        text = read_secret(self.password_file)
-        content = read_secret(self.password_file, all_lines=True, keeps_spaces=True, keeps_mark=True)
+        content = read_content(self.password_file)
+        text = parse_secret(content)
         saved = content.partition(b"\n")[0].strip()
         if saved[:PASSWORD_BYTES].endswith(b"\0"):  # as in UTF-16LE; no peer can expect that, because NUL is padding
             return Password(text, text)
