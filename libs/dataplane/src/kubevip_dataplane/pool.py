@@ -8,7 +8,7 @@ checks, and `HealthTeller` for reports. `kubevip_dataplane.worker` is the API fo
 from __future__ import annotations
 
 from kubevip_dataplane._backends.active import Inactive, SingleBackend, find_spare_backups
-from kubevip_dataplane._backends.choice import Rendezvous, RoundRobin
+from kubevip_dataplane._backends.choice import MachineRendezvous, Rendezvous, RoundRobin
 from kubevip_dataplane._backends.health import HealthTeller, Traffic, read_requests
 from kubevip_dataplane._control.listening import close_sockets, reserve_port, show_place
 from kubevip_dataplane._control.port_owner import read_proc_address
@@ -24,6 +24,7 @@ __all__ = [
     "BackendWatch",
     "HealthTeller",
     "Inactive",
+    "MachineRendezvous",
     "Message",
     "Rendezvous",
     "RoundRobin",

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import lru_cache
 
 from kubevip import IPAddress
-from kubevip_dataplane.pool import Rendezvous
+from kubevip_dataplane.pool import MachineRendezvous, Rendezvous
 from kubevip_proxy_nft._rules.balanced import Target
 
 #: The maximum number of buckets, unless there are more backends. Weights are exact up to this sum.
@@ -71,7 +71,7 @@ def _scores_by_machine(target: Target) -> Sequence[float]:
         return _scores_of(str(target.address), target.weight)
     scores = _scores_by_port(target.address, target.port, target.weight)
     delays = _delays_of(target.address, target.machine)
-    return array("d", [1 / (1 / score + delay) for score, delay in zip(scores, delays, strict=True)])
+    return array("d", map(MachineRendezvous.add_delay, scores, delays))
 
 
 @lru_cache(maxsize=4096)
@@ -86,15 +86,11 @@ def _scores_of(key: str, weight: int) -> Sequence[float]:
 
 @lru_cache(maxsize=128)
 def _delays_of(address: IPAddress, machine: frozenset[tuple[int, int]]) -> Sequence[float]:
-    """Return for each bucket the time to add, so that a machine's best backend gets the score of the whole machine.
-
-    A time is the inverse of a score. The dataplane's `choice.py` explains the method.
-    """
-    heaviest = max(weight for _, weight in machine)
-    weights = {port: weight or heaviest for port, weight in machine}
+    """Return the delay of a machine's backends for each bucket."""
+    weights = MachineRendezvous.weigh_drained(dict(machine))
     of_ports = zip(*(_scores_by_port(address, port, weight) for port, weight in weights.items()), strict=True)
     of_machine = _scores_of(str(address), sum(weights.values()))
-    return array("d", [1 / whole - 1 / max(scores) for whole, scores in zip(of_machine, of_ports, strict=True)])
+    return array("d", map(MachineRendezvous.find_delay, of_machine, of_ports))
 
 
 #: The order for each value of `Balanced.draws`.

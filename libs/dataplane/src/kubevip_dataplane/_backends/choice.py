@@ -25,7 +25,7 @@ from hashlib import blake2b
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
+    from collections.abc import Callable, Iterable, Mapping, Sequence
 
 
 class RoundRobin:
@@ -115,12 +115,28 @@ class MachineRendezvous:
     def _score_candidates(self, machine: str, client: str, among: Callable[[str], bool] | None) -> dict[int, float]:
         """Return the scores of the candidates on one machine, by their index."""
         indexes = [index for index in self._on_machine[machine] if among is None or among(self._keys[index])]
-        heaviest = max(self._weights[index] for index in indexes)
-        weights = {index: self._weights[index] or heaviest for index in indexes}
-        times = {index: 1 / Rendezvous.score(self._keys[index], weight, client) for index, weight in weights.items()}
-        earliest = min(times.values())
-        machine_time = 1 / Rendezvous.score(machine, sum(weights.values()), client)
-        return {index: 1 / (machine_time + (time - earliest)) for index, time in times.items()}
+        weights = self.weigh_drained({index: self._weights[index] for index in indexes})
+        scores = {index: Rendezvous.score(self._keys[index], weight, client) for index, weight in weights.items()}
+        delay = self.find_delay(Rendezvous.score(machine, sum(weights.values()), client), scores.values())
+        return {index: self.add_delay(score, delay) for index, score in scores.items()}
+
+    # The steps are separate, because the proxy nft caches their results.
+
+    @staticmethod
+    def weigh_drained(weights: Mapping[int, int]) -> dict[int, int]:
+        """Return the weights of one machine's candidates, with the highest weight instead of each 0."""
+        heaviest = max(weights.values())
+        return {candidate: weight or heaviest for candidate, weight in weights.items()}
+
+    @staticmethod
+    def find_delay(machine_score: float, scores: Iterable[float]) -> float:
+        """Return the time to add, so that a machine's best candidate gets the score of the whole machine."""
+        return 1 / machine_score - 1 / max(scores)
+
+    @staticmethod
+    def add_delay(score: float, delay: float) -> float:
+        """Return the score of a candidate that finishes later by `delay`."""
+        return 1 / (1 / score + delay)
 
 
 def _score(digest: bytes, weight: int) -> float:
