@@ -11,7 +11,7 @@ from tests.plugins.proxy_http.test_tls import TlsPeer
 
 from kubevip_dataplane.options import Certificate, WorkerTls
 from kubevip_dataplane.pem import key_of, read_pem
-from kubevip_proxy_tcp._config import TcpTls
+from kubevip_proxy_tcp._config import TcpOptions, TcpTls, wire_options
 
 from .bench import Server, is_readable
 
@@ -89,6 +89,14 @@ def test_client_gets_the_first_common_protocol(make_bench, authority, keys, alpn
     client = TlsPeer(bench, bench.client(), context, "b.example")
     client.shake()
     assert client.tls.selected_alpn_protocol() == chosen
+
+
+def test_options_accept_the_tls_class_of_the_library(make_bench, authority, keys):
+    certificates = tuple(Certificate(cert_file=authority.issue(it)) for it in ("a.example", "b.example"))
+    wire = wire_options(TcpOptions(tls=WorkerTls(certificates=certificates)), 1)
+    bench = make_bench([server := Server()], tls=wire["tls"], pem=keys["pem"])
+    connect(bench, authority, "b.example")
+    assert bench.taken(server)
 
 
 @pytest.mark.parametrize("name", ["", "h2,http/1.1", "x" * 256, "é"])
