@@ -4,7 +4,7 @@ import socket
 from ipaddress import ip_address
 
 import pytest
-from tests.libs.dataplane.bench import Server, own_address
+from tests.libs.dataplane.bench import Server, is_readable, own_address
 
 from kubevip_proxy_http._message.bodies import Chunks
 from kubevip_proxy_http._message.grammar import Refused
@@ -75,14 +75,23 @@ def test_careless_request_is_refused():
             Chunks().cut(body)
 
 
-def test_corrected_response_leaves_no_port_in_use(make_bench):
+def test_corrected_response_leaves_no_port_in_use(make_bench, monkeypatch):
     server = Server()
     # On 127.0.0.1, a connection to another destination may have the same source port.
     bench = make_bench([server], source_address=ip_address(own_address()))
     client, taken = begin(bench, server)
     source = taken.getpeername()
+    discard = bench.loop.discard
+
+    def discard_late(fd, sock):
+        if is_readable(taken):  # a fast backend answers a FIN before the loop has closed the socket
+            taken.shutdown(socket.SHUT_WR)
+        discard(fd, sock)
+
+    monkeypatch.setattr(bench.loop, "discard", discard_late)
     taken.send(OK.replace(b"\r", b""))
     bench.receive(client, b"ok")
+    monkeypatch.undo()
     assert bench.rest(taken) == b""
     taken.close()
     with socket.socket() as sock:

@@ -63,7 +63,7 @@ class Stream(Protocol):
     def shutdown(self, how: int, /) -> None:
         """Signal the end of the data to send."""
 
-    def setsockopt(self, level: int, option: int, value: bytes, /) -> None:
+    def setsockopt(self, level: int, option: int, value: int | bytes, /) -> None:
         """Set an option of the socket."""
 
     def getsockopt(self, level: int, option: int, /) -> int:

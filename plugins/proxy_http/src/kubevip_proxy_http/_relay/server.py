@@ -396,9 +396,11 @@ class Server(Wire):
 
     def discard(self) -> None:
         """Close an idle connection without TIME_WAIT, which would use up the local ports at 500 closes a second."""
+        # Backends log a RST as an error, unless a FIN came first. With this option, Linux sends the FIN, and resets
+        # the connection as soon as the FIN is acknowledged.
         with suppress(OSError):
-            self.sock.shutdown(socket.SHUT_WR)  # backends log a RST as an error, unless a FIN came first
-        self.reset()
+            self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_LINGER2, -1)
+        self.close()
 
     def close(self) -> None:
         """Close the connection, and detach the client."""
