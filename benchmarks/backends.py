@@ -8,8 +8,8 @@ Each proxy gets four kinds of traffic: GET and POST, on new and on keep-alive co
 own, because a shared round robin could spare one kind by chance. A request is lost unless it gets the status 200 within
 six seconds. Clients never retry, but they replace a connection that was closed while it was idle.
 
-The exit status is 1 if a backend got a POST twice, or if `tcp` or `http` loses more of any kind than HAProxy
-although another backend is up. The rates are too low to show a race that loses one request in thousands.
+The exit status is 1 if a backend got a POST twice, or if `tcp` or `http` loses more of any kind than HAProxy.
+The rates are too low to show a race that loses one request in thousands.
 
 Needs root, `haproxy` and `nginx`. A round of one fault takes about 20 seconds. `make bench-backends`, or for one cell:
 `make bench-backends ARGS="--faults cut --proxies http --checks on --rounds 1"`.
@@ -192,7 +192,7 @@ def main(options: argparse.Namespace) -> None:
     except KubevipError as error:
         sys.exit(str(error))
     publish([it for fault, losses in by_fault.items() for it in make_rows(fault, losses)], options.json)
-    worse = [f"{fault}: {it}" for fault in by_fault if fault != ONLY_BACKEND for it in find_worse(by_fault[fault])]
+    worse = [f"{fault}: {it}" for fault in by_fault for it in find_worse(by_fault[fault])]
     if worse:
         sys.exit("\n".join(["more losses than with HAProxy:", *worse]))
 

@@ -175,7 +175,7 @@ class Rig:
         self._start_nginx("a")
 
 
-#: A restart without a second backend. kubevip turns clients away at once, while HAProxy retries for three seconds.
+#: A restart without a second backend.
 ONLY_BACKEND = "restart-alone"
 FAULTS = {
     "cut": Rig.cut,

@@ -86,11 +86,11 @@ def test_backend_that_does_not_answer_gets_a_504(make_bench: Make) -> None:
 
 
 def test_backends_that_refuse_get_a_502(make_bench: Make) -> None:
-    """At once, and the connection goes on."""
+    """At once if `tries` is set, and the connection goes on."""
     servers = [Server(), Server()]
     for server in servers:
         server.stop()
-    bench = make_bench(servers)
+    bench = make_bench(servers, tries=3)
     client = bench.client()
     for _ in range(2):
         client.send(GET)

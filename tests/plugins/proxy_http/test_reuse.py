@@ -71,7 +71,7 @@ def test_backend_connection_ends_with_a_body_in_the_pipe(make_bench: Make) -> No
 
 def test_backend_comes_back_beside_an_idle_connection(make_bench: Make) -> None:
     server = Server()
-    bench = make_bench([server])
+    bench = make_bench([server], tries=3)
     client, taken = begin(bench, server)
     server.stop()
     (other := bench.client()).send(GET)

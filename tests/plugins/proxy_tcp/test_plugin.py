@@ -22,7 +22,6 @@ def test_options_have_the_documented_defaults() -> None:
     assert TcpConfig().workers == 1
     assert TcpOptions() == TcpOptions(
         connect_timeout=Duration(1.0),
-        tries=3,
         idle_timeout=Duration(3600.0),
         keepalive=Duration(30.0),
         max_connections=10_000,

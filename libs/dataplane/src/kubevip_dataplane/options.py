@@ -136,6 +136,15 @@ class BackendOptions:
         return None if self.source_address is None else str(self.source_address)
 
 
+class _DefaultTries(int):
+    """The value of `tries` when the key is not set. Plugins read a number there, so it cannot be None."""
+
+
+def tries_field() -> int:
+    """Return the field `tries`, whose default differs from an explicit 3, also when an edit is compared."""
+    return field(default=_DefaultTries(3), eq=lambda it: (it, type(it)))
+
+
 @frozen(kw_only=True)
 class RelayOptions(BackendOptions):
     """The options of a load balancer that the proxies tcp and http have in common."""
@@ -145,9 +154,11 @@ class RelayOptions(BackendOptions):
     backend of the proxy `http`, this includes the TLS handshake. The kernel resends a lost SYN packet only after one
     second, so a connection survives such a loss only if this timeout is longer than that.
     """
-    tries: int = 3
+    tries: int = tries_field()
     """How many backends the proxy tries for one client, from 1 to 16. The proxy tries each backend at most once. If
-    none accepts the connection, the proxy resets the client's connection.
+    none accepts the connection, the proxy resets the client's connection. Unless you set this key, the proxy also hides
+    a quick restart: for 3 seconds after a backend begins to refuse connections, such a client waits, and the proxy
+    tries again every second.
     """
     idle_timeout: Duration = field(default=Duration(3600.0))
     """How long a connection may carry no data in either direction before the proxy resets it."""
@@ -211,6 +222,7 @@ class RelayOptions(BackendOptions):
         return {
             "connectSeconds": self.connect_timeout,
             "tries": self.tries,
+            "waitsForRestart": isinstance(self.tries, _DefaultTries),
             "idleSeconds": self.idle_timeout,
             "keepaliveSeconds": self.keepalive,
             "mostConnections": -(-self.max_connections // workers),

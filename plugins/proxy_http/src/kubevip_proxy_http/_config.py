@@ -24,6 +24,7 @@ from kubevip_dataplane.options import (
     find_disagreements,
     find_pem_files,
     name_routes,
+    tries_field,
     wire_check,
 )
 from kubevip_dataplane.options import WorkerTls as FrontTls
@@ -103,11 +104,13 @@ class AccessLog:
 class HttpOptions(RelayOptions):
     """These options apply to one load balancer that uses the proxy `http`."""
 
-    tries: int = 3
+    tries: int = tries_field()
     """How many backends the proxy tries for one request, from 1 to 16. The proxy tries each backend at most once. If
     all tries fail, the client gets the status 502. If a backend may already have received the request, the proxy
     retries only under two conditions. The method must be idempotent, such as GET or PUT, and the client must have sent
-    the whole body together with the headers.
+    the whole body together with the headers. Unless you set this key, the proxy also hides a quick restart: for 3
+    seconds after a backend begins to refuse connections, a request that no backend accepts waits, and the proxy tries
+    again every second.
     """
     header_timeout: Duration = field(default=Duration(10.0))
     """How long a client may take to send the headers of a request, counted from their first byte. A slower client gets

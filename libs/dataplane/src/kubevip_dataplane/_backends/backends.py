@@ -250,6 +250,11 @@ class Backends:
         """Return whether `among` allows a backend that is up and is not in `tried`."""
         return any(among(it.key) and not (it.illness or it.reason or it in tried) for it in self._targets)
 
+    def began_refusing_after(self, when: float, among: Callable[[str], bool]) -> bool:
+        """Return whether a backend that has not failed its health check began to refuse connections after `when`."""
+        refusing = (it for it in self._targets if it.reason and it.is_refusing and among(it.key))
+        return any(not it.illness and it.down_since > when for it in refusing)
+
     def _find_candidates(self, among: Callable[[str], bool] | None) -> _Candidates:
         """Return the backends that `among` allows.
 
@@ -341,14 +346,18 @@ class Backends:
             self._add_to_down_count(target, -1)
         target.is_asked = False
 
-    def failed(self, target: Target, reason: str, now: float, *, is_silent: bool = False) -> None:
-        """Record that a connection to `target` failed. `is_silent` means that it timed out instead of being refused."""
+    def failed(
+        self, target: Target, reason: str, now: float, *, is_silent: bool = False, is_refusing: bool = False
+    ) -> None:
+        """Record that a connection to `target` failed. `is_silent`: it timed out. `is_refusing`: the port is closed."""
         if not target.reason:
+            target.down_since = now
             self._add_to_down_count(target, +1)
         elif target.reason != reason:
             self.changes += 1
         target.reason = reason
         target.is_silent = is_silent
+        target.is_refusing = is_refusing
         target.is_asked = False
         target.down_until = now + RETRY_SECONDS
 

@@ -23,6 +23,7 @@ class Target:
         "aliases",
         "closes_when_down",
         "connections",
+        "down_since",
         "down_until",
         "family",
         "illness",
@@ -30,6 +31,7 @@ class Target:
         "is_backup",
         "is_drained",
         "is_encrypted",
+        "is_refusing",
         "is_silent",
         "is_unchecked",
         "key",
@@ -74,8 +76,12 @@ class Target:
         """Why the last connection to the backend failed (passive health); empty if the backend is up."""
         self.unanswered = 0
         """The requests in a row that the backend accepted and left without a response."""
+        self.down_since = 0.0
+        """After a failed connection: when the first of the failures in a row happened."""
         self.down_until = 0.0
         """After a failed connection: when the backend may be tried again."""
+        self.is_refusing = False
+        """Whether the failed connection found the port closed, as it is during a restart."""
         self.is_silent = False
         """Whether the failed connection timed out, instead of being refused."""
         self.is_asked = False

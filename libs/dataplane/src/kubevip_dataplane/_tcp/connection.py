@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Literal, cast
 from kubevip_dataplane.worker import BUSY, WATCH, WATCH_ALL, End, encode_header
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Hashable
+    from collections.abc import Callable
 
     from kubevip_dataplane._tcp.settings import TcpSettings
     from kubevip_dataplane.worker import BalancedListener, Origin, Socket, Target
@@ -28,7 +28,7 @@ _FAILED = select.EPOLLERR | select.EPOLLHUP
 
 
 class Connection:
-    """Tries backends, each at most once, until one accepts. After that, the two `End` objects relay the bytes."""
+    """Tries backends until one accepts. After that, the two `End` objects relay the bytes."""
 
     __slots__ = (
         "_client",
@@ -85,12 +85,12 @@ class Connection:
         self._listener.find_backend(self)
 
     @property
-    def line(self) -> Hashable:
-        """The key of the queue to wait in. There is only one queue, because all connections use the same backends."""
-        return None
+    def line(self) -> frozenset[str]:
+        """The key of the queue to wait in: the empty route, because all connections use the same backends."""
+        return frozenset()
 
     def seek(self) -> bool:
-        """Begin to connect to the next backend; reset the client when there is none left to try.
+        """Begin to connect to the next backend; if none is left to try, wait for a restart or reset the client.
 
         Return False if all usable backends are busy.
         """
@@ -106,7 +106,12 @@ class Connection:
             self._tried = (*self._tried, target)
             if self._connect(target):
                 return True
-        self.reset()
+
+        if listener.retry_later(self, self.line, self.started_at):
+            self._tried = ()
+            self.watch_client()
+        else:
+            self.reset()
         return True
 
     def _choose(self, client: str) -> Target | None:

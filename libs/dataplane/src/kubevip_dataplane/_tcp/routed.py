@@ -15,8 +15,6 @@ from typing import TYPE_CHECKING
 from kubevip_dataplane._tcp.connection import FIRST_BYTES, Connection
 
 if TYPE_CHECKING:
-    from collections.abc import Hashable
-
     from kubevip_dataplane.worker import End, Target
 
 #: How long a client may take for its ClientHello; then it goes to the backends that no route names.
@@ -135,7 +133,7 @@ class RoutedConnection(Connection):
         self._listener.find_backend(self)
 
     @property
-    def line(self) -> Hashable:
+    def line(self) -> frozenset[str]:
         """The key of the queue to wait in: this connection's route."""
         return self._route
 

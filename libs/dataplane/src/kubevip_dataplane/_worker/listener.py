@@ -54,6 +54,11 @@ SWEEP_SECONDS = 30.0
 #: Without a `backendLimit`: how many clients may wait for the first check or lookup of a backend, and how long.
 _FIRST_CHECK_QUEUE = {"waiting": 1_000_000, "seconds": 30.0}
 
+#: A backend that begins to refuse connections may be restarting for this long. A client that finds no other backend
+#: tries again after each pause. These are HAProxy's defaults.
+RESTART_SECONDS = 3.0
+RESTART_PAUSE_SECONDS = 1.0
+
 #: Errors of connect(2) that have a local cause, and so say nothing about the backend.
 _OWN_ERRORS = OUT_OF_RESOURCES | {errno.EADDRNOTAVAIL, errno.EAGAIN}
 
@@ -91,6 +96,7 @@ class BalancedListener(Generic[SettingsT]):
         self._admission = Admission(shop.loop, settings.source_ranges, settings.greeted_by, self._admit)
         self._leaving: dict[str, float] = {}  # removed backends, and when connections to them end
         self._accepted = self._connect_errors = 0
+        self._retrying = 0  # the number of clients that wait for a restart
         self._is_ticking = False  # whether `_tick` is scheduled
         self._is_closed = False
         self.is_closing = False
@@ -191,6 +197,31 @@ class BalancedListener(Generic[SettingsT]):
             self._queue = BackendQueue(self._loop, _FIRST_CHECK_QUEUE, self._notices.changed)
         self._queue.admit(seeker)
 
+    def retry_later(self, connection: Relayed, route: frozenset[str], began_at: float) -> bool:
+        """Let `connection` seek again after a pause, if a backend of `route` may be restarting; else return False.
+
+        Each client has its own timer. The queue would release all clients at once, and overflow the backlog of the
+        backend. Waiting clients count towards `maxConnections`.
+
+        :param began_at: when the client or its request came. This ends the wait for a backend that keeps restarting.
+        """
+        earliest = self.now - RESTART_SECONDS
+        if not self.options.waits_for_restart or began_at <= earliest:
+            return False
+        if not self.backends.began_refusing_after(earliest, self.backends.of_route(route)):
+            return False
+        self._retrying += 1
+        self._notices.changed()
+        self._loop.call_at(self.now + RESTART_PAUSE_SECONDS, partial(self._retry, connection))
+        return True
+
+    def _retry(self, connection: Relayed) -> None:
+        self._retrying -= 1
+        if connection in self._connections:
+            self.find_backend(connection)
+        if not self._is_closed:
+            self._notices.changed()
+
     def leave(self, target: Target) -> None:
         """Record that `target` serves one client fewer."""
         target.connections -= 1
@@ -252,13 +283,14 @@ class BalancedListener(Generic[SettingsT]):
             self.complain(OSError(code, os.strerror(code)))
         else:
             is_silent = code in (errno.ETIMEDOUT, errno.EHOSTUNREACH)  # the kernel gave up retrying
-            self.failed(target, os.strerror(code).lower(), is_silent=is_silent)
+            is_refusing = code in (errno.ECONNREFUSED, errno.ECONNRESET)  # a closing port resets its backlog
+            self.failed(target, os.strerror(code).lower(), is_silent=is_silent, is_refusing=is_refusing)
 
-    def failed(self, target: Target, reason: str, *, is_silent: bool) -> None:
-        """Record that a connection to `target` failed. `is_silent` means that it timed out."""
+    def failed(self, target: Target, reason: str, *, is_silent: bool, is_refusing: bool = False) -> None:
+        """Record that a connection to `target` failed. `is_silent`: it timed out. `is_refusing`: the port is closed."""
         self._connect_errors += 1
         changes = self.backends.changes
-        self.backends.failed(target, reason, self.now, is_silent=is_silent)
+        self.backends.failed(target, reason, self.now, is_silent=is_silent, is_refusing=is_refusing)
         if self.backends.changes != changes:
             self._on_health_change()
 
@@ -424,7 +456,7 @@ class BalancedListener(Generic[SettingsT]):
         """Return this listener's report for the control process."""
         return {
             "connections": len(self._connections),
-            "waiting": len(self._queue or ()),
+            "waiting": len(self._queue or ()) + self._retrying,
             "down": self.backends.down(),
             "problem": self._acceptor.pause_reason,
             "accepted": self._accepted,

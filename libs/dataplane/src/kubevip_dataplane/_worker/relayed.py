@@ -38,6 +38,7 @@ class Settings:
         "source_address",
         "source_ranges",
         "tries",
+        "waits_for_restart",
     )
 
     def __init__(self, wire: Message) -> None:
@@ -45,6 +46,8 @@ class Settings:
         self.idle_seconds = float(wire["idleSeconds"])
         self.keepalive_seconds = max(1, round(wire["keepaliveSeconds"]))
         self.tries = int(wire["tries"])
+        self.waits_for_restart = bool(wire.get("waitsForRestart"))
+        """Whether a client that no backend accepts tries again while a backend may be restarting."""
         self.most_connections = int(wire["mostConnections"])
         """This worker's share of `maxConnections`."""
         self.backend_limit: Message | None = wire.get("backendLimit")

@@ -67,6 +67,7 @@ class Client(Requester):
         "_is_probed",
         "_last_error",
         "_listener",
+        "_may_wait",
         "_message",
         "_reader",
         "_since",
@@ -100,6 +101,7 @@ class Client(Requester):
         self.is_first_request = True
         self.is_repeatable = False
         self._tried: tuple[Target, ...] = ()  # the backends that the current request has tried
+        self._may_wait = True  # for a restart; not after a backend got the request, which may have crashed it
         self._last_error = ""  # why the last backend failed, for the response 502
         self.server: Server | None = None
         """The backend connection that carries the request."""
@@ -179,6 +181,7 @@ class Client(Requester):
             target = forwarding.restore_url(data, target)
         self._message = forwarding.pass_on(request.method, target, body)
         self._tried = ()
+        self._may_wait = True
         self._last_error = ""
         listener.find_backend(self)
 
@@ -233,6 +236,8 @@ class Client(Requester):
         self.server = None
         if not self.line and listener.routes_all_backends:
             self.refuse(Refused(404, "no route matches this host and path"))
+        elif self._may_wait and listener.retry_later(self, self.line, self.began_at):
+            self._tried = ()
         elif not self._tried:
             self.refuse(Refused(503, "no backend is up" if len(listener.backends) else "there are no backends"))
         else:
@@ -269,6 +274,8 @@ class Client(Requester):
         if server.is_reused:
             self._listener.pool.close_idle(server.target)
             self._tried = self._tried[:-1]
+        else:
+            self._may_wait = False
         self.try_next()
 
     def on_unacknowledged(self, server: Server) -> None:
@@ -279,6 +286,7 @@ class Client(Requester):
         listener.pool.close_idle(server.target)  # a new connection will show whether the backend is down
         if self.is_repeatable and len(self._tried) < listener.options.tries:
             server.send_reset()  # after a plain close, the kernel would still deliver the request
+            self._may_wait = False
             self.redirect()
 
     def on_body_end(self) -> None:
