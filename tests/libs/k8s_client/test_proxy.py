@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kubevip_k8s._login.credentials import proxy_for
+from kubevip_netfilter.http_proxy import proxy_for
 
 PROXY = {"HTTPS_PROXY": "http://proxy:3128"}
 
@@ -29,6 +29,7 @@ def test_client_uses_the_proxy_of_the_environment() -> None:
         ("example", "https://api.example"),
         (".example", "https://api.example"),
         ("api.example:6443", "https://api.example:6443"),
+        ("api.example:443", "https://api.example"),
         (" other , api.example ", "https://api.example"),
     ],
 )

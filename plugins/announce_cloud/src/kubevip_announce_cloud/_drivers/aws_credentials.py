@@ -99,7 +99,9 @@ class Credentials:
     def _environment(self) -> dict[str, str]:
         file = self._config.credentials_file
         if file is None:
-            return {"AWS_DEFAULT_REGION": self._config.region, **os.environ}
+            # botocore would ask the metadata service through HTTP_PROXY, and get the role of the proxy's machine.
+            inherited = {name: value for name, value in os.environ.items() if name.lower() != "http_proxy"}
+            return {"AWS_DEFAULT_REGION": self._config.region, **inherited}
         # A mistake in the file must not make the node act with another identity.
         return {
             **{name: value for name, value in os.environ.items() if not name.startswith("AWS_")},

@@ -16,6 +16,7 @@ from anyio import CancelScope, CapacityLimiter, fail_after
 
 from kubevip import __version__, in_background, make_tls_context
 from kubevip_announce_cloud._driver import CloudError
+from kubevip_netfilter.http_proxy import proxy_for
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Generator, Mapping
@@ -57,9 +58,12 @@ class HttpClient:
         :raises CloudError: if there is no complete reply.
         """
         host = urlsplit(url).netloc
+        proxy = proxy_for(url, os.environ)
         try:
             with fail_after(REQUEST_SECONDS):
-                request = self._session.request(method, url, headers=headers, data=body, allow_redirects=False)
+                request = self._session.request(
+                    method, url, headers=headers, data=body, proxy=proxy, allow_redirects=False
+                )
                 async with request as response:
                     received = bytearray()
                     async for chunk in response.content.iter_any():
@@ -68,7 +72,8 @@ class HttpClient:
                             raise CloudError(f"the API at {host} sends more than {MAX_REPLY_BYTES >> 20} MB")
                     return Reply(response.status, bytes(received))
         except (aiohttp.ClientError, OSError) as error:
-            raise CloudError(f"the API at {host} does not answer: {_explain(error)}") from None
+            way = " through the proxy" if proxy else ""  # the proxy's URL may contain a password
+            raise CloudError(f"the API at {host} does not answer{way}: {_explain(error)}") from None
 
 
 @asynccontextmanager
@@ -108,6 +113,10 @@ def read_code(code: object, status: int) -> str:
 def _explain(error: Exception) -> str:
     if isinstance(error, TimeoutError):
         return f"no reply within {REQUEST_SECONDS:g} s"
+    if isinstance(error, aiohttp.ClientHttpProxyError):
+        return f"status {error.status}; check HTTPS_PROXY and NO_PROXY"
+    if isinstance(error, aiohttp.InvalidURL):
+        return "the URL is invalid; check HTTPS_PROXY"
     if isinstance(error, aiohttp.ClientConnectorCertificateError):
         return "its certificate is not trusted"
     if isinstance(error, aiohttp.ClientSSLError):
