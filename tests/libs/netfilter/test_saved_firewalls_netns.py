@@ -208,7 +208,7 @@ FORMS = [Form(4, "tcp", 1), Form(6, "udp", 1), Form(4, "udp", 1000), Form(6, "tc
 
 def test_every_writer_of_nf_tables_has_a_row() -> None:
     writes = re.compile(
-        r"WriterSocket\(|NftablesSocket\b[\s\S]*\.commit\(|NFTables\([\s\S]*\"add\"|\"nft\", \"(add|-f)"
+        r"KeptTable\(|WriterSocket\(|NftablesSocket\b[\s\S]*\.commit\(|NFTables\([\s\S]*\"add\"|\"nft\", \"(add|-f)"
     )
     writers = {
         file.parts[file.parts.index("src", len(part.parts) - 1) + 1]

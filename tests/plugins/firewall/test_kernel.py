@@ -13,11 +13,12 @@ from tests.integration import looking
 from kubevip import Section, structure
 from kubevip.errors import ConfigError
 from kubevip_firewall import _rules
-from kubevip_firewall._agent import TableAgent, remove_table
+from kubevip_firewall._agent import TableAgent
 from kubevip_firewall._config import EgressConfig, PortFilterConfig
 from kubevip_lab._network import sandbox
 from kubevip_lab._network.network import DEVICE, open_network
 from kubevip_netfilter import conntrack
+from kubevip_netfilter.kept_table import remove_table
 from kubevip_netfilter.netlink import REQUEST
 from kubevip_netfilter.netlink_socket import NetlinkSocket
 from kubevip_netfilter.nftables import NETLINK_NETFILTER

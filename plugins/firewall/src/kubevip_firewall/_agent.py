@@ -11,21 +11,18 @@ agent then checks that no other program has changed the table, and writes the ta
 from __future__ import annotations
 
 import logging
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Generic, TypeVar
 
-from anyio import CancelScope, CapacityLimiter, move_on_after, to_thread
 from attrs import evolve
 
 from kubevip import Health, Latest
 from kubevip.errors import AgentError
 from kubevip_firewall import _rules
 from kubevip_firewall._config import PortFilterConfig
-from kubevip_netfilter import nftables
-from kubevip_netfilter.nftables import ARP, INET
+from kubevip_netfilter.kept_table import KeptTable, table_name
+from kubevip_netfilter.nftables import INET
 from kubevip_netfilter.nftables_sender import OrderSocket, new_secret
-from kubevip_netfilter.nftables_socket import NftablesSocket
-from kubevip_netfilter.nftables_writer import WriterSocket
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Sequence
@@ -37,21 +34,6 @@ if TYPE_CHECKING:
 ConfigT = TypeVar("ConfigT")
 
 log = logging.getLogger("kubevip.firewall")
-
-#: How often the table is renewed and checked. If another program removes the table, it is back after this time.
-RENEW_SECONDS = 0.5
-
-
-def table_name(agent: str, instance: str) -> str:
-    """Return the name of an agent's table."""
-    return f"kubevip_{agent}_{instance}".replace("-", "_")
-
-
-def remove_table(table: str) -> bool:
-    """Remove the tables of a name; return whether there was one. A machine without nf_tables has none. Blocks."""
-    with suppress(OSError), NftablesSocket() as netlink:
-        return netlink.remove_tables((INET, ARP), table)
-    return False
 
 
 @asynccontextmanager
@@ -71,11 +53,10 @@ class TableAgent(Generic[ConfigT]):
     """
 
     def __init__(self, table: str, make: Callable[[str, ConfigT], Sequence[Change]], config: ConfigT) -> None:
-        self._table = table
+        self._table = KeptTable(table)
         self._make = make
         self._config = Latest(config)
-        self._limiter = CapacityLimiter(1)
-        self._sockets: tuple[WriterSocket, OrderSocket] | None = None
+        self._orders: OrderSocket | None = None
         self._sizes: Sizes = {}  # the number of elements written to each set, to detect changes by other programs
         self._has_warned = False  # whether the missing kernel module for resets was logged
 
@@ -90,74 +71,50 @@ class TableAgent(Generic[ConfigT]):
         :raises AgentError: the kernel refuses the table.
         """
         try:
-            while True:
-                config = self._config.value
-                has_table = await to_thread.run_sync(self._replace, config, limiter=self._limiter)
-                report(Health())
-                while True:
-                    with move_on_after(RENEW_SECONDS if has_table else None):
-                        await self._config.wait_for_change(config)
-                        break
-                    if not await to_thread.run_sync(self._renew, limiter=self._limiter):
-                        log.warning("another program has removed or changed table=%s; writing it again", self._table)
-                        break
+            await self._table.keep(self._config, self._replace, self._renew, lambda: report(Health()))
         finally:
-            with CancelScope(shield=True):  # bounded: one transaction
-                await to_thread.run_sync(self._remove, limiter=self._limiter)
+            if self._orders is not None:
+                self._orders.close()
+            self._orders = None
 
-    def _replace(self, config: ConfigT) -> bool:
-        """Write the table of a configuration; return whether it needs one.
+    def _replace(self, config: ConfigT) -> None:
+        """Write the table of a configuration.
 
         The resets of `port-filter` need an extra kernel module. If that is missing, the ports are still filtered.
         """
         try:
-            return self._write(config)
+            self._write(config)
         except AgentError as error:
             if not (isinstance(config, PortFilterConfig) and config.reset_unknown):
                 raise
-            has_table = self._write(evolve(config, reset_unknown=()))
+            self._write(evolve(config, reset_unknown=()))
             if not self._has_warned:
                 log.warning("resetUnknown has no effect (it also needs nft_reject_inet): %s", error)
             self._has_warned = True
-            return has_table
 
-    def _write(self, config: ConfigT) -> bool:
-        """Replace the table in one transaction, or remove it if `config` needs none. Return whether it exists now."""
-        changes = self._make(self._table, config)
-        if not changes:
-            self._remove()
-            return False
+    def _write(self, config: ConfigT) -> None:
+        """Replace the table in one transaction, or remove it if `config` needs none."""
+        changes = list(self._make(self._table.name, config))
+        self._sizes = _rules.sizes_of(changes)
         try:
-            if self._sockets is None:
-                self._sockets = WriterSocket(self._table), OrderSocket(INET)
-            netlink, orders = self._sockets
-            # The table's rule acts only on orders that carry this secret, so no other packet can renew the table.
-            secret = new_secret()
-            orders.use(secret)
-            families = sorted({it.family for it in changes})
-            has_unused_arp_table = ARP not in families and netlink.has_table(ARP, self._table)
-            removal = nftables.remove_table(ARP, self._table) if has_unused_arp_table else []
-            netlink.install(families, [*removal, *changes, *_rules.take_orders(self._table, secret)])
-            self._sizes = _rules.sizes_of(changes)
+            if changes:
+                # The table's rule acts only on orders that carry this secret, so no other packet can renew the table.
+                secret = new_secret()
+                self._orders = self._orders or OrderSocket(INET)
+                self._orders.use(secret)
+                changes += _rules.take_orders(self._table.name, secret)
+            self._table.write(changes)
         except OSError as error:
             raise AgentError(
-                f"table {self._table} cannot be written: {error.strerror}; it needs CAP_NET_ADMIN, and nf_tables of "
-                "Linux 5.2 or later"
+                f"table {self._table.name} cannot be written: {error.strerror}; it needs CAP_NET_ADMIN, and nf_tables "
+                "of Linux 5.2 or later"
             ) from error
-        return True
 
     def _renew(self) -> bool:
         """Renew the table, and return whether it is still as this agent wrote it."""
-        assert self._sockets is not None
-        netlink, orders = self._sockets
+        assert self._orders is not None
         try:
-            orders.order(b"")  # the secret is the whole message, so the body is empty
-            return netlink.is_intact(lambda: self._sizes)
+            self._orders.order(b"")  # the secret is the whole message, so the body is empty
+            return self._table.is_intact(lambda: self._sizes)
         except OSError:
             return False
-
-    def _remove(self) -> None:
-        remove_table(self._table)
-        for sock in self._sockets or ():
-            sock.close()
-        self._sockets = None

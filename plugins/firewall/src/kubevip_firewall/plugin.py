@@ -39,7 +39,7 @@ def open_port_filter(config: PortFilterConfig, host: Host) -> AbstractAsyncConte
 
 def cleanup(agent: str, instance: str, state_dir: Path) -> Sequence[str]:
     """Remove the table that an agent of an instance left behind."""
-    from kubevip_firewall._agent import remove_table, table_name
+    from kubevip_netfilter.kept_table import remove_table, table_name
 
     table = table_name(agent, instance)
     return [f"table inet {table}"] if remove_table(table) else []
