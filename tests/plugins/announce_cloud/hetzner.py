@@ -48,6 +48,9 @@ STATUSES = {
     "conflict": 409,
     "floating_ip_assigned": 422,
     "invalid_input": 422,
+    "ip_not_available": 422,
+    "no_subnet_available": 422,
+    "resource_limit_exceeded": 403,
     "locked": 423,
     "rate_limit_exceeded": 429,
     "maintenance": 503,
@@ -70,6 +73,8 @@ class FakeHetzner:
         self.refusal = ""  # the code with which every request is refused
         self.next_faults = []  # of the next actions: "error", "endless", "lost reply", or the code of a refusal
         self.needs_unassign = False
+        self.refused = {}  # the code with which each of these addresses is refused to any server
+        self.runs_one_assignment = False  # as if an assignment locked the server
         self.action_seconds = action_seconds
         self.on_move = on_move
         self._lock = threading.RLock()
@@ -198,6 +203,10 @@ class FakeHetzner:
         }
 
     def _assign(self, floating, body):
+        if floating["ip"] in self.refused:
+            raise Refusal(self.refused[floating["ip"]])
+        if self.runs_one_assignment and self._locked:
+            raise Refusal("locked")
         if floating["server"] == body["server"] or (self.needs_unassign and floating["server"]):
             raise Refusal("floating_ip_assigned")
         return lambda: self.point(floating, body["server"])
@@ -212,8 +221,10 @@ class FakeHetzner:
     def _change_alias_ips(self, server, body):
         others = [other["private_net"][0] for other in self.servers.values() if other is not server]
         taken = {alias for other in others if other["network"] == NETWORK for alias in other["alias_ips"]}
-        if body["network"] != NETWORK or taken & {*body["alias_ips"]}:
+        if body["network"] != NETWORK or taken & {*body["alias_ips"]} or len(body["alias_ips"]) > 5:
             raise Refusal("invalid_input")
+        for alias in self.refused.keys() & body["alias_ips"]:
+            raise Refusal(self.refused[alias])
 
         def replace():
             before = self.aliases(server["id"])

@@ -65,7 +65,7 @@ def make_outlook(*addresses, **facts):
     return Outlook(node_name="n1", instance="test", machine=Machine(), vips=tuple(map(make_vip, addresses)), **facts)
 
 
-async def find_faults(provider, keys, *addresses):
+async def find_faults(provider, keys, *addresses, **facts):
     """Return the bad findings of `kubevip doctor`."""
-    findings = await provider.examine(read_keys(provider, keys), make_outlook(*addresses))
+    findings = await provider.examine(read_keys(provider, keys), make_outlook(*addresses, **facts))
     return [finding.fact for finding in findings if not finding.is_good]

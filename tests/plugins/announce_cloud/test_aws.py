@@ -99,7 +99,7 @@ async def test_each_elastic_ip_gets_its_own_anchor(tmp_path):
             await until(lambda: sorted(form["PrivateIpAddress"] for form in moto.writes), ["10.77.1.2", "10.77.1.3"])
             assert "no free secondary" in node.reason("203.0.113.7")
             assert "no Elastic IP" in node.reason("203.0.113.8")
-            await until(lambda: "ip daddr 10.77.1.3 ip daddr set 203.0.113.6" in run("nft list ruleset"))
+            await until(lambda: "ip saddr 203.0.113.6 ip saddr set 10.77.1.3" in run("nft list ruleset"))
             reads = len(moto.requests)
             await until(lambda: len(moto.requests) > reads + 6)
             assert len(moto.writes) == 2
@@ -109,7 +109,7 @@ async def test_each_elastic_ip_gets_its_own_anchor(tmp_path):
         async with open_node(AWS, keys, tmp_path, *addresses) as restarted:
             await until(lambda: "Unavailable" in restarted.reason("203.0.113.7"))
             assert [restarted.health(address).shortfall for address in addresses] == [0, 0, 1]
-            await until(lambda: "ip daddr 10.77.1.3 ip daddr set 203.0.113.6" in run("nft list ruleset"))
+            await until(lambda: "ip saddr 203.0.113.6 ip saddr set 10.77.1.3" in run("nft list ruleset"))
 
 
 @pytest.mark.long

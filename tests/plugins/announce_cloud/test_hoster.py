@@ -14,7 +14,7 @@ from tests.waiting import until
 
 from kubevip.errors import ConfigError
 from kubevip.testing import Wire, check_announcer, make_host
-from kubevip_announce_cloud.plugin import AWS, HETZNER, HOSTER
+from kubevip_announce_cloud.plugin import AWS, HETZNER, HOSTER, PROBE
 from kubevip_daemon._cli.main import main
 
 VIP = "203.0.113.5"
@@ -75,6 +75,24 @@ async def test_hoster_finds_its_anchor_on_the_machine(tmp_path):
         await until(lambda: f'oifname "e0" ip saddr {VIP} ip saddr set 10.19.0.5' in run("nft list ruleset"))
         assert OWN not in run("nft list ruleset")
     assert not (tmp_path / VIP).exists()
+
+
+@isolated
+async def test_hoster_refuses_the_main_address_as_anchor(tmp_path):
+    async with open_node(HOSTER, commands(tmp_path) | {"anchors": [f"{OWN}/32"]}, tmp_path, VIP) as node:
+        await until(lambda: node.health().shortfall, 1)
+        assert run("nft list ruleset") == ""
+
+
+@isolated
+async def test_doctor_names_the_local_route_of_a_guest_agent():
+    held = "203.0.113.6"
+    run(f"ip address add {held}/32 dev e0")
+    assert await find_faults(PROBE, {}, VIP, held, status={}) == []
+    run(f"ip route add to local {VIP}/32 scope host dev e0 proto 66")
+    (fault,) = await find_faults(PROBE, {}, VIP, held, status={})
+    assert VIP in fault
+    assert await find_faults(PROBE, {}, VIP) == []  # before the first start
 
 
 @pytest.mark.process

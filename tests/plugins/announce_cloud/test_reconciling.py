@@ -2,7 +2,7 @@
 
 from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
 from ipaddress import IPv4Address, ip_address
-from itertools import pairwise
+from itertools import cycle, pairwise
 
 import pytest
 from anyio import create_task_group, current_time, sleep
@@ -38,6 +38,7 @@ class Cloud:
         self.without_api = set()
         self.read_only = set()
         self.slow = set()  # the addresses whose moves take a minute
+        self.refused = set()  # the addresses that no node can move
         self.problem = ""
 
     def writers(self):
@@ -65,7 +66,7 @@ class Driver:
     async def move_here(self, address, still_holds):
         require_tenure(still_holds)
         self._cloud.writes.append((current_time(), self._node))
-        if self._node in self._cloud.read_only:
+        if self._node in self._cloud.read_only or address in self._cloud.refused:
             raise CloudError("read only")
         await sleep(60 if address in self._cloud.slow else MOVE_SECONDS)
         self._cloud.holders[address] = self._node
@@ -256,11 +257,63 @@ async def test_two_holders_stop_fighting(cloud):
         assert (n1.reason(), n2.reason(), n1.health().shortfall) == (CONTESTED, CONTESTED, 0)
         times = [time for time, node in cloud.writes if node == "n1"]
         pauses = [later - earlier for earlier, later in pairwise(times)]
-        assert all(pause >= least for pause, least in zip(pauses[3:], [10, 20, 40, 80, 160, *[240] * 20], strict=False))
+        # The count begins again at the first read that says "here", because the reads before it may have been stale.
+        assert all(pause >= least for pause, least in zip(pauses[6:], [10, 20, 40, 80, 160, *[240] * 20], strict=False))
         assert len(times) < 25
         await n2.give_up()
         await sleep(560)
         assert (cloud.holders[ADDRESS], n1.health()) == ("n1", Health())
+
+
+@pytest.mark.parametrize(("lag_seconds", "stale"), [(12, [True]), (110, [True]), (25, [True, False])])
+async def test_stale_reads_are_no_rival(cloud, monkeypatch, lag_seconds, stale):
+    is_stale = cycle(stale)
+    caught_up_at = current_time() + lag_seconds
+
+    async def read(self, addresses):
+        await sleep(READ_SECONDS)
+        return {ADDRESS: Location(is_here=current_time() > caught_up_at or not next(is_stale))}
+
+    monkeypatch.setattr(Driver, "read", read)
+    async with running(cloud, "n1") as n1:
+        healths = []
+        n1.healths[VIP].follow(healths.append)
+        await n1.take()
+        await sleep(400)
+    assert healths == []
+    assert 1 <= len(cloud.writes) <= 7
+
+
+async def test_holder_reports_a_move_that_never_shows(cloud, monkeypatch):
+    monkeypatch.setattr(Driver, "move_here", lambda *_: sleep(MOVE_SECONDS))
+    async with running(cloud, "n1") as n1:
+        await n1.take()
+        await sleep(180)
+        assert n1.reason() == CONTESTED
+
+
+@both_kinds
+async def test_refused_address_costs_no_fitness_and_few_writes(cloud, reads_all_at_once):
+    other = "203.0.113.6"
+    cloud.refused = {ADDRESS}
+    cloud.slow = {ip_address(other)}
+    async with running(cloud, "n1", (VIP, other), reads_all_at_once=reads_all_at_once) as n1:
+        healths = []
+        n1.healths[VIP].follow(healths.append)
+        await n1.take()
+        await sleep(1800)
+        assert len(cloud.writes) < 20
+        await n1.give_up()
+        await sleep(31)
+        assert [(bool(it.reason), it.shortfall) for it in healths] == [(True, 0), (False, 0)]
+
+
+async def test_holder_that_can_move_nothing_offers_the_group(cloud):
+    cloud.read_only = {"n1"}
+    async with running(cloud, "n1", (VIP, "203.0.113.6")) as n1:
+        await n1.take()
+        await sleep(1)
+        assert [it.value.shortfall for it in n1.healths.values()] == [1, 1]
 
 
 async def test_rare_corrections_are_no_fight(cloud):

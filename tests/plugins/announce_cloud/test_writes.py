@@ -138,6 +138,6 @@ async def test_hoster_takes_a_failed_command_for_no_answer(tmp_path):
     keys = {"isHere": broken, "moveHere": broken, "environment": {"TOKEN": "s3cret"}}
     async with after_read(HOSTER, keys, tmp_path) as driver:
         await assert_move_fails(driver, VIP, lambda: True)
-        with pytest.raises(CloudError) as failure:
-            await driver.read([VIP])
-    assert "s3cret" not in str(failure.value)
+        failure = (await driver.read([VIP]))[VIP]
+    assert isinstance(failure, CloudError)
+    assert "s3cret" not in str(failure)

@@ -244,6 +244,27 @@ def find_route(address: bytes) -> Route | None:
     return Route(found[_RTA_PREFSRC], body[7] == _RTN_LOCAL, has_gateway) if _RTA_PREFSRC in found else None
 
 
+def read_route_sources() -> list[tuple[IPv4Network, IPv4Address]]:
+    """Return the destination of each IPv4 route of the main table, with the source address of its connections.
+
+    :raises OSError: where netlink does not work.
+    """
+    with NetlinkSocket(NETLINK_ROUTE) as opened:
+        listed = _dump(opened, GETROUTE, bytes((socket.AF_INET,)) + bytes(11))
+    sources: list[tuple[IPv4Network, IPv4Address]] = []
+    for answer in listed:
+        _, prefix_length, _, _, table, _, _, kind = answer.body[:8]
+        if table != _RT_TABLE_MAIN or kind != _RTN_UNICAST:
+            continue
+        found = attributes_of(answer.body, 12)
+        network = IPv4Network((found.get(_RTA_DST, bytes(4)), prefix_length))
+        if _RTA_PREFSRC in found:
+            sources.append((network, IPv4Address(found[_RTA_PREFSRC])))
+        elif route := find_route(network[network.num_addresses // 2].packed):  # ask which source the kernel chooses
+            sources.append((network, IPv4Address(route.source)))
+    return sources
+
+
 def _dump(opened: NetlinkSocket, kind: int, body: bytes) -> list[Message]:
     """Request a dump, and repeat the request if the data changed during the dump."""
     listed: list[Message] = []

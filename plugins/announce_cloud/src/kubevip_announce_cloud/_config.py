@@ -103,7 +103,7 @@ class AwsConfig:
     """
     anchors: tuple[IPv4Network, ...] = ()
     """The networks that contain the secondary private addresses with which kubevip may associate Elastic IPs. Such an
-    address serves only its Elastic IP. The default is every secondary address that has no Elastic IP.
+    address must not be the source of the default route. The default is every secondary address that has no Elastic IP.
     """
     poll: Duration = field(default=Duration(15.0), validator=_check_poll)
     """How often the holder checks its addresses, from `1s` to `24h`. A new holder checks more often for a minute."""

@@ -1,6 +1,6 @@
 """The interface between the reconciler and a driver, which knows one provider's API.
 
-A driver decides nothing, and repeats no request. Only the reconciler knows whether a request is still wanted.
+A driver decides nothing, and leaves it to the reconciler to retry a move that has failed.
 """
 
 from __future__ import annotations
@@ -37,12 +37,18 @@ class Location:
     """Whether the cloud sends all packets for the address to this node."""
     is_partly_here: bool = False
     """Whether it sends some of them, as when only some route tables name this node."""
+    fits_elsewhere: bool = False
+    """Whether another machine has room for the address, at a provider that limits the addresses of a machine."""
     problem: str = ""
     """Why a move to this node would not make the address work, and the remedy."""
     is_node_at_fault: bool = False
     """Whether another node may be free of `problem`."""
     anchor: Anchor | None = None
     """For a translated address: where its packets arrive, or would arrive after a move."""
+
+
+#: The result of reading one address.
+Answer = Location | CloudError
 
 
 class Intervals(NamedTuple):
@@ -70,10 +76,12 @@ class Driver(Protocol):
         """The longest time that a read and a move normally take together."""
         ...
 
-    async def read(self, addresses: Collection[IPAddress]) -> Mapping[IPAddress, Location]:
-        """Return the location of each address.
+    async def read(self, addresses: Collection[IPAddress]) -> Mapping[IPAddress, Answer]:
+        """Return the location of each address, or the error that concerns this address.
 
-        :raises CloudError: if the provider gives no answer.
+        A driver that `reads_all_at_once` always gets all addresses that are in use.
+
+        :raises CloudError: if the provider gives no answer for any address.
         """
         ...
 

@@ -1,21 +1,23 @@
-"""Tests for `kubevip doctor` whether this node could move its addresses. It moves none."""
+"""Tests for `kubevip doctor` whether this node could move and reach its addresses. It moves none."""
 
 from __future__ import annotations
 
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
-from kubevip import Finding
+from kubevip import Finding, in_background
 from kubevip.status import items, read_status
 from kubevip_announce_cloud._driver import CloudError
+from kubevip_announce_cloud._drivers.machine import is_local
 from kubevip_announce_cloud._drivers.opening import open_driver
+from kubevip_netfilter.devices import read_devices
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from kubevip import IPAddress, Outlook
     from kubevip_announce_cloud._config import DriverConfig
-    from kubevip_announce_cloud._driver import Location
+    from kubevip_announce_cloud._driver import Answer
 
 #: The most addresses to examine, because each may cost a command or a request.
 MAX_EXAMINED = 20
@@ -37,6 +39,24 @@ async def examine_driver(provider: str, config: DriverConfig, outlook: Outlook) 
     return findings
 
 
+async def find_local_routes(outlook: Outlook) -> Sequence[Finding]:
+    """Report the virtual IPs that the kernel treats as local, although no interface has them."""
+    if outlook.status is None:  # the route harms no client, so it must not stop the setup of a node
+        return []
+    _, listed = await in_background(read_devices)
+    assigned = {entry.address for entry in listed}
+    return [
+        Finding(
+            fact=f"{vip.address} has a local route, such as Google's guest agent adds for a load balancer",
+            consequence="programs on this node cannot reach the address while another node holds it",
+            remedy="let them use the nodes' own addresses; or, if nothing else needs the agent's routes, set "
+            "`ip_forwarding = false` under [NetworkInterfaces] in /etc/default/instance_configs.cfg, and reboot",
+        )
+        for vip in outlook.vips[:MAX_EXAMINED]
+        if vip.address not in assigned and is_local(vip.address)
+    ]
+
+
 def _list_addresses(provider: str, outlook: Outlook) -> list[IPAddress]:
     """Return the addresses in the file, and those that only the daemon knows, such as the addresses of Services."""
     addresses = [vip.address for vip in outlook.vips]
@@ -46,7 +66,9 @@ def _list_addresses(provider: str, outlook: Outlook) -> list[IPAddress]:
     return list(dict.fromkeys(addresses))
 
 
-def _describe(address: IPAddress, location: Location) -> Finding:
+def _describe(address: IPAddress, location: Answer) -> Finding:
+    if isinstance(location, CloudError):
+        return Finding(fact=f"{address}: {location}", consequence="a failover to this node would not move the address")
     if location.problem:
         return Finding(fact=f"{address}: {location.problem}", consequence="this node cannot serve the address")
     where = "points at this node" if location.is_here else "does not point at this node"

@@ -47,9 +47,9 @@ async def examine_driver(provider: str, config: DriverConfig, outlook: Outlook) 
 
 def remove_anchors(instance: str, state_dir: Path) -> Sequence[str]:
     """Remove the table that translates anchors."""
-    from kubevip_announce_cloud._reconciling.anchors import remove_table, table_name
+    from kubevip_netfilter.kept_table import remove_table, table_name
 
-    table = table_name(instance)
+    table = table_name("anchors", instance)
     return [f"table {table}"] if remove_table(table) else []
 
 
@@ -65,6 +65,13 @@ def describe_probe(config: ProbeConfig, outlook: Outlook) -> Description:
     from kubevip_announce_cloud._describe import describe_probe
 
     return describe_probe(config, outlook)
+
+
+async def examine_probe(config: ProbeConfig, outlook: Outlook) -> Sequence[Finding]:
+    """Look for routes that keep this node from reaching the holder."""
+    from kubevip_announce_cloud._examination import find_local_routes
+
+    return await find_local_routes(outlook)
 
 
 def _with_driver(name: str, summary: str, config: type[ConfigT]) -> Provider[ConfigT, Announcer]:
@@ -93,6 +100,7 @@ PROBE = Provider(
     config=ProbeConfig,
     open=open_probe,
     describe=describe_probe,
+    examine=examine_probe,
     sockets=lambda config: (Socket(port=config.port),),
     stays_open=lambda config: True,
     is_routed=True,

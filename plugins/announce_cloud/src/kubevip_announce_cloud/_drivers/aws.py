@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING, NamedTuple
 from anyio import create_task_group, move_on_after
 
 from kubevip import Finding, in_background
-from kubevip_announce_cloud._driver import Anchor, CloudError, Intervals, Location
+from kubevip_announce_cloud._driver import Anchor, Answer, CloudError, Intervals, Location
 from kubevip_announce_cloud._drivers.aws_api import Ec2Api, items, text
 from kubevip_announce_cloud._drivers.aws_credentials import Credentials
 from kubevip_announce_cloud._drivers.http import REQUEST_SECONDS, ApiError, expecting_replies_of, open_client
-from kubevip_announce_cloud._drivers.machine import read_links
+from kubevip_announce_cloud._drivers.machine import read_default_sources, read_links
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Collection, Mapping, Sequence
@@ -82,22 +82,29 @@ class AwsDriver:
         self._writes: dict[IPAddress, Sequence[_Write]] = {}  # the move of each address, as of its last read
         self._anchors: dict[IPAddress, IPv4Address] = {}  # the present or reserved anchor of each Elastic IP
 
-    async def read(self, addresses: Collection[IPAddress]) -> Mapping[IPAddress, Location]:
-        """Describe this machine's interface, and then the route tables, the Elastic IPs, or both."""
-        locations: dict[IPAddress, Location] = {}
+    async def read(self, addresses: Collection[IPAddress]) -> Mapping[IPAddress, Answer]:
+        """Describe this machine's interface, and then the route tables, the Elastic IPs, or both.
+
+        If one of the two lists cannot be read, the addresses in the other list still get their answers.
+        """
         with expecting_replies_of("AWS"):
             interface = await self._read_interface()
-            self._interface = interface
+        self._interface = interface
+        found: dict[IPAddress, Location] = {}
+        failure: CloudError | None = None
+        try:
             if any(address not in self._anchors for address in addresses):
-                locations |= await self._read_routes(addresses, interface)
-            others = [address for address in addresses if address not in locations]
-            if others:
-                locations |= await self._read_elastic_ips(others, interface)
-        for address in others:
-            if address not in locations:
-                locations[address] = Location(problem=_UNKNOWN)
-                self._writes.pop(address, None)
-        return locations
+                with expecting_replies_of("AWS"):
+                    found |= await self._read_routes(addresses, interface)
+        except CloudError as error:
+            failure = error
+        try:
+            if others := [address for address in addresses if address not in found]:
+                with expecting_replies_of("AWS"):
+                    found |= await self._read_elastic_ips(others, interface)
+        except CloudError as error:
+            failure = failure or CloudError(f"the address has no host route, and may be an Elastic IP, but {error}")
+        return {address: found.get(address) or failure or Location(problem=_UNKNOWN) for address in addresses}
 
     async def move_here(self, address: IPAddress, still_holds: Callable[[], bool]) -> None:
         """Replace the route in each table, or associate the Elastic IP. A table that refuses does not stop the rest."""
@@ -195,13 +202,19 @@ class AwsDriver:
             if text(item, "networkInterfaceId") == interface.id
         }
         wanted = [address for address in addresses if address in elastic]
-        self._reserve_anchors(wanted, associated, interface, elastic.keys())
+        # If anchors are scarce, a new Elastic IP must not take the anchor of one that already serves clients.
+        wanted.sort(key=lambda address: not text(elastic[address], "networkInterfaceId"))
+        taken = await read_default_sources()
+        self._reserve_anchors(wanted, associated, [own for own in interface.secondary_addresses if own not in taken])
 
         locations: dict[IPAddress, Location] = {}
         for address in wanted:
             anchor = self._anchors.get(address)
             if anchor is None:
-                problem = f"{interface.id} has no free secondary private address for the Elastic IP: assign one"
+                problem = (
+                    f"{interface.id} has no free secondary private address for the Elastic IP: assign one that is not "
+                    "the source address of the default route"
+                )
                 locations[address] = Location(problem=problem, is_node_at_fault=True)
                 self._writes.pop(address, None)
                 continue
@@ -217,29 +230,17 @@ class AwsDriver:
         return locations
 
     def _reserve_anchors(
-        self,
-        wanted: Sequence[IPAddress],
-        associated: Mapping[IPAddress, IPv4Address],
-        interface: _Interface,
-        existing: Collection[IPAddress],
+        self, wanted: Sequence[IPAddress], associated: Mapping[IPAddress, IPv4Address], secondary: Sequence[IPv4Address]
     ) -> None:
         """Give each wanted Elastic IP an anchor: the one that it has, else its earlier one, else a free one."""
         networks = self._config.anchors
-        usable = [own for own in interface.secondary_addresses if not networks or any(own in it for it in networks)]
+        usable = [own for own in secondary if not networks or any(own in it for it in networks)]
         free = [own for own in usable if own not in associated.values()]
-        anchors = {address: own for address, own in associated.items() if address in wanted and own in usable}
-        # An address that is not wanted now may be moving, so it keeps its anchor unless a wanted address needs it.
-        for address, own in self._anchors.items():
-            if address in existing and address not in anchors and (own in free or associated.get(address) == own):
-                anchors[address] = own
-        free = [own for own in free if own not in anchors.values()]
-        spare = [address for address in anchors if address not in wanted and address not in associated]
-        for address in wanted:
-            if address not in anchors and free:
-                anchors[address] = free.pop(0)
-            elif address not in anchors and spare:
-                anchors[address] = anchors.pop(spare.pop())
-        self._anchors = anchors
+        anchors = {address: own for address, own in self._anchors.items() if address in wanted and own in free}
+        anchors |= {address: own for address, own in associated.items() if address in wanted and own in usable}
+        unreserved = [own for own in free if own not in anchors.values()]
+        lacking = [address for address in wanted if address not in anchors]
+        self._anchors = anchors | dict(zip(lacking, unreserved, strict=False))
 
 
 def _to_interface(described: Element, name: str) -> _Interface:

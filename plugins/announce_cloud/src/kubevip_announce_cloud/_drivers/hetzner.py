@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from ipaddress import IPv6Network, ip_address, ip_network
 from typing import TYPE_CHECKING
 
@@ -11,7 +11,7 @@ from anyio import Lock
 from attrs import define, field
 
 from kubevip import Finding, in_turns
-from kubevip_announce_cloud._driver import CloudError, Intervals, Location
+from kubevip_announce_cloud._driver import CloudError, Intervals, Location, require_tenure
 from kubevip_announce_cloud._drivers.hetzner_api import ACTION_SECONDS, PER_PAGE, TOKEN_REMEDIES, HetznerApi
 from kubevip_announce_cloud._drivers.http import REQUEST_SECONDS, ApiError, expecting_replies_of, open_client
 from kubevip_announce_cloud._drivers.machine import read_links
@@ -25,10 +25,14 @@ if TYPE_CHECKING:
     from kubevip_announce_cloud._drivers.hetzner_api import Json
     from kubevip_announce_cloud._drivers.machine import Link
 
+    #: Aliases that move together, each with its `still_holds`.
+    _Moves = Mapping[str, Callable[[], bool]]
+
 _UNKNOWN = (
     "the project has no such Floating IP, and no private network of this server contains the address: create the "
     "Floating IP, or attach the server to the network"
 )
+_ALIAS_REFUSALS = ("invalid_input", "ip_not_available", "no_subnet_available", "resource_limit_exceeded")
 _BLOCKED = "Hetzner has blocked the Floating IP: ask Hetzner's support"
 
 
@@ -65,6 +69,7 @@ class HetznerDriver:
         self._floating_ips: dict[IPAddress, _FloatingIp] = {}  # by their first address
         self._alias_moves: dict[IPAddress, Callable[[], bool]] = {}  # the aliases that wait, each with `still_holds`
         self._alias_lock = Lock()
+        self._assignment_lock = Lock()
 
     async def read(self, addresses: Collection[IPAddress]) -> Mapping[IPAddress, Location]:
         """List the Floating IPs, the servers with their aliases, or both."""
@@ -104,7 +109,7 @@ class HetznerDriver:
                 return
             async with floating.lock:
                 if floating.server != self._own_id:
-                    await self._assign(floating.id, still_holds)
+                    await self._assign_in_turn(floating.id, still_holds)
                     floating.server = self._own_id
 
     async def examine(self, addresses: Collection[IPAddress]) -> Sequence[Finding]:
@@ -173,10 +178,23 @@ class HetznerDriver:
         floating = self._floating_ip_of(address)
         if floating is None and self._network_of(address) is None:
             return Location(problem=_UNKNOWN, is_node_at_fault=holder is not None)
-        is_blocked = floating is not None and floating.is_blocked
-        return Location(is_here=holder == self._own_id, problem=_BLOCKED if is_blocked else "")
+        is_here = holder == self._own_id
+        if floating is None:
+            return Location(is_here=is_here, fits_elsewhere=holder is not None and not is_here)
+        return Location(is_here=is_here, problem=_BLOCKED if floating.is_blocked else "")
 
     # Writing
+
+    async def _assign_in_turn(self, floating_id: int, still_holds: Callable[[], bool]) -> None:
+        """Assign Floating IPs concurrently, but one after another if each action locks this server."""
+        try:
+            await self._assign(floating_id, still_holds)
+        except ApiError as error:
+            if error.code != "locked" or not self._api.running_actions.value:
+                raise
+            async with self._assignment_lock:
+                await self._api.running_actions.wait_until(lambda count: not count)
+                await self._assign(floating_id, still_holds)
 
     async def _assign(self, floating_id: int, still_holds: Callable[[], bool]) -> None:
         path = f"/floating_ips/{floating_id}"
@@ -191,43 +209,58 @@ class HetznerDriver:
                 await self._api.run_action(f"{path}/actions/assign", {"server": self._own_id}, still_holds)
 
     async def _move_alias(self, address: IPAddress, still_holds: Callable[[], bool]) -> None:
-        """Move an alias, and with it all aliases of its network that are waiting.
-
-        A write replaces a server's whole list, so only one task writes at a time. The tasks that follow find their
-        aliases moved.
-        """
+        """Move an alias. A write replaces a server's whole list, so only one task writes at a time."""
         network = self._network_of(address)
         if network is None:
             raise CloudError(_UNKNOWN)
         self._alias_moves[address] = still_holds
         try:
             async with self._alias_lock:
-                servers = await self._api.list_all("servers")
-                waiting = self._alias_moves.items()
-                moves = {str(alias): holds for alias, holds in waiting if self._network_of(alias) == network}
-                await self._take_aliases(servers, network, moves)
+                if await self._take_from_holder(address, network):
+                    return
+            # Hetzner may refuse an alias that no server has, so it goes alone. It also goes to the end of the lock's
+            # queue, because a server has room for only a few aliases, and those that have clients come first.
+            async with self._alias_lock:
+                await self._add_aliases(network, {str(address): still_holds})
+        except ApiError as error:
+            if error.code in _ALIAS_REFUSALS:
+                raise CloudError(f"{error}; use a free address of a subnet, and at most five on a server") from error
+            raise
         finally:
             if self._alias_moves.get(address) is still_holds:
                 del self._alias_moves[address]
 
-    async def _take_aliases(self, servers: Iterable[Json], network: int, moves: dict[str, Callable[[], bool]]) -> None:
-        """Remove aliases from the other servers, and then add them here. All other aliases stay."""
+    async def _take_from_holder(self, address: IPAddress, network: int) -> bool:
+        """Move an alias together with the other waiting aliases of its server. Return whether it is surely here."""
+        servers = await self._api.list_all("servers")
+        holder = next((server for server in servers if str(address) in _aliases_of(server, network)), None)
+        if holder is None:
+            return False
+        if holder["id"] == self._own_id:
+            return True
+        aliases = _aliases_of(holder, network)
+        moves = {str(alias): holds for alias, holds in self._alias_moves.items() if str(alias) in aliases and holds()}
+        require_tenure(lambda: str(address) in moves)
+        await self._set_aliases(int(holder["id"]), network, [alias for alias in aliases if alias not in moves], moves)
+        with suppress(CloudError):
+            await self._add_aliases(network, moves)
+            return True
+        for alias, holds in moves.items():
+            with suppress(CloudError):  # the alias's own task tries again, and reports the error
+                await self._add_aliases(network, {alias: holds})
+        return False
 
-        async def write(server_id: int, aliases: Sequence[str]) -> None:
-            path = f"/servers/{server_id}/actions/change_alias_ips"
-            body = {"network": network, "alias_ips": aliases}
-            await self._api.run_action(path, body, lambda: all(holds() for holds in moves.values()))
-
-        for server in servers:
-            aliases = _aliases_of(server, network)
-            if server["id"] != self._own_id and moves.keys() & aliases:
-                await write(int(server["id"]), [alias for alias in aliases if alias not in moves])
-
-        # Another node may have taken one of this server's aliases meanwhile, so the list above is too old.
+    async def _add_aliases(self, network: int, moves: _Moves) -> None:
+        # Another node may have taken one of this server's aliases meanwhile, so any earlier list is too old.
         own = (await self._api.request("GET", f"/servers/{self._own_id}"))["server"]
         aliases = _aliases_of(own, network)
-        if moves.keys() - aliases:
-            await write(self._own_id, list(dict.fromkeys([*aliases, *moves])))
+        if missing := [alias for alias in moves if alias not in aliases]:
+            await self._set_aliases(self._own_id, network, [*aliases, *missing], moves)
+
+    async def _set_aliases(self, server_id: int, network: int, aliases: Sequence[str], moves: _Moves) -> None:
+        path = f"/servers/{server_id}/actions/change_alias_ips"
+        body = {"network": network, "alias_ips": aliases}
+        await self._api.run_action(path, body, lambda: all(holds() for holds in moves.values()))
 
 
 def _aliases_of(server: Json, network: int) -> list[str]:

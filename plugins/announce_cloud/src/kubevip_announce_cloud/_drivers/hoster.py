@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 from anyio import CapacityLimiter
 
 from kubevip import Finding
-from kubevip_announce_cloud._driver import Anchor, CloudError, Intervals, Location, require_tenure
-from kubevip_announce_cloud._drivers.machine import read_links
+from kubevip_announce_cloud._driver import Anchor, Answer, CloudError, Intervals, Location, require_tenure
+from kubevip_announce_cloud._drivers.machine import read_default_sources, read_links
 from kubevip_observing.commands.programs import CommandError
 from kubevip_observing.commands.running import ExitError, make_environment, run_command
 
@@ -24,6 +24,11 @@ ELSEWHERE = 10
 #: The most moves that run at a time.
 MAX_MOVES = 16
 
+_NO_ANCHOR = (
+    "this machine has no address in the networks of `anchors`, or only the source address of its default route: fix "
+    "that key, or add an address"
+)
+
 
 class HosterDriver:
     """See `Driver`."""
@@ -37,7 +42,7 @@ class HosterDriver:
         self._host = host
         self._moving = CapacityLimiter(MAX_MOVES)
 
-    async def read(self, addresses: Collection[IPAddress]) -> Mapping[IPAddress, Location]:
+    async def read(self, addresses: Collection[IPAddress]) -> Mapping[IPAddress, Answer]:
         """Run `isHere` for each address."""
         return {address: await self._locate(address) for address in addresses}
 
@@ -54,29 +59,26 @@ class HosterDriver:
         """Say that the permission cannot be tested."""
         return [Finding(fact="moveHere was not run, because it would move the address; test it with `kubevip move`")]
 
-    async def _locate(self, address: IPAddress) -> Location:
-        is_here = await self._is_here(address)
+    async def _locate(self, address: IPAddress) -> Answer:
+        is_here = True
+        try:
+            await self._run(self._config.is_here, address)
+        except CommandError as error:
+            if not isinstance(error, ExitError) or error.status != ELSEWHERE:
+                return CloudError(f"isHere: {error}")
+            is_here = False
         if not self._config.anchors or address.version != 4:
             return Location(is_here=is_here)
         anchor = await self._find_anchor(address)
         if anchor is None:
-            problem = "this machine has no address in the networks of `anchors`: fix that key, or add the address"
-            return Location(is_here=is_here, problem=problem, is_node_at_fault=True)
+            return Location(is_here=is_here, problem=_NO_ANCHOR, is_node_at_fault=True)
         return Location(is_here=is_here, anchor=anchor)
 
-    async def _is_here(self, address: IPAddress) -> bool:
-        try:
-            await self._run(self._config.is_here, address)
-        except CommandError as error:
-            if isinstance(error, ExitError) and error.status == ELSEWHERE:
-                return False
-            raise CloudError(f"isHere: {error}") from error
-        return True
-
     async def _find_anchor(self, vip: IPAddress) -> Anchor | None:
+        taken = {vip, *await read_default_sources()}
         for link in await read_links():
             for own in link.addresses:
-                if isinstance(own, IPv4Address) and own != vip and any(own in it for it in self._config.anchors):
+                if isinstance(own, IPv4Address) and own not in taken and any(own in it for it in self._config.anchors):
                     return Anchor(own, link.name)
         return None
 

@@ -1,13 +1,15 @@
-"""Lists this machine's interfaces. A driver finds the machine in the cloud by them, and needs no metadata service."""
+"""Reads this machine's interfaces and routes. A driver finds the machine by them, and needs no metadata service."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
 from kubevip import in_background
-from kubevip_netfilter.devices import read_devices, read_routes
+from kubevip_netfilter.devices import find_route, read_devices, read_route_sources, read_routes
 
 if TYPE_CHECKING:
+    from ipaddress import IPv4Address
+
     from kubevip import IPAddress
 
 
@@ -23,6 +25,20 @@ class Link(NamedTuple):
 async def read_links() -> list[Link]:
     """Return all interfaces but the loopback interface."""
     return await in_background(_read_links)
+
+
+async def read_default_sources() -> set[IPv4Address]:
+    """Return the source addresses of the default routes.
+
+    None of them can be an anchor, because replies to the machine's own connections would look like clients.
+    """
+    return {source for network, source in await in_background(read_route_sources) if not network.prefixlen}
+
+
+def is_local(address: IPAddress) -> bool:
+    """Return whether the kernel delivers the packets for an address to this machine."""
+    route = find_route(address.packed)
+    return route is not None and route.is_local
 
 
 def _read_links() -> list[Link]:

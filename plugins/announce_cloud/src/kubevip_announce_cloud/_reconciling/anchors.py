@@ -4,120 +4,116 @@ The translation is stateless, and happens before and after everything else in th
 tracking, kube-proxy and listeners all see only the virtual IP, as in any other network. Destination NAT would not do,
 because the kernel translates a connection only once, and kube-proxy has to translate it, too.
 
-    prerouting    ip daddr ANCHOR                     ip daddr set VIP
+    prerouting    iifname INTERFACE ip daddr ANCHOR   ip daddr set VIP
     postrouting   oifname INTERFACE ip saddr VIP      ip saddr set ANCHOR
+
+If the operating system has the anchor too, the machine may use it for connections of its own. Packets are then not
+translated if they come from the anchor's subnet, from a network whose route has the anchor as its source, or from an
+internal network of the cloud.
 
 Standby nodes have the rules too, so a failover changes nothing here. The fence decides whether a node answers.
 """
 
 from __future__ import annotations
 
-import logging
-from contextlib import suppress
+from functools import partial
+from ipaddress import collapse_addresses
 from typing import TYPE_CHECKING
 
-from anyio import CancelScope, move_on_after, to_thread
+from anyio import create_task_group, move_on_after
 
+from kubevip import Latest, in_background
 from kubevip.errors import AnnounceError
+from kubevip_announce_cloud._drivers.machine import is_local
 from kubevip_netfilter import nftables as nft
 from kubevip_netfilter import uapi
+from kubevip_netfilter.devices import read_route_sources
+from kubevip_netfilter.kept_table import KeptTable
 from kubevip_netfilter.nftables_sets import ACCEPT_IN_A_COPY
-from kubevip_netfilter.nftables_socket import NftablesSocket
-from kubevip_netfilter.nftables_writer import WriterSocket
 from kubevip_netfilter.translation import put_address
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Mapping, Sequence
+    from ipaddress import IPv4Address, IPv4Network
 
-    from kubevip import IPAddress, Latest
+    from kubevip import IPAddress
     from kubevip_announce_cloud._driver import Anchor
 
-logger = logging.getLogger("kubevip.cloud")
-
-#: If another program removes the table, it is back after this time.
-REPAIR_SECONDS = 0.5
+#: The table follows a change of the machine's routes after this time.
+ROUTES_SECONDS = 3.0
 
 _FIRST = -450  # before the fence and defragmentation, at -400
 _LAST = 450  # after source NAT, at 100
+_META_IIFNAME = 6
 _META_OIFNAME = 7
 _INTERFACE_NAME_BYTES = 16
-# Offsets in the IPv4 header (RFC 791), and of the quoted packet's source in an ICMP error (RFC 792).
+# Offsets in the IPv4 header (RFC 791), and of the quoted packet's addresses in an ICMP error (RFC 792).
 _SOURCE = 12
 _DESTINATION = 16
 _QUOTED_SOURCE = 8 + _SOURCE
+_QUOTED_DESTINATION = 8 + _DESTINATION
 _ICMP = b"\x01"
 _UNREACHABLE = b"\x03"
 
 
-def table_name(instance: str) -> str:
-    """Return the name of the table of an instance of kubevip."""
-    return f"kubevip_anchors_{instance}".replace("-", "_")
+async def keep_table(name: str, anchors: Latest[Mapping[Anchor, IPAddress]], internal: Sequence[IPv4Network]) -> None:
+    """Keep the table in line with `anchors` and with the machine's routes until cancelled, and then remove it.
 
-
-def remove_table(table: str) -> bool:
-    """Remove the table, and return whether there was one. A machine without nf_tables has none. Blocks."""
-    with suppress(OSError), NftablesSocket() as netlink:
-        return netlink.remove_tables((nft.IP,), table)
-    return False
-
-
-async def keep_table(table: str, anchors: Latest[Mapping[Anchor, IPAddress]]) -> None:
-    """Keep the table in line with `anchors` until cancelled, and then remove it.
-
+    :param internal: the networks whose packets the cloud never translates.
     :raises AnnounceError: if the kernel refuses the table.
     """
+    table = KeptTable(name)
+    current = anchors.value
     try:
-        while True:
-            wanted = anchors.value
-            if wanted:
-                await _keep_until_changed(table, anchors)
-            else:
-                await to_thread.run_sync(remove_table, table)
-                await anchors.wait_for_change(wanted)
-    except OSError as error:
-        raise AnnounceError(
-            f"table {table} cannot be written: {error.strerror}; it needs CAP_NET_ADMIN and nf_tables"
-        ) from error
-    finally:
-        with CancelScope(shield=True):  # bounded: one transaction
-            await to_thread.run_sync(remove_table, table)
+        chains = Latest(await in_background(partial(_make_chains, name, current, internal)))
+        async with create_task_group() as tasks:
+            tasks.start_soon(table.keep, chains, table.write, table.is_intact)
+            while True:
+                with move_on_after(ROUTES_SECONDS if current else None):
+                    current = await anchors.wait_for_change(current)
+                chains.set(await in_background(partial(_make_chains, name, current, internal)))
+    except* OSError as errors:
+        message = f"table {name} cannot be written: {errors.exceptions[0]}; it needs CAP_NET_ADMIN and nf_tables"
+        raise AnnounceError(message) from errors
 
 
-async def _keep_until_changed(table: str, anchors: Latest[Mapping[Anchor, IPAddress]]) -> None:
-    """Write the table, and return when it has to be written again."""
-    wanted = anchors.value
-    netlink = WriterSocket(table)
-    try:
-        await to_thread.run_sync(netlink.install, (nft.IP,), make_chains(table, wanted))
-        while await to_thread.run_sync(netlink.is_intact):
-            with move_on_after(REPAIR_SECONDS):
-                await anchors.wait_for_change(wanted)
-                return
-        logger.warning("another program has removed or changed table=%s; writing it again", table)
-    finally:
-        with CancelScope(shield=True):  # closing blocks for some milliseconds after a transaction
-            await to_thread.run_sync(netlink.close)
+def _translate_incoming(anchor: IPv4Address, vip: IPAddress, own_networks: Sequence[IPv4Network]) -> list[bytes]:
+    """Return the rules for the packets that arrive for an anchor."""
+    accept = nft.verdict(nft.ACCEPT)
+    accept_own = [nft.is_between(network[0].packed, network[-1].packed) + accept for network in own_networks]
+    translate = put_address(nft.NETWORK, _DESTINATION, vip.packed) + accept
+    # Any router may send "fragmentation needed". The packet that the error quotes tells whose connection it is.
+    is_error = nft.meta_is(nft.META_L4PROTO, _ICMP) + nft.load(nft.TRANSPORT, 0, 1) + nft.equals(_UNREACHABLE)
+    quotes_anchor = nft.load(nft.TRANSPORT, _QUOTED_SOURCE, 4) + nft.equals(anchor.packed)
+    return [
+        *(is_error + nft.load(nft.TRANSPORT, _QUOTED_DESTINATION, 4) + ending for ending in accept_own),
+        is_error + quotes_anchor + put_address(nft.TRANSPORT, _QUOTED_SOURCE, vip.packed) + translate,
+        *(nft.load(nft.NETWORK, _SOURCE, 4) + ending for ending in accept_own),
+        translate,
+    ]
 
 
-def make_chains(table: str, anchors: Mapping[Anchor, IPAddress]) -> list[nft.Change]:
-    """Return the changes that fill the table."""
+def _make_chains(table: str, anchors: Mapping[Anchor, IPAddress], internal: Sequence[IPv4Network]) -> list[nft.Change]:
+    """Return the changes that fill the table. Blocks."""
+    if not anchors:
+        return []
+    routes = read_route_sources()
+    chains: list[nft.Change] = []
     incoming = [ACCEPT_IN_A_COPY]
     outgoing = [ACCEPT_IN_A_COPY]
-    is_unreachable = nft.meta_is(nft.META_L4PROTO, _ICMP) + nft.load(nft.TRANSPORT, 0, 1) + nft.equals(_UNREACHABLE)
-    for anchor, address in anchors.items():
-        private = anchor.address.packed
-        public = address.packed
-        is_for_anchor = nft.load(nft.NETWORK, _DESTINATION, 4) + nft.equals(private)
-        # The kernel finds the connection of "fragmentation needed" by the packet that the error quotes.
-        quotes_anchor = is_unreachable + nft.load(nft.TRANSPORT, _QUOTED_SOURCE, 4) + nft.equals(private)
-        incoming.append(is_for_anchor + quotes_anchor + put_address(nft.TRANSPORT, _QUOTED_SOURCE, public))
-        incoming.append(is_for_anchor + put_address(nft.NETWORK, _DESTINATION, public))
-
-        # Clients on this machine, such as Pods, reach the virtual IP itself, and expect its replies.
-        goes_to_cloud = nft.meta_is(_META_OIFNAME, anchor.interface.encode().ljust(_INTERFACE_NAME_BYTES, b"\0"))
-        is_from_vip = nft.load(nft.NETWORK, _SOURCE, 4) + nft.equals(public)
-        outgoing.append(goes_to_cloud + is_from_vip + put_address(nft.NETWORK, _SOURCE, private))
+    for (anchor, interface), vip in anchors.items():
+        chain = f"anchor_{anchor}"
+        routed = [to for to, source in routes if source == anchor or (to.prefixlen and anchor in to)]
+        own_networks = list(collapse_addresses([*routed, *internal])) if is_local(anchor) else []
+        chains += nft.add_chain(nft.IP, table, chain, _translate_incoming(anchor, vip, own_networks))
+        # Clients on this machine, such as Pods, do not pass the cloud, and mean the address that they name.
+        name = interface.encode().ljust(_INTERFACE_NAME_BYTES, b"\0")
+        arrives = nft.meta_is(_META_IIFNAME, name) + nft.load(nft.NETWORK, _DESTINATION, 4) + nft.equals(anchor.packed)
+        leaves = nft.meta_is(_META_OIFNAME, name) + nft.load(nft.NETWORK, _SOURCE, 4) + nft.equals(vip.packed)
+        incoming.append(arrives + nft.verdict(nft.GOTO, chain))
+        outgoing.append(leaves + put_address(nft.NETWORK, _SOURCE, anchor.packed))
     return [
+        *chains,
         *nft.add_chain(nft.IP, table, "prerouting", incoming, nft.hook("filter", uapi.NF_INET_PRE_ROUTING, _FIRST)),
         *nft.add_chain(nft.IP, table, "postrouting", outgoing, nft.hook("filter", uapi.NF_INET_POST_ROUTING, _LAST)),
     ]

@@ -16,7 +16,7 @@ from anyio import CancelScope, Event, create_task_group, current_time, move_on_a
 from attrs import define, field
 
 from kubevip import Handover, Health, Latest, in_turns
-from kubevip_announce_cloud._driver import CloudError
+from kubevip_announce_cloud._driver import CloudError, Location
 from kubevip_announce_cloud._reconciling.rules import AddressState, quick_interval
 
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from anyio.abc import TaskGroup
 
     from kubevip import IPAddress, Tenure, VirtualIP
-    from kubevip_announce_cloud._driver import Driver, Location
+    from kubevip_announce_cloud._driver import Answer, Driver
     from kubevip_announce_cloud._reconciling.locations import Locations
 
 logger = logging.getLogger("kubevip.cloud")
@@ -63,7 +63,8 @@ class CloudAnnouncer:
         self._quick_seconds = quick_interval(poll_seconds)
         self._addresses: dict[IPAddress, _Address] = {}
         self._reads: set[CancelScope] = set()
-        self._read_at = -math.inf  # when the last read of all addresses began
+        self._serving: dict[Tenure, set[_Address]] = {}  # the addresses of each tenure that `can_serve`
+        self._next_standby_read_at = 0.0
         self._changed = Event()
         self._is_paused = False
         self._last_warning = ""
@@ -160,7 +161,7 @@ class CloudAnnouncer:
         finally:
             entry.users -= 1
             if not entry.users:
-                self._leave_check(entry)
+                self._end_tenure(entry)
                 del self._addresses[vip.address]
 
     def _begin_tenure(self, entry: _Address, tenure: Tenure) -> None:
@@ -169,14 +170,27 @@ class CloudAnnouncer:
         if entry.tenure is not None:
             self._end_tenure(entry)
         entry.tenure = tenure
-        entry.state.begin_tenure()
+        entry.state.begin_tenure(current_time())
+        self._note_serving(entry, can_serve=entry.state.can_serve)
         entry.is_settled.set(False)
         self._leave_check(entry)
 
     def _end_tenure(self, entry: _Address) -> None:
-        entry.tenure = None
         entry.state.end_tenure(current_time())
+        self._note_serving(entry, can_serve=False)
+        entry.tenure = None
         self._leave_check(entry)
+
+    def _note_serving(self, entry: _Address, *, can_serve: bool) -> None:
+        if entry.tenure is None:
+            return
+        serving = self._serving.setdefault(entry.tenure, set())
+        if can_serve:
+            serving.add(entry)
+        else:
+            serving.discard(entry)
+        if not serving:
+            del self._serving[entry.tenure]
 
     def _leave_check(self, entry: _Address) -> None:
         """Take an address out of its check, and cancel its move."""
@@ -192,7 +206,7 @@ class CloudAnnouncer:
         """Start the checks that are due, and return when the next one is."""
         now = current_time()
         intervals = self._driver.intervals
-        idle = {entry: entry.state.next_read_at(intervals) for entry in self._addresses.values() if not entry.request}
+        idle = {it: it.state.next_read_at(intervals, now) for it in self._addresses.values() if not it.request}
         if not self._driver.reads_all_at_once:
             for entry, due_at in idle.items():
                 limit = _MAX_READS if entry.state.is_held else _MAX_STANDBY_READS
@@ -201,12 +215,12 @@ class CloudAnnouncer:
             return min((due_at for due_at in idle.values() if due_at > now), default=math.inf)
 
         # Only a holder may read sooner, or each of a thousand new addresses would cost every node a request.
-        earliest = self._read_at + self._quick_seconds
+        earliest = self._next_standby_read_at
         times = (due_at if entry.state.is_held else max(due_at, earliest) for entry, due_at in idle.items())
         next_at = min(times, default=math.inf)
         if next_at > now:
             return next_at
-        self._read_at = now
+        self._next_standby_read_at = now + self._quick_seconds
         self._start_check(list(idle), tasks)
         return math.inf
 
@@ -219,28 +233,38 @@ class CloudAnnouncer:
 
     async def _check(self, entries: Sequence[_Address], read: CancelScope, tasks: TaskGroup) -> None:
         """Read the addresses, and start a move for each held address that points elsewhere."""
-        answers: Mapping[IPAddress, Location] = {}
-        failure = ""
+        addresses = list(self._addresses) if self._driver.reads_all_at_once else [entry.address for entry in entries]
+        answers: Mapping[IPAddress, Answer] = {}
         with read:
             try:
-                answers = await self._driver.read([entry.address for entry in entries])
+                answers = await self._driver.read(addresses)
             except CloudError as error:
-                failure = str(error)
+                answers = dict.fromkeys(addresses, error)
         async for entry in in_turns(entries):
             if entry.request is not read:
                 continue
             entry.request = None
             if read.cancelled_caught:
                 continue
-            if failure:
-                entry.state.note_read_error(failure, current_time())
-            elif entry.state.note_read(answers[entry.address], current_time()):
+            answer = answers[entry.address]
+            if isinstance(answer, CloudError):
+                entry.state.note_read_error(str(answer), current_time())
+            elif entry.state.note_read(self._refuse_taken_anchor(entry, answer), current_time()):
                 entry.request = CancelScope()
                 entry.is_moving = True
                 tasks.start_soon(self._move, entry, entry.request)
             self._publish(entry)
         self._reads.remove(read)
         self._changed.set()
+
+    def _refuse_taken_anchor(self, entry: _Address, location: Location) -> Location:
+        """Leave an anchor to the address that has it, unless only the newcomer's packets arrive here."""
+        owner = self._locations.anchors.value.get(location.anchor) if location.anchor else None
+        if owner is None or owner == entry.address or not self.is_in_use(owner):
+            return location
+        if location.is_here and not self._locations.get(owner).is_here:
+            return location
+        return Location(problem=f"this node's anchor serves {owner}: remove the announcer from one of the addresses")
 
     async def _move(self, entry: _Address, move: CancelScope) -> None:
         def still_holds() -> bool:
@@ -269,6 +293,8 @@ class CloudAnnouncer:
     def _publish(self, entry: _Address) -> None:
         """Pass an address's state on to the core, to the log and to the disk."""
         self._locations.set(entry.address, entry.state.location)
+        self._note_serving(entry, can_serve=entry.state.can_serve)
+        entry.state.does_group_work = entry.tenure in self._serving
         entry.is_settled.set(entry.state.is_settled)
         health = entry.state.health
         if health == entry.health.value:

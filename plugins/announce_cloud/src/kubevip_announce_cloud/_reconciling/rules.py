@@ -9,11 +9,12 @@ causes an outage, but never a split brain. Therefore:
 - Standby nodes read too, so that a revoked token shows before a failover needs it.
 - Without the API, only the node at which the cloud last pointed can serve. All other nodes lower their fitness.
 - If another machine keeps taking the address, the holder waits longer and longer before it takes the address back.
+- Reads may lag behind a move. A stale read causes a needless correction, so only lasting corrections prove a rival.
+- An address that fails does not move a group in which another address works. The provider would refuse it to the next
+  holder too, and each failover would interrupt the other addresses.
 """
 
 from __future__ import annotations
-
-import math
 
 from attrs import define, evolve, field
 
@@ -31,6 +32,10 @@ CONTEST_SECONDS = 300.0
 FIRST_PAUSE_SECONDS = 10.0
 #: Shorter than `CONTEST_SECONDS`, so that neither of two rivals concludes that the other has gone.
 MAX_PAUSE_SECONDS = 240.0
+#: How long stale reads explain corrections: until a read has shown the address at the new holder, and afterwards. See
+#: "Eventual consistency" in the Amazon EC2 Developer Guide.
+FIRST_LAG_SECONDS = 120.0
+LAG_SECONDS = 30.0
 
 #: How long a failed move lowers the fitness after the tenure. No read shows whether the next move would succeed.
 FIRST_PENALTY_SECONDS = 30.0
@@ -50,57 +55,91 @@ def quick_interval(poll_seconds: float) -> float:
 
 
 @define
+class _Holding:
+    """The facts about an address that end with the tenure."""
+
+    is_confirmed: bool = False  # by a move or by a read
+    was_read_here: bool = False
+    fits_elsewhere: bool = False
+    corrections: list[float] = field(factory=list[float])  # when the holder has moved the address back
+
+    @property
+    def is_contested(self) -> bool:
+        lag = LAG_SECONDS if self.was_read_here else FIRST_LAG_SECONDS
+        return len(self.corrections) >= FREE_CORRECTIONS and self.corrections[-1] - self.corrections[0] > lag
+
+    def note_read(self, location: Location, now: float) -> None:
+        have_reads_caught_up = location.is_here and not self.was_read_here
+        if have_reads_caught_up or (self.corrections and now - self.corrections[-1] >= CONTEST_SECONDS):
+            self.corrections.clear()
+        self.was_read_here |= location.is_here
+        self.fits_elsewhere |= location.fits_elsewhere
+
+    def count_correction(self, now: float) -> float:
+        """Count a correction, and return the seconds until the next one is allowed."""
+        if len(self.corrections) < FREE_CORRECTIONS:
+            self.corrections = [time for time in self.corrections if now - time < CONTEST_SECONDS]
+        self.corrections.append(now)
+        excess = len(self.corrections) - FREE_CORRECTIONS
+        return 0.0 if excess < 0 else _double(FIRST_PAUSE_SECONDS, excess, MAX_PAUSE_SECONDS)
+
+
+@define
 class AddressState:
-    """What this node knows about one address. `location` is the cloud's last answer."""
+    """This node's knowledge of one address. `location` is the cloud's last answer."""
 
     location: Location
     quick_seconds: float
     is_held: bool = False
-    is_confirmed: bool = False
-    """Whether the cloud has pointed at this node in the current tenure."""
-    _changed_at: float = -math.inf  # the beginning or the end of the last tenure
-    _answered_at: float = -math.inf  # the end of the last request; minus infinity makes a read due at once
+    does_group_work: bool = False
+    """Whether this node holds the address, and any address of the same tenure `can_serve`."""
+    _holding: _Holding = field(factory=_Holding)
+    _answered_at: float | None = None  # the end of the last request; None while a first read is due
+    _quick_until: float = 0.0
+    _wait_until: float = 0.0  # the end of a holder's pause between two moves, or of a former holder's penalty
     _read_error: str = ""
     _move_error: str = ""
     _failures: int = 0  # the requests that have failed since all was well
     _penalty_seconds: float = 0.0
-    _corrections: list[float] = field(factory=list[float])  # when this tenure has moved the address back
 
-    def begin_tenure(self) -> None:
+    def begin_tenure(self, now: float) -> None:
         """Note that this node holds the address from now on."""
         self.is_held = True
-        self._changed_at = math.inf  # the quick period begins with the confirmation, which may take a minute
-        self._answered_at = -math.inf
+        self._answered_at = None
+        self._wait_until = now
         self._failures = 0
 
     def end_tenure(self, now: float) -> None:
-        """Note that this node no longer holds the address."""
-        self.is_held = False
-        self.is_confirmed = False
-        self._changed_at = now
-        self._answered_at = now
-        self._corrections.clear()
+        """Note that this node has given the address up."""
+        if self._is_address_at_fault:
+            self._move_error = ""
         if self._move_error:
             self._penalty_seconds = min(2 * self._penalty_seconds or FIRST_PENALTY_SECONDS, MAX_PENALTY_SECONDS)
+        self.is_held = False
+        self.does_group_work = False
+        self._holding = _Holding()
+        self._answered_at = now
+        self._quick_until = now + QUICK_PERIOD_SECONDS
+        self._wait_until = now + self._penalty_seconds
 
     def note_read(self, location: Location, now: float) -> bool:
         """Record the cloud's answer, and return whether to move the address here."""
         self.location = location
         self._answered_at = now
         self._read_error = ""
-        if self._corrections and now - self._corrections[-1] >= CONTEST_SECONDS:
-            self._corrections.clear()
+        if self.is_held:
+            self._holding.note_read(location, now)
         if location.is_here:
             self._note_here(now)
             return False
-        if location.problem or (not self.is_held and now >= self._changed_at + self._penalty_seconds):
+        if location.problem or (not self.is_held and now >= self._wait_until):
             self._move_error = ""
         if not self._move_error:
             self._failures = 0
-        if not self.is_held or location.problem:
+        if not self.is_held or location.problem or now < self._wait_until:
             return False
-        if self.is_confirmed and not self._move_error:  # else the move is the first one, or a retry
-            return self._allow_correction(now)
+        if self._holding.is_confirmed and not self._move_error:  # else the move is the first one, or a retry
+            self._wait_until = now + self._holding.count_correction(now)
         return True
 
     def note_moved(self, now: float) -> None:
@@ -119,70 +158,68 @@ class AddressState:
         """Record a failed move. The next read shows whether it has taken effect all the same."""
         self._move_error = error
         self._answered_at = now
+        self._wait_until = now
+        if self._is_address_at_fault:  # its retries must not use up the rate limit that all addresses share
+            self._wait_until += _double(self.quick_seconds / 6, self._failures, MAX_PAUSE_SECONDS)
         self._failures += 1
 
-    def next_read_at(self, intervals: Intervals) -> float:
+    def next_read_at(self, intervals: Intervals, now: float) -> float:
         """Return when the next read is due."""
-        interval = intervals.holder if self.is_held else intervals.standby
+        if self._answered_at is None:
+            return now
         if self._failures and self.is_held and not self.location.is_here:  # clients wait
-            interval = _double(self.quick_seconds / 3, self._failures - 1, 10 * self.quick_seconds)
-        elif self._failures:
+            return self._answered_at + _double(self.quick_seconds / 3, self._failures - 1, 10 * self.quick_seconds)
+        interval = intervals.holder if self.is_held else intervals.standby
+        # A late request may take the address from a new holder, and the next holder takes it from a former one.
+        may_leave = self._holding.is_confirmed if self.is_held else self.location.is_here
+        if self._failures:
             interval = _double(4 * self.quick_seconds, self._failures - 1, interval)
-        elif self._is_changing():
+        elif may_leave and self._answered_at < self._quick_until:
             interval = min(interval, self.quick_seconds)
-        ends = (self._pause_end(), self._changed_at + self._penalty_seconds)
-        return min([self._answered_at + interval, *(end for end in ends if end > self._answered_at > -math.inf)])
+        due_at = self._answered_at + interval
+        return min(due_at, self._wait_until) if self._wait_until > self._answered_at else due_at
+
+    @property
+    def can_serve(self) -> bool:
+        """Whether clients arrive at this node, or no failure says that they would not after a move."""
+        if self.location.problem:
+            return False
+        if self._read_error:
+            return self.location.is_here
+        # If the API refuses a part of the move, it refuses that part to every node.
+        return not self._move_error or self.location.is_partly_here
 
     @property
     def is_settled(self) -> bool:
         """Whether a new holder has no reason to wait for the cloud any longer."""
-        location = self.location
-        serves_without_api = bool(self._read_error) and location.is_here
-        serves_in_part = bool(self._move_error) and location.is_partly_here
-        return self.is_confirmed or bool(location.problem) or serves_without_api or serves_in_part
+        serves_despite_error = bool(self._read_error or self._move_error) and self.can_serve
+        return self._holding.is_confirmed or bool(self.location.problem) or serves_despite_error
 
     @property
     def health(self) -> Health:
         """The health of the address on this node. It lowers the fitness only if another node could do better."""
-        location = self.location
-        if location.problem:  # a missing address is missing for all nodes, and must not move its group around
-            return _degraded(location.problem, is_unreachable=location.is_node_at_fault)
-        if self._read_error:
-            return _degraded(self._read_error, is_unreachable=not location.is_here)
-        if self._move_error:  # if the API refuses a part of the move, it refuses that part to every node
-            return _degraded(self._move_error, is_unreachable=not location.is_partly_here)
-        if len(self._corrections) >= FREE_CORRECTIONS:
+        if self.location.problem:  # a missing address is missing for all nodes, and must not move its group around
+            return _degraded(self.location.problem, is_unreachable=self.location.is_node_at_fault)
+        if error := self._read_error or self._move_error:
+            return _degraded(error, is_unreachable=not (self.can_serve or self._is_address_at_fault))
+        if self._holding.is_contested:
             return _degraded(CONTESTED, is_unreachable=False)
         return Health()
 
+    @property
+    def _is_address_at_fault(self) -> bool:
+        """Whether an error is likely to follow the address to any other node."""
+        return self.does_group_work and not self._holding.fits_elsewhere
+
     def _note_here(self, now: float) -> None:
-        if self.is_held and not self.is_confirmed:
-            self.is_confirmed = True
-            self._changed_at = now
+        if self.is_held and not self._holding.is_confirmed:
+            self._holding.is_confirmed = True
+            self._quick_until = now + QUICK_PERIOD_SECONDS  # only now, because a move may take a minute
+        if not self._holding.corrections:
+            self._wait_until = now
         self._move_error = ""
         self._failures = 0
         self._penalty_seconds = 0.0
-
-    def _is_changing(self) -> bool:
-        """Return whether the answer may change soon: by a late request, or by the request of the next holder."""
-        is_recent = self._answered_at - self._changed_at < QUICK_PERIOD_SECONDS
-        return is_recent and (self.is_confirmed or (self.location.is_here and not self.is_held))
-
-    def _allow_correction(self, now: float) -> bool:
-        """Return whether the holder may move the address back now, and count the correction if so."""
-        if now < self._pause_end():
-            return False
-        if len(self._corrections) < FREE_CORRECTIONS:
-            self._corrections = [time for time in self._corrections if now - time < CONTEST_SECONDS]
-        self._corrections.append(now)
-        return True
-
-    def _pause_end(self) -> float:
-        """Return the earliest time for the next correction."""
-        excess = len(self._corrections) - FREE_CORRECTIONS
-        if excess < 0:
-            return -math.inf
-        return self._corrections[-1] + _double(FIRST_PAUSE_SECONDS, excess, MAX_PAUSE_SECONDS)
 
 
 def _double(first: float, times: int, limit: float) -> float:
