@@ -434,6 +434,26 @@ async def test_former_holder_soon_finds_all_addresses_down(open_switch, seed):
         assert max(node.count_peak() for node in nodes) <= 10
 
 
+@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seconds", [2, 4, 6])
+async def test_old_address_of_a_peer_dates_no_outage(open_switch, seconds, seed):
+    async with open_switch() as switch:
+        holder, *standbys = nodes = await switch.start(6, [VIP, VIP + 1, VIP + 2], seed=seed, vlans=2)
+        for node in nodes:
+            node.stop()
+            node.addresses.remove(node.address)
+            node.address += 40
+            node.addresses.add(node.address)
+        for node in nodes:
+            node.received.clear()
+            switch.tasks.start_soon(node.run, ())
+            await sleep(0.3)
+        switch.hold(holder, holder.vips)
+        await assert_stays(seconds, lambda: not any(node.is_unfit for node in nodes))
+        now = current_time()
+        assert {node.watch.end_outage(vip, now) for node in standbys for vip in holder.vips} == {now}
+
+
 async def test_address_that_is_down_dates_no_outage_of_another(open_switch):
     async with open_switch() as switch:
         holder, *_ = await switch.start(3, [VIP, VIP + 1])

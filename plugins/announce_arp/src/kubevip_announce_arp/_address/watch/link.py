@@ -102,6 +102,9 @@ class Link:
 
     def record(self, received: Received, asked_at: float) -> None:
         """Record what has arrived since the previous slot."""
+        for neighbour in self._asked:
+            if neighbour.mac in self.neighbours.peers and not received.replies and not neighbour.is_restored:
+                self.holders.note_miss(neighbour.mac, asked_at)
         for claim in (*received.others, *received.replies):
             self.neighbours.learn(claim, self.requests.can_ask)
             greeting = read_greeting(claim)
@@ -122,9 +125,6 @@ class Link:
 
     def _record_answers(self, replies: Sequence[Claim], asked_at: float) -> None:
         """Pass the result of this slot's requests to the holder check."""
-        for neighbour in self._asked:
-            if neighbour.mac in self.neighbours.peers and not replies:
-                self.holders.note_miss(neighbour.mac, asked_at)
         for observed in self._asked_for:
             before = observed.state
             if self._may_ask(observed.address) and (replies or not self._needs_reply(observed)):

@@ -71,7 +71,7 @@ class LinkCheck:
 
     def restore(self, peers: Mapping[bytes, IPAddress | None]) -> None:
         """Begin again with these peers, which have replied in the past."""
-        self._neighbours.peers = {mac: Neighbour(address, mac) for mac, address in peers.items()}
+        self._neighbours.peers = {mac: Neighbour(address, mac, is_restored=True) for mac, address in peers.items()}
         self._neighbours.last_replier = None
         self.state = State.WORKING if peers else State.SEARCHING
 

@@ -40,6 +40,8 @@ class Neighbour:
     turn: Turn = field(factory=Turn)
     is_silent: bool = False
     """Whether it has sent nothing since it was asked in its turn."""
+    is_restored: bool = False
+    """Whether `address` is only known from before this node's start. It may have changed, as after a power cut."""
     absent_turns: int = 0
     """For how long it has not shown that it runs kubevip."""
 
@@ -81,9 +83,11 @@ class Neighbours:
             self.peers = {key: peer for key, peer in self.peers.items() if peer.address != address}
         if greeting:
             sender.turn = greeting.turn
-        is_better = not sender.address or (mac not in self.peers and can_ask(address))
-        if greeting or (is_better and not claim.marks):
-            sender.address = address or sender.address
+        is_replaceable = sender.is_restored or mac not in self.peers
+        is_better = not sender.address or (is_replaceable and can_ask(address))
+        if address and (greeting or (is_better and not claim.marks)):
+            sender.address = address
+            sender.is_restored = False
         if claim.marks and len(self.peers) < _MAX_PEERS:
             sender.absent_turns = 0
             self.peers[mac] = sender
