@@ -641,6 +641,12 @@ def test_abandoned_request_lasts_as_long_as_with_haproxy(lines, timeout) -> None
     assert (options["halfClosedTimeout"], options["keepAbsoluteUrls"], lost) == (timeout, True, [])
 
 
+@pytest.mark.parametrize(("retries", "tries"), [(0, 1), (3, None), (5, 6)])
+def test_default_retries_become_the_default_tries(retries, tries) -> None:
+    config, _ = run(LISTEN % (f"retries {retries}", ""))
+    assert config["loadBalancers"][0]["tcp"].get("tries") == tries
+
+
 def test_port_of_forward_proxies_is_lost_for_connect() -> None:
     assert run((LISTEN % ("mode http", "")).replace(":80\n", ":3128\n"))[1] == ["bind :3128"]
 

@@ -286,7 +286,8 @@ def _read_limits(frontend: Proxy, backend: Proxy, draft: Draft) -> Section:
     if frontend.is_http or backend.is_http:  # idleTimeout covers both responses and WebSockets
         times |= {"responseTimeout": server, "idleTimeout": max(tunnel, server)}
     retries = draft.read_integer(backend.settings.last("retries"), 0, 1000)
-    tries = None if retries is None else min(retries + 1, 16)
+    # 3 is HAProxy's default, and only kubevip's default waits for a restarting backend as that does.
+    tries = None if retries is None or retries == 3 else min(retries + 1, 16)
     return {**{key: write_duration(seconds) for key, seconds in times.items()}, "tries": tries}
 
 
