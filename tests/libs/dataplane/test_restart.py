@@ -7,6 +7,7 @@ from tests.libs.dataplane.test_limits import answer, ask
 from tests.plugins.proxy_http.bench import GET, HttpBench
 from tests.plugins.proxy_tcp.bench import TcpBench
 
+from kubevip_dataplane.options import BackendLimit
 from kubevip_proxy_http._config import HttpOptions, Route
 from kubevip_proxy_tcp._config import TcpOptions, wire_options
 
@@ -133,3 +134,30 @@ def test_request_does_not_wait_for_another_route(serve, server):
     client = bench.client()
     client.send(request)
     assert bench.read(client, 12) == b"HTTP/1.1 502"
+
+
+def test_client_that_closed_is_not_tried_again(serve, server):
+    bench = serve()
+    server.close()
+    client = ask(bench)
+    assert waits(bench, client)
+    client.close()
+    bench.settle()
+    restarted = bench.server(host=server.host, port=server.port)
+    bench.advance(1)
+    assert bench.is_quiet(restarted.listening)
+
+
+def test_later_restart_of_a_quiet_backend_is_hidden_too(serve, server):
+    bench = serve()
+    server.close()
+    assert waits(bench, ask(bench))
+    bench.advance(3)
+    bench.advance(600)
+    assert waits(bench, ask(bench))
+
+
+def test_backend_limit_bounds_the_waiting_clients(serve, server):
+    bench = serve(backend_limit=BackendLimit(connections=5, waiting=1))
+    server.close()
+    assert [waits(bench, ask(bench)) for _ in range(2)] == [True, False]

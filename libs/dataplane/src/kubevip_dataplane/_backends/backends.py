@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 
 #: How long a backend is skipped after a failed connection.
 RETRY_SECONDS = 2.0
+#: A backend that no client has tried for this long may have been up meanwhile.
+_SAME_OUTAGE_SECONDS = 60.0
 
 #: `Backends.choose` returns this when every backend that could serve the client is at its limit, or is unchecked.
 BUSY = Target("busy", "", 0)
@@ -346,18 +348,17 @@ class Backends:
             self._add_to_down_count(target, -1)
         target.is_asked = False
 
-    def failed(
-        self, target: Target, reason: str, now: float, *, is_silent: bool = False, is_refusing: bool = False
-    ) -> None:
-        """Record that a connection to `target` failed. `is_silent`: it timed out. `is_refusing`: the port is closed."""
-        if not target.reason:
+    def failed(self, target: Target, reason: str, now: float, *, is_silent: bool = False) -> None:
+        """Record that a connection to `target` failed. `is_silent` means that it timed out instead of being refused."""
+        if not target.reason or now > target.down_until + _SAME_OUTAGE_SECONDS:
             target.down_since = now
+        if not target.reason:
             self._add_to_down_count(target, +1)
         elif target.reason != reason:
             self.changes += 1
         target.reason = reason
         target.is_silent = is_silent
-        target.is_refusing = is_refusing
+        target.is_refusing = False
         target.is_asked = False
         target.down_until = now + RETRY_SECONDS
 

@@ -107,7 +107,7 @@ class Connection:
             if self._connect(target):
                 return True
 
-        if listener.retry_later(self, self.line, self.started_at):
+        if listener.retry_later(self, self._client.fd, self.line, self.started_at):
             self._tried = ()
             self.watch_client()
         else:

@@ -197,27 +197,34 @@ class BalancedListener(Generic[SettingsT]):
             self._queue = BackendQueue(self._loop, _FIRST_CHECK_QUEUE, self._notices.changed)
         self._queue.admit(seeker)
 
-    def retry_later(self, connection: Relayed, route: frozenset[str], began_at: float) -> bool:
+    def retry_later(self, connection: Relayed, fd: int, route: frozenset[str], began_at: float) -> bool:
         """Let `connection` seek again after a pause, if a backend of `route` may be restarting; else return False.
 
         Each client has its own timer. The queue would release all clients at once, and overflow the backlog of the
         backend. Waiting clients count towards `maxConnections`.
 
+        :param fd: the client's socket.
         :param began_at: when the client or its request came. This ends the wait for a backend that keeps restarting.
         """
         earliest = self.now - RESTART_SECONDS
         if not self.options.waits_for_restart or began_at <= earliest:
             return False
+        limit = self.options.backend_limit
+        if limit and (self._retrying >= limit["waiting"] or self.now >= began_at + limit["seconds"]):
+            return False
         if not self.backends.began_refusing_after(earliest, self.backends.of_route(route)):
             return False
         self._retrying += 1
         self._notices.changed()
-        self._loop.call_at(self.now + RESTART_PAUSE_SECONDS, partial(self._retry, connection))
+        self._loop.call_at(self.now + RESTART_PAUSE_SECONDS, partial(self._retry, connection, fd))
         return True
 
-    def _retry(self, connection: Relayed) -> None:
+    def _retry(self, connection: Relayed, fd: int) -> None:
         self._retrying -= 1
-        if connection in self._connections:
+        if connection in self._connections and _has_sent_fin(fd):
+            # The client may have given up and sent its request again, so this copy must not arrive.
+            connection.reject("no backend accepts connections")
+        elif connection in self._connections:
             self.find_backend(connection)
         if not self._is_closed:
             self._notices.changed()
@@ -283,14 +290,14 @@ class BalancedListener(Generic[SettingsT]):
             self.complain(OSError(code, os.strerror(code)))
         else:
             is_silent = code in (errno.ETIMEDOUT, errno.EHOSTUNREACH)  # the kernel gave up retrying
-            is_refusing = code in (errno.ECONNREFUSED, errno.ECONNRESET)  # a closing port resets its backlog
-            self.failed(target, os.strerror(code).lower(), is_silent=is_silent, is_refusing=is_refusing)
+            self.failed(target, os.strerror(code).lower(), is_silent=is_silent)
+            target.is_refusing = code in (errno.ECONNREFUSED, errno.ECONNRESET)  # a closing port resets its backlog
 
-    def failed(self, target: Target, reason: str, *, is_silent: bool, is_refusing: bool = False) -> None:
-        """Record that a connection to `target` failed. `is_silent`: it timed out. `is_refusing`: the port is closed."""
+    def failed(self, target: Target, reason: str, *, is_silent: bool) -> None:
+        """Record that a connection to `target` failed. `is_silent` means that it timed out."""
         self._connect_errors += 1
         changes = self.backends.changes
-        self.backends.failed(target, reason, self.now, is_silent=is_silent, is_refusing=is_refusing)
+        self.backends.failed(target, reason, self.now, is_silent=is_silent)
         if self.backends.changes != changes:
             self._on_health_change()
 
@@ -463,3 +470,9 @@ class BalancedListener(Generic[SettingsT]):
             "connectErrors": self._connect_errors,
             "traffic": self.backends.traffic(),
         }
+
+
+def _has_sent_fin(fd: int) -> bool:
+    poll = select.poll()
+    poll.register(fd, select.POLLRDHUP)
+    return bool(poll.poll(0))

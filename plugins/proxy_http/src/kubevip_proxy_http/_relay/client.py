@@ -236,7 +236,7 @@ class Client(Requester):
         self.server = None
         if not self.line and listener.routes_all_backends:
             self.refuse(Refused(404, "no route matches this host and path"))
-        elif self._may_wait and listener.retry_later(self, self.line, self.began_at):
+        elif self._may_wait and listener.retry_later(self, self.fd, self.line, self.began_at):
             self._tried = ()
         elif not self._tried:
             self.refuse(Refused(503, "no backend is up" if len(listener.backends) else "there are no backends"))
