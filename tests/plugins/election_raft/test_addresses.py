@@ -21,7 +21,7 @@ from kubevip_election_raft._consensus.values.messages import Introduction
 from kubevip_election_raft._membership import address_watch, own_address, search
 from kubevip_election_raft._tls.key_store import KeyStore
 from kubevip_election_raft.plugin import RAFT
-from kubevip_netfilter.devices import AddressEvent
+from kubevip_netfilter.devices import VIRTUAL_IP_METRIC, AddressEvent, Route
 
 OLD = "192.168.0.70"
 
@@ -58,6 +58,19 @@ def test_member_chooses_its_most_stable_address(own, before, expected):
 def test_member_moves_only_when_its_address_was_replaced(interface, devices, expected):
     before = machine(**{interface: [f"{OLD}/24", "10.9.9.3/24"]})
     assert str(own_address.find_new_address(before, machine(**devices), VIP, ip_address(OLD))) == expected
+
+
+@pytest.mark.parametrize(
+    ("source", "has_gateway", "is_chosen"),
+    [("10.0.0.2", True, True), ("10.0.0.2", False, False), ("10.0.0.9", True, False), (str(VIP), True, False)],
+)
+def test_member_without_a_subnet_follows_its_route(monkeypatch, source, has_gateway, is_chosen):
+    virtual = AddressEvent(1, ip_address("10.0.0.9"), 32, is_gone=False, is_permanent=False, protocol=0)
+    route = Route(ip_address(source).packed, is_local=False, has_gateway=has_gateway)
+    monkeypatch.setattr(own_address, "read_devices", lambda: ((), [virtual._replace(metric=VIRTUAL_IP_METRIC)]))
+    monkeypatch.setattr(own_address, "find_outward_route", lambda _: route)
+    found = own_address.read_own_address(machine(eth0=["198.51.100.1/32"], eth1=[f"{source}/32"]), VIP)
+    assert found == (ip_address(source) if is_chosen else None)
 
 
 def test_replacement_reports_its_own_address():

@@ -265,6 +265,18 @@ def read_route_sources() -> list[tuple[IPv4Network, IPv4Address]]:
     return sources
 
 
+def find_outward_route(address: IPv4Address | IPv6Address) -> Route | None:
+    """Return the route to the network of a virtual IP, even on its holder; None if there is none.
+
+    The holder's route to the address itself is local, so the route to a nearby address stands in for it.
+    """
+    for flipped in (0, *(1 << bit for bit in range(address.max_prefixlen))):
+        route = find_route((int(address) ^ flipped).to_bytes(len(address.packed)))
+        if route is None or not route.is_local:
+            return route
+    return None
+
+
 def _dump(opened: NetlinkSocket, kind: int, body: bytes) -> list[Message]:
     """Request a dump, and repeat the request if the data changed during the dump."""
     listed: list[Message] = []

@@ -124,7 +124,8 @@ class RaftConfig:
     """
     address: IPAddress | None = None
     """The address on which this machine listens for the other members. The default is the machine's own address in the
-    subnet of the `join` address. This key needs `join`.
+    subnet of the `join` address. A machine without a subnet, as in some clouds, uses the source address of its route to
+    `join`. This key needs `join`.
     """
     ca_key: Path | None = field(default=None, validator=_check_path)
     """The absolute path of a private key (PEM) that all machines of the cluster share, and that nobody else has. Each

@@ -3,10 +3,15 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Collection
+from ipaddress import ip_address
+from typing import TYPE_CHECKING
 
-from kubevip import IPAddress, Machine
-from kubevip_netfilter.devices import AddressEvent, find_route, read_devices
+from kubevip_netfilter.devices import AddressEvent, find_outward_route, find_route, read_devices
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+    from kubevip import IPAddress, Machine
 
 
 def own_address(
@@ -35,8 +40,24 @@ def own_address(
 
 
 def read_own_address(machine: Machine, near: IPAddress, before: str = "") -> IPAddress | None:
-    """Return `own_address`, with the details from the kernel. Blocks."""
-    return own_address(machine, near, before, read_devices()[1] if sys.platform == "linux" else ())
+    """Return `own_address` with the details from the kernel, or else the address behind a router. Blocks."""
+    if sys.platform != "linux":
+        return own_address(machine, near, before)
+    _, details = read_devices()
+    return own_address(machine, near, before, details) or _find_routed_address(machine, near, details)
+
+
+def _find_routed_address(machine: Machine, near: IPAddress, details: Collection[AddressEvent]) -> IPAddress | None:
+    """Return the address from which the machine reaches `near` through a router. Many clouds give it only a /32."""
+    route = find_outward_route(near)
+    if route is None or not route.has_gateway:
+        return None
+    source = ip_address(route.source)
+    # Without an address of the machine's own, the kernel falls back on any other.
+    is_virtual = source == near or any(it.address == source and it.is_marked for it in details)
+    if is_virtual or source.is_link_local or source.is_loopback or not machine.device_of(source):
+        return None
+    return source
 
 
 def has_address(address: IPAddress) -> bool:
