@@ -4,7 +4,8 @@ The machine's interfaces, its firewall, and the status of its daemon come from t
 """
 
 import socket
-from contextlib import ExitStack
+from contextlib import ExitStack, redirect_stdout
+from io import StringIO
 from ipaddress import ip_interface
 from types import SimpleNamespace
 
@@ -56,6 +57,7 @@ class Site:
         self.capsys = capsys
         self.port = free_port()
         self.raft_port = free_port()
+        self.address = VIP  # the argument of `init`
         self.host_names = {}
         self.subnets = {"lo": "127.0.0.1/8", "eth0": "192.0.2.70/24"}
         self.owner = ""  # the MAC address that answers for the virtual IP
@@ -73,9 +75,9 @@ class Site:
         self.output = "".join(self.capsys.readouterr())
         return code
 
-    def init(self, *words, node="n1", address=VIP):
+    def init(self, *words, node="n1", address=None):
         election = () if "--pair" in words else ("--raft-port", self.raft_port)
-        return self.run(node, "init", address, "--port", self.port, *election, *words)
+        return self.run(node, "init", address or self.address, "--port", self.port, *election, *words)
 
     def start_n1(self, *words):
         """Run `init`, and n1's observer. That gets a port of its own, because all machines share the network."""
@@ -114,8 +116,9 @@ class Site:
     def run_command(self, *words):
         if words[0] == "plan":
             return self.firewall
-        assert main(words) == 0
-        return self.capsys.readouterr().out
+        with redirect_stdout(StringIO()) as output:
+            assert main(words) == 0
+        return output.getvalue()
 
     def monotonic(self):
         return self.seconds

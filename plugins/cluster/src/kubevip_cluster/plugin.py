@@ -11,6 +11,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 from importlib import import_module
 from ipaddress import ip_interface
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from attrs import frozen
@@ -21,7 +22,6 @@ from kubevip_cluster._config import DEFAULT_PORT, DEFAULT_RAFT_PORT, PROVIDER, C
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Iterable
-    from pathlib import Path
 
     from kubevip import Host, ObserverProvider, Outlook
     from kubevip.abc import Observer
@@ -115,6 +115,15 @@ def _parse_address(text: str) -> object:
         raise argparse.ArgumentTypeError(f"expected an IP address like 192.168.0.75, got {text[:60]!r}") from None
 
 
+def _parse_address_or_file(text: str) -> object:
+    try:
+        return _parse_address(text)
+    except argparse.ArgumentTypeError as error:
+        if os.path.isfile(text):
+            return Path(text)
+        raise argparse.ArgumentTypeError(f"{error}, which is not a file either") from None
+
+
 def _parse_port(text: str) -> int:
     if not text.isdecimal() or not 0 < int(text) <= _MAX_PORT:
         raise argparse.ArgumentTypeError(f"expected a port from 1 to {_MAX_PORT}, got {text[:60]!r}")
@@ -137,7 +146,11 @@ def _add_setup_options(parser: argparse.ArgumentParser) -> None:
 def _configure_init(parser: argparse.ArgumentParser) -> None:
     cluster = parser.add_mutually_exclusive_group(required=True)
     cluster.add_argument(
-        "address", nargs="?", type=_parse_address, metavar="ADDRESS", help="the virtual IP: an unused address"
+        "address",
+        nargs="?",
+        type=_parse_address_or_file,
+        metavar="ADDRESS|FILE",
+        help="the virtual IP: an unused address; or a file as for `kubevip apply`, which a cloud needs",
     )
     cluster.add_argument(
         "--restore", action="store_true", help="start a cluster again whose machines were all restored from backups"

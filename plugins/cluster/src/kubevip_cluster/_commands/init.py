@@ -3,21 +3,24 @@
 from __future__ import annotations
 
 import time
+from pathlib import Path
 from typing import TYPE_CHECKING
 
+from attrs import evolve
+
 from kubevip.cli import read_machine, survey
+from kubevip_cluster._commands.first_version import FirstFile, make_default_version
 from kubevip_cluster._commands.settling import wait_for_cluster
 from kubevip_cluster._commands.token import DEFAULT_HOURS, find_observer, find_raft_port, make_token, write_join
 from kubevip_cluster._config import DEFAULT_PORT, DEFAULT_RAFT_PORT, PROVIDER
-from kubevip_cluster._setup import checks, service
+from kubevip_cluster._setup import checks, network, service
 from kubevip_cluster._setup.installation import Installation, SetupError
 from kubevip_cluster._setup.resilience import SPLIT_BRAIN, Cluster
-from kubevip_cluster._setup.template import write_configuration
-from kubevip_cluster._versions.version import Version
 
 if TYPE_CHECKING:
     import argparse
 
+    from kubevip import IPAddress
     from kubevip.control import Client
     from kubevip.status import Status
 
@@ -32,26 +35,36 @@ def run(parsed: argparse.Namespace, client: Client) -> None:
         raise SetupError("a pair does not use raft: leave out --pair or --raft-port")
     if not parsed.pair and (parsed.port or DEFAULT_PORT) == (parsed.raft_port or DEFAULT_RAFT_PORT):
         raise SetupError("kubevip needs two ports: choose different ones for --port and --raft-port")
+    file = None
+    address = parsed.address
+    if isinstance(address, Path):
+        file = FirstFile(address, installation, parsed)
+        address = file.vip.address
     if installation.is_member():
         installation = installation.with_certified_name()
-        _check_same_cluster(installation, parsed)
-        print(f"{installation.node} is set up for {parsed.address} already.")
+        _check_same_cluster(installation, address, parsed)
+        print(f"{installation.node} is set up for {address} already.")
+        if file is not None:
+            print(f"If you have edited the file since, run: kubevip apply {parsed.address}")
     else:
-        _set_up(installation, parsed, client)
+        if file is not None and parsed.address.resolve() == installation.config_file.resolve():
+            raise SetupError(f"`kubevip init` writes {installation.config_file} itself: rename your file")
+        checks.check_new_machine(installation, client)
+        _set_up(installation, address, file, parsed)
     if parsed.dry_run:
         print("This was a dry run: nothing was changed.")
         return
 
     if service.start(installation, client, is_wanted=not parsed.no_start):
         cluster = _wait_until_served(installation, client)
-        print(cluster.describe(str(parsed.address)))
+        print(cluster.describe(str(address)))
         is_alone = len(cluster.names) == 1
     else:
         is_alone = True
     if not is_alone:
         print(f"To add a machine, run this on it within {DEFAULT_HOURS} hours:")
     elif parsed.pair:
-        print(f"A pair has a price for {parsed.address}. {SPLIT_BRAIN}")
+        print(f"A pair has a price for {address}. {SPLIT_BRAIN}")
         print(f"Run this on the other machine within {DEFAULT_HOURS} hours:")
     else:
         print(f"Run this on two more machines within {DEFAULT_HOURS} hours:")
@@ -59,23 +72,28 @@ def run(parsed: argparse.Namespace, client: Client) -> None:
     print(f"    {write_join(found, make_token(found))}")
 
 
-def _set_up(installation: Installation, parsed: argparse.Namespace, client: Client) -> None:
-    checks.check_new_machine(installation, client)
-    interface = checks.find_interface(parsed.address)
-    checks.check_free(parsed.address, interface)
-    version = Version(
+def _set_up(installation: Installation, address: IPAddress, file: FirstFile | None, parsed: argparse.Namespace) -> None:
+    interface = ""
+    if file is None or network.uses_arp(file.vip):
+        interface = checks.find_interface(address)
+        network.warn_of_cloud()
+        checks.check_free(address, interface)
+    else:
+        checks.check_unassigned(address)
+    version = evolve(
+        make_default_version(address, parsed) if file is None else file.make_version(),
         number=1,
         time=time.time(),  # noqa: TID251 -- other machines compare it
         author=f"`kubevip init` on {installation.node}",
-        text=write_configuration(
-            parsed.address, is_pair=parsed.pair, timing=parsed.timing, port=parsed.port, raft_port=parsed.raft_port
-        ),
     )
     with installation.stage(version, "first", None) as staged:
-        checks.check_configuration(staged, installation, "choose other ports with --port and --raft-port")
-        print(f"{parsed.address} is free on {interface}.")
+        found = checks.check_configuration(staged, installation, "choose other ports with --port and --raft-port")
+        checks.check_announcers(found, staged, installation, only_warns=parsed.no_start)
+        if interface:
+            print(f"{address} is free on {interface}.")
         if parsed.dry_run:
-            print(f"{installation.config_file} would be:\n\n{version.write_text(installation.directory).decode()}")
+            text = version.write_text(installation.directory).decode(errors="replace")
+            print(f"{installation.config_file} would be:\n\n{text}")
         else:
             installation.install(staged, version)
             print(f"Wrote {installation.config_file} and the cluster's keys.")
@@ -86,11 +104,11 @@ def _wait_until_served(installation: Installation, client: Client) -> Cluster:
     return wait_for_cluster(installation, client)
 
 
-def _check_same_cluster(installation: Installation, parsed: argparse.Namespace) -> None:
+def _check_same_cluster(installation: Installation, address: IPAddress, parsed: argparse.Namespace) -> None:
     found = survey(installation.options)
     observer = find_observer(found)
     raft_port = find_raft_port(found)
-    has_address = any(vip.address == parsed.address for vip in found.resolved.vips)
+    has_address = any(vip.address == address for vip in found.resolved.vips)
     has_ports = parsed.port in (None, observer and observer.port) and parsed.raft_port in (None, raft_port)
     if not has_address or not has_ports or parsed.pair != (raft_port is None):
         raise SetupError(
@@ -132,7 +150,8 @@ def _check_unserved(installation: Installation) -> None:
     machine = read_machine()
     for vip in survey(installation.options).resolved.vips[:1]:
         interface = machine.device_for(vip.address)
-        if machine.has_subnet_for(vip.address, interface) and (owner := checks.find_owner(vip.address, interface)):
+        can_ask = machine.has_subnet_for(vip.address, interface) and not vip.is_routed
+        if can_ask and (owner := checks.find_owner(vip.address, interface)):
             raise SetupError(
                 f"{owner} holds {vip.address}, so the cluster seems to run. This machine joins it by itself; if it "
                 "does not, run `kubevip doctor`"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import anyio
@@ -17,7 +18,7 @@ from kubevip_cluster._commands.settling import wait_for_cluster
 from kubevip_cluster._commands.token import find_raft_port
 from kubevip_cluster._config import RENEW_COMMAND
 from kubevip_cluster._member.peers import load_peers, save_peers
-from kubevip_cluster._setup import checks, service
+from kubevip_cluster._setup import checks, network, service
 from kubevip_cluster._setup.installation import Authority, Installation, SetupError
 from kubevip_cluster._token import Token
 from kubevip_cluster._versions.version import Version
@@ -26,6 +27,8 @@ from kubevip_keeper.secret_files import read_secret, to_utf8
 if TYPE_CHECKING:
     import argparse
 
+    from kubevip import IPAddress
+    from kubevip.cli import Survey
     from kubevip.control import Client
     from kubevip_cluster._channel.connection import Message
 
@@ -63,7 +66,6 @@ def _read_token(parsed: argparse.Namespace) -> str:
 
 def _set_up(installation: Installation, token: Token, parsed: argparse.Namespace, client: Client) -> None:
     checks.check_new_machine(installation, client)
-    checks.find_interface(parsed.address)
     request = {"token": token.write(), "name": installation.node, "sends_rejoin": True}
     if not parsed.ignore_version:
         request["release"] = __version__
@@ -79,6 +81,10 @@ def _set_up(installation: Installation, token: Token, parsed: argparse.Namespace
             raise SetupError(f"the cluster's election does not use port {parsed.raft_port}: join without --raft-port")
         if parsed.witness and raft_port is None:
             raise SetupError("a pair has no votes, so it has no use for a witness: join without --witness")
+        if all(map(network.uses_arp, found.resolved.vips)):
+            _check_arp(found, parsed.address)
+        elif not parsed.witness:  # a cluster may need this machine's vote while the cloud's API is down
+            checks.check_announcers(found, staged, installation, only_warns=True)
         if parsed.dry_run:
             print(f"{member} accepts the token.")
             print(f"{installation.config_file} would be version {version.number} of the cluster's configuration.")
@@ -94,6 +100,18 @@ def _set_up(installation: Installation, token: Token, parsed: argparse.Namespace
         print(f"If its disk still exists, shut it out after this join: {RENEW_COMMAND}")
 
 
+def _check_arp(found: Survey, asked: IPAddress) -> None:
+    """Check that the cluster is on this machine's network. Warn if a member has answered, but no virtual IP does."""
+    checks.find_interface(asked)
+    addresses = [vip.address for vip in found.resolved.vips]
+    if not addresses or asked in addresses:
+        return
+    network.warn_of_cloud()
+    with suppress(KubevipError, OSError):  # this machine cannot ask
+        if not checks.find_owner(addresses[0], checks.find_interface(addresses[0])):
+            print(f"Warning: no machine answers for {addresses[0]}. {network.CLOUD_ADVICE}.")
+
+
 async def ask_to_join(endpoint: Endpoint, token: Token, request: Message) -> tuple[str, Message]:
     """Return the CA's certificate and the member's answer. Retry for a while, because the address may be moving."""
     end = anyio.current_time() + RETRY_SECONDS
@@ -106,7 +124,7 @@ async def ask_to_join(endpoint: Endpoint, token: Token, request: Message) -> tup
             if anyio.current_time() >= end:
                 raise KubevipError(
                     f"{error}: check that no firewall blocks port {endpoint.port}/tcp. If the virtual IP is down or "
-                    "has changed, give the address of any running member instead"
+                    f"has changed, give the address of any running member instead. {network.CLOUD_ADVICE}"
                 ) from None
         await anyio.sleep(service.POLL_SECONDS)
 

@@ -12,6 +12,7 @@ from attrs import evolve, frozen
 from kubevip import Kind
 from kubevip.cli import survey
 from kubevip.errors import ConfigError
+from kubevip.status import list_some
 from kubevip_cluster._commands.sessions import UnchangedError
 from kubevip_cluster._commands.token import find_observer
 from kubevip_cluster._setup.installation import CA_KEY_NAME, ROLE_NAME
@@ -74,17 +75,23 @@ def propose(found: Survey, members: Members, current: Document, *, is_forced: bo
         new, kept = sections.keep_sections(original, current)
     try:
         if kept:
-            found = _survey_text(new.text, found.options)
+            found = survey_text(new.text, found.options)
         if found.is_refused:
             raise ConfigError(found.errors)
         observer = find_observer(found)
         private = [members.pki, directory / CA_KEY_NAME] if is_set_up else [members.pki]
         private += [observer.pki, observer.ca_key or observer.pki] if observer else []
-        version = collect(new, found.list_files(), directory, private)
+        # If the cluster already reads a path elsewhere, each member has a file of its own there.
+        in_use = {Path(node.value) for node in current.root.get("announcers").walk() if node.value}
+        version = collect(new, found.list_files(), directory, private, list_credentials(found) - in_use)
     except ConfigError as error:
-        raise ConfigError([_locate(it, file, original) if kept else it for it in error.problems]) from None
+        if kept:
+            raise locate_errors(error.problems, file, original) from None
+        raise
 
-    losses = _list_losses(new, current, found) if is_set_up else list(sections.list_channel_losses(new, current))
+    losses = list_losses(new, current, found) if is_set_up else list(sections.list_channel_losses(new, current))
+    if is_set_up:
+        losses += _list_routing_losses(found, current)
     needs_force = bool(losses)
     if kept and can_stand_alone:
         losses += sections.list_channel_losses(original, current)
@@ -93,6 +100,8 @@ def propose(found: Survey, members: Members, current: Document, *, is_forced: bo
     if needs_force and not is_forced:
         effects = "".join(f"\n    {loss.effect} ({loss.key})" for loss in losses)
         remedy = "Leave these sections out of the file that you apply" if is_set_up else "Keep these keys as they are"
+        if all(loss.key == "announce" for loss in losses):
+            remedy = "Keep `announcers`, and the key `announce` of each virtual IP"
         raise UnchangedError(
             f"{file} would end, on all members:{effects}\nNothing was changed. {remedy}. If you mean it, add --force."
         )
@@ -103,11 +112,23 @@ def propose(found: Survey, members: Members, current: Document, *, is_forced: bo
     )
 
 
-def _survey_text(text: str, options: Options) -> Survey:
+def list_credentials(found: Survey) -> set[Path]:
+    """Return the files with which announcers log in to a cloud."""
+    routed = {("announcers", it.name) for it in found.resolved.of_kind(Kind.ANNOUNCER) if it.provider.is_routed}
+    return {file.path for file in found.list_files() if file.place.path[:2] in routed}
+
+
+def survey_text(text: str, options: Options) -> Survey:
+    """Read and validate a configuration that is in no file. Blocks."""
     with TemporaryDirectory(prefix="kubevip-") as temporary:
         file = Path(temporary, "config.yaml")
         file.write_bytes(encode_text(text))
         return survey(options._replace(config=file), is_about_file=True)
+
+
+def locate_errors(problems: Sequence[Problem], file: Path, original: Document) -> ConfigError:
+    """Return the error for the problems of a user's file, which were found after sections had been added to it."""
+    return ConfigError([_locate(problem, file, original) for problem in problems])
 
 
 def _locate(problem: Problem, file: Path, original: Document) -> Problem:
@@ -117,7 +138,8 @@ def _locate(problem: Problem, file: Path, original: Document) -> Problem:
     return evolve(problem, place=evolve(problem.place, file=str(file), line=line))
 
 
-def _list_losses(new: Document, current: Document, found: Survey) -> list[sections.Loss]:
+def list_losses(new: Document, current: Document, found: Survey) -> list[sections.Loss]:
+    """Return what `new`, whose survey is `found`, would end of the cluster's own sections."""
     losses = [*sections.list_election_losses(new, current), *sections.list_channel_losses(new, current)]
     if losses:
         return losses
@@ -126,6 +148,17 @@ def _list_losses(new: Document, current: Document, found: Survey) -> list[sectio
     used = {election.name for election in found.resolved.of_kind(Kind.ELECTION)}
     unused = [name for name in sections.list_own_elections(current) if used and name not in used]
     return [*losses, *map(sections.describe_election_loss, unused)]
+
+
+def _list_routing_losses(found: Survey, current: Document) -> list[sections.Loss]:
+    """Return a loss if an address loses its cloud's announcer. Nobody would notice that before the next failover."""
+    unrouted = {vip.address for vip in found.resolved.vips if not vip.is_routed}
+    has_announcers = any("announce" in node.children for node in current.root.walk())
+    if not unrouted or not has_announcers:  # saves a survey
+        return []
+    before = survey_text(current.text, found.options).resolved.vips
+    lost = [str(vip.address) for vip in before if vip.is_routed and vip.address in unrouted]
+    return [sections.Loss("announce", f"the failover of {list_some(lost)} in the cloud")] if lost else []
 
 
 def _find_check_seconds(found: Survey) -> float:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 import time
+from ipaddress import ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -19,7 +20,9 @@ from kubevip_cluster._config import DEFAULT_PORT, DEFAULT_RAFT_PORT, ClusterConf
 from kubevip_cluster._member.removals import count_removals, load_entries
 from kubevip_cluster._member.rotation import UNFINISHED
 from kubevip_cluster._setup.installation import Installation, SetupError
+from kubevip_cluster._setup.network import uses_arp
 from kubevip_cluster._token import Token
+from kubevip_netfilter.devices import find_outward_route
 
 if TYPE_CHECKING:
     import argparse
@@ -68,12 +71,23 @@ def find_raft_port(found: Survey) -> int | None:
 def write_join(found: Survey, token: Token) -> str:
     """Return the command by which another machine joins."""
     config = find_observer(found)
-    address = next((str(vip.address) for vip in found.resolved.vips), "ADDRESS")
+    address = _choose_address(found)
     port = "" if config is None or config.port == DEFAULT_PORT else f" --port {config.port}"
     raft_port = find_raft_port(found)
     if raft_port not in (None, DEFAULT_RAFT_PORT):
         port += f" --raft-port {raft_port}"
     return f"kubevip join {address}{port} --token {token.write()}"
+
+
+def _choose_address(found: Survey) -> str:
+    """Return the first virtual IP on a LAN. Elsewhere machines may not reach it, so return this member's address."""
+    if not found.resolved.vips:
+        return "ADDRESS"
+    vip = found.resolved.vips[0]
+    if uses_arp(vip):
+        return str(vip.address)
+    route = find_outward_route(vip.address)
+    return "ADDRESS" if route is None else str(ip_address(route.source))
 
 
 def find_observer(found: Survey) -> ClusterConfig | None:

@@ -83,7 +83,7 @@ class Renewals:
             objects=tuple(files),
             message=f"{list_some(files)} has changed, but the cluster serves the old content until `kubevip apply` "
             f"runs on {self._node}",
-            consequence="clients can get an old certificate, which expires",
+            consequence="members go on using an old certificate or credential, which can expire",
             remedy="run `kubevip apply` after each renewal, for example as certbot's --deploy-hook; "
             "after a rollback or a restore, `touch` the certificate and its key first",
         )

@@ -12,6 +12,7 @@ from kubevip.errors import NoDaemonError, NotPermittedError
 from kubevip.status import read_status
 from kubevip_cluster._channel.listeners import MAX_SOCKETS, list_addresses
 from kubevip_cluster._setup.installation import SetupError
+from kubevip_cluster._setup.network import CLOUD_ADVICE, examine_announcers
 from kubevip_dataplane.examination import find_holder
 from kubevip_netfilter import frames
 from kubevip_netfilter.neighbours import open_neighbour_sockets
@@ -47,12 +48,35 @@ def find_interface(address: IPAddress) -> str:
     interface = machine.device_for(address)
     if not machine.has_subnet_for(address, interface):
         networks = {str(own.network): None for it in machine.interfaces for own in it.addresses if _is_shared(own.ip)}
-        raise SetupError(f"{address} is in no subnet of this machine (subnets: {', '.join(networks) or 'none'})")
+        subnets = ", ".join(networks) or "none"
+        raise SetupError(f"{address} is in no subnet of this machine (subnets: {subnets}). {CLOUD_ADVICE}")
     return interface
 
 
 def _is_shared(address: IPAddress) -> bool:
     return not (address.is_loopback or address.is_link_local)
+
+
+def check_unassigned(address: IPAddress) -> None:
+    """Check that the operating system has not assigned a cloud's address, as the providers' instructions let it."""
+    own = read_machine().device_of(address)
+    if own:
+        raise SetupError(
+            f"{address} is an address of this machine, on {own}. kubevip assigns a virtual IP itself: remove it from "
+            "the network configuration, or choose another address"
+        )
+
+
+def check_announcers(found: Survey, staged: Installation, real: Installation, *, only_warns: bool) -> None:
+    """Check that the cloud accepts the credentials, and knows this machine and the addresses."""
+    problems = "".join(f"\n    {problem}" for problem in anyio.run(examine_announcers, found))
+    if not problems:
+        return
+    problems = problems.replace(str(staged.directory), str(real.directory))
+    message = f"this machine is not ready to hold the addresses:{problems}"
+    if not only_warns:
+        raise SetupError(f"{message}\nNothing was changed. To write the files anyway, add --no-start")
+    print(f"Warning: {message}")
 
 
 def check_free(address: IPAddress, interface: str) -> None:

@@ -6,7 +6,7 @@ import os
 import shutil
 import subprocess
 import sys
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
@@ -127,6 +127,9 @@ class Installation:
                 _remove(record)
             staged._make_keys(root / "keys", authority)
             save_file(staged.directory / ROLE_NAME, f"{role}\n".encode())
+            for path in self.directory.glob("*"):  # the configuration may name a script that each machine has there
+                with suppress(FileExistsError):
+                    (staged.directory / path.name).symlink_to(path)
             yield staged
 
     def install(self, staged: Installation, version: Version) -> None:

@@ -1,7 +1,8 @@
 """Makes a version from a configuration file, by collecting the files that it names. All functions block.
 
-A version has every file that a load balancer names, and every other file below the configuration's directory that is
-not part of this node's identity. A file from elsewhere gets a place below `COPIES`, and its key is changed to name it.
+A version has every file that a load balancer names, the credentials for a cloud, and every other file below the
+configuration's directory that is not part of this node's identity. A file from elsewhere gets a place below `COPIES`,
+and its key is changed to name it.
 """
 
 from __future__ import annotations
@@ -26,12 +27,19 @@ if TYPE_CHECKING:
 SUFFIXES = (".pem", ".crt", ".key")
 
 
-def collect(document: Document, named: Iterable[ConfiguredFile], directory: Path, private: Collection[Path]) -> Version:
+def collect(
+    document: Document,
+    named: Iterable[ConfiguredFile],
+    directory: Path,
+    private: Collection[Path],
+    credentials: Collection[Path] = (),
+) -> Version:
     """Return the version, without a number.
 
     :param named: the files that the keys of `document` name.
     :param directory: the directory of this node's configuration.
     :param private: the files and directories that differ between the members.
+    :param credentials: further files that travel from any directory.
     :raises ConfigError: when a file cannot be read.
     :raises VersionError: when the files are too large.
     """
@@ -39,7 +47,7 @@ def collect(document: Document, named: Iterable[ConfiguredFile], directory: Path
     names: dict[str, None] = {}
     files: dict[str, bytes] = {}
     for file in named:
-        if not _is_shared(file, directory, private):
+        if not _is_shared(file, directory, private, credentials):
             continue
         path = file.path
         if not path.is_absolute() or ".." in path.parts or path == directory:
@@ -68,19 +76,26 @@ def collect_installed(document: Document, directory: Path) -> Version:
 
     A member of a cluster from `kubevip init` lacks its record only after a restore. The certificates and copies that
     its load balancers name have come from `kubevip apply`, so they belong to the version, and are no local edits.
+    So do the credentials of its announcers.
     """
     root = document.root
     is_restored = any(observer.get("caKey").value for observer in root.get("observers").children.values())
     private = [*_list_paths(root.get("elections"), directory), *_list_paths(root.get("observers"), directory)]
     found: dict[str, Mapping[str, bytes]] = {}
-    for path in _list_paths(root.get("loadBalancers"), directory) if is_restored else ():
-        is_data = path.suffix in SUFFIXES or os.path.isdir(path) or path.is_relative_to(directory / COPIES)
-        if is_data and not any(path.is_relative_to(own) for own in private):
+    served = [path for path in _list_paths(root.get("loadBalancers"), directory) if _is_data(path, directory)]
+    settings = [entry for announcer in root.get("announcers").children.values() for entry in announcer.children.items()]
+    credentials = [path for key, node in settings if str(key).endswith("File") for path in _list_paths(node, directory)]
+    for path in (*served, *credentials) if is_restored else ():
+        if not any(path.is_relative_to(own) for own in private):
             name = str(path.relative_to(directory))
             with suppress(OSError):  # the daemon reports a file that it cannot read
                 found[name] = _read_all(path, name)
     files = {name: content for contents in found.values() for name, content in contents.items()}
     return Version(text=make_portable(document.text, directory), named=tuple(found), files=files)
+
+
+def _is_data(path: Path, directory: Path) -> bool:
+    return path.suffix in SUFFIXES or os.path.isdir(path) or path.is_relative_to(directory / COPIES)
 
 
 def _list_paths(section: Node, directory: Path) -> list[Path]:
@@ -108,11 +123,11 @@ def read_newest(name: str, directory: Path) -> tuple[Path, Mapping[str, bytes]]:
     return source, files
 
 
-def _is_shared(file: ConfiguredFile, directory: Path, private: Collection[Path]) -> bool:
+def _is_shared(file: ConfiguredFile, directory: Path, private: Collection[Path], credentials: Collection[Path]) -> bool:
     section = file.place.path[:1]
     if file.is_output or section == ("elections",) or any(file.path.is_relative_to(own) for own in private):
         return False
-    return section == ("loadBalancers",) or file.path.is_relative_to(directory)
+    return section == ("loadBalancers",) or file.path in credentials or file.path.is_relative_to(directory)
 
 
 def _find_source(path: Path, directory: Path) -> Path:

@@ -1,0 +1,161 @@
+"""`init FILE`, `join` and `apply` with a cloud's announcer. The test supplies the cloud's findings and the route."""
+
+from ipaddress import ip_address
+
+import pytest
+import yaml
+from attrs import evolve
+from tests.plugins.cluster.loopback import SITE, VIP
+from tests.plugins.cluster.test_apply import refuse
+from tests.plugins.cluster.test_init_and_join_commands import site  # noqa: F401 -- a fixture
+
+from kubevip import Finding
+from kubevip_announce_cloud import _examination
+from kubevip_cluster._commands import token
+from kubevip_cluster._setup import network
+from kubevip_cluster._versions.store import Store
+from kubevip_netfilter.devices import Route
+
+OWN = "198.51.100.1"
+PLAIN = f"apiVersion: kubevip/v1\nvirtualIPs:\n- {{name: web, address: {VIP}}}\n"
+
+
+def with_announcer(token_file):
+    section = f"announcers:\n  cloud: {{type: hetzner, tokenFile: {token_file}, endpoint: 'http://127.0.0.1:1'}}\n"
+    return PLAIN.replace("}", ", announce: [address, cloud]}") + section
+
+
+@pytest.fixture
+def lan(site, tmp_path, monkeypatch):  # noqa: F811
+    monkeypatch.setattr(network, "FIRMWARE", tmp_path)
+    return site
+
+
+@pytest.fixture
+def cloud(lan, tmp_path, monkeypatch):
+    """Machines with a /32, in a network that answers every ARP request."""
+
+    async def examine(*_):
+        return lan.findings
+
+    monkeypatch.setattr(_examination, "examine_driver", examine)
+    monkeypatch.setattr(token, "find_outward_route", lambda _: Route(ip_address(OWN).packed, False, True))
+    lan.findings = []
+    lan.subnets = {"eth0": f"{OWN}/32"}
+    lan.owner = "12:34:56:78:9a:bc"
+    lan.address = tmp_path / "cloud.yaml"
+    lan.address.write_text(with_announcer(tmp_path / "token"))
+    lan.write("token", "dummy")
+    return lan
+
+
+@pytest.mark.parametrize("path", ["token", "n1/etc/token"])
+def test_machine_joins_at_a_member_and_gets_the_token(cloud, tmp_path, path):
+    cloud.write(path, "dummy")
+    cloud.address.write_text(with_announcer(tmp_path / path))
+    cloud.start_n1()
+    assert f"kubevip join {OWN} " in cloud.output
+    assert cloud.join() == 0
+    settings = yaml.safe_load(cloud.read("n2")["etc/config.yaml"])
+    copy = tmp_path / settings["announcers"]["cloud"]["tokenFile"]
+    assert copy.is_relative_to(tmp_path / "n2/etc")
+    assert (copy.read_text(), copy.stat().st_mode & 0o777) == ("dummy", 0o600)
+    assert settings["elections"]["raft"]["join"] == VIP
+    restored = Store(tmp_path / "n2/etc/config.yaml", tmp_path / "empty")
+    assert list(restored.load_current().files.values()) == [b"dummy"]
+
+
+@pytest.mark.parametrize(
+    "edit",
+    [
+        lambda text: "",
+        lambda text: "apiVersion: kubevip/v1",
+        lambda text: "apiVersion: kubevip/v1\nvirtualIPs: []",
+        lambda text: text.partition("\n")[2],
+        lambda text: text + "[",
+        lambda text: text + "elections: {single: {}}",
+        lambda text: text + "observers: {cluster: {}}",
+        lambda text: text.replace("tokenFile", "tokenFil"),
+        lambda text: text.replace("/token", "/missing"),
+        lambda text: text.replace(VIP, OWN),
+        lambda text: PLAIN,
+    ],
+)
+def test_init_writes_nothing_for_a_bad_file(cloud, edit):
+    cloud.address.write_text(edit(cloud.address.read_text()))
+    assert cloud.init() != 0
+    assert cloud.read("n1") == {}
+    assert "config.yaml" not in cloud.output
+
+
+def test_repeated_init_needs_no_original_token(cloud, tmp_path):
+    assert cloud.init() == 0
+    before = cloud.read("n1")
+    (tmp_path / "token").unlink()
+    assert (cloud.init(), cloud.read("n1")) == (0, before)
+
+
+def test_clouds_refusal_stops_init_but_not_join(cloud):
+    cloud.findings = [Finding(fact="unauthorized", consequence="no failover")]
+    assert (cloud.init(), cloud.read("n1")) == (1, {})
+    cloud.start_n1("--no-start")
+    assert (cloud.join(), "unauthorized" in cloud.output) == (0, True)
+
+
+def test_pair_in_a_cloud_needs_peers(cloud):
+    assert cloud.init("--pair") == 1
+    cloud.address.write_text(cloud.address.read_text() + f"elections: {{vrrp: {{id: 1, peers: [{OWN}, 10.0.0.2]}}}}")
+    assert cloud.init("--pair") == 0, cloud.output
+
+
+@pytest.mark.process
+def test_init_runs_a_script_beside_the_configuration(lan, tmp_path):
+    script = tmp_path / "n1/etc/is-here"
+    lan.write(script, "#!/bin/sh\nexit 10\n")
+    script.chmod(0o700)
+    section = f"announcers: {{hoster: {{isHere: [{script}], moveHere: [{script}]}}}}"
+    lan.write("cloud.yaml", PLAIN.replace("}", ", announce: [address, hoster]}") + section)
+    assert lan.init(address=tmp_path / "cloud.yaml") == 0, lan.output
+
+
+def test_plain_init_names_the_guide_without_a_subnet(cloud):
+    assert (cloud.init(address=VIP), network.GUIDE in cloud.output) == (1, True)
+
+
+@pytest.mark.parametrize(("vendor", "warns"), [("Amazon EC2", True), ("QEMU", False)])
+def test_plain_init_warns_only_on_a_clouds_machine(lan, vendor, warns):
+    lan.write("sys_vendor", f"{vendor}\n")
+    assert (lan.init(), network.GUIDE in lan.output) == (0, warns)
+
+
+def test_plain_join_warns_if_arp_finds_no_holder(lan):
+    lan.start_n1()
+    assert (lan.join("--dry-run"), network.GUIDE in lan.output) == (0, True)
+    lan.owner = "02:00:00:00:00:01"
+    assert (lan.join(), network.GUIDE in lan.output) == (0, False)
+
+
+def test_file_on_a_lan_is_joined_at_its_virtual_ip(lan, tmp_path):
+    lan.write("site.yaml", PLAIN)
+    assert lan.init(address=tmp_path / "missing.yaml") == 2
+    assert (lan.init(address=tmp_path / "site.yaml"), f"kubevip join {VIP} " in lan.output) == (0, True)
+
+
+def test_apply_keeps_the_announcer_unless_forced(machines, tmp_path):
+    (tmp_path / "token").write_text("dummy")
+    machines[0].apply(with_announcer(tmp_path / "token"))
+    machines[1].apply(SITE)
+    assert list(machines[2].store.load_current().files.values()) == [b"dummy"]
+    refuse(machines, PLAIN)
+    machines[0].apply(PLAIN, "--force")
+    assert machines[2].store.load_current().files == {}
+
+
+def test_apply_leaves_members_their_own_credentials(machines, tmp_path):
+    (tmp_path / "token").write_text("dummy")
+    for machine in machines:
+        current = machine.store.load_current()
+        text = current.text.partition("virtualIPs")[0] + with_announcer(tmp_path / "token").partition("\n")[2]
+        machine.store.install(evolve(current, text=text))
+    machines[0].apply(SITE)
+    assert (machines[1].version, machines[1].store.load_current().files) == (2, {})
