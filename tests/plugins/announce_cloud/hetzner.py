@@ -74,7 +74,6 @@ class FakeHetzner:
         self.next_faults = []  # of the next actions: "error", "endless", "lost reply", or the code of a refusal
         self.needs_unassign = False
         self.refused = {}  # the code with which each of these addresses is refused to any server
-        self.runs_one_assignment = False  # as if an assignment locked the server
         self.action_seconds = action_seconds
         self.on_move = on_move
         self._lock = threading.RLock()
@@ -205,8 +204,6 @@ class FakeHetzner:
     def _assign(self, floating, body):
         if floating["ip"] in self.refused:
             raise Refusal(self.refused[floating["ip"]])
-        if self.runs_one_assignment and self._locked:
-            raise Refusal("locked")
         if floating["server"] == body["server"] or (self.needs_unassign and floating["server"]):
             raise Refusal("floating_ip_assigned")
         return lambda: self.point(floating, body["server"])

@@ -100,10 +100,26 @@ async def test_machine_keeps_its_own_traffic_at_the_anchor(monkeypatch):
         server.setsockopt(socket.IPPROTO_IP, IP_PKTINFO, 1)
         server.settimeout(10)
         async with translating():
-            expected = {"10.77.5.5": ANCHOR, "172.20.0.1": ANCHOR, "192.0.2.9": VIP, CLIENT: VIP}
+            expected = {"10.77.5.5": VIP, "172.20.0.1": ANCHOR, "192.0.2.9": VIP, CLIENT: VIP}
             assert {source: destination_for(source) for source in expected} == expected
+            run(f"ip route replace 10.77.0.0/16 dev e0 src {ANCHOR}")
+            await until(lambda: destination_for("10.77.5.5"), ANCHOR)
             run(f"ip route add 192.0.2.0/24 via 10.77.0.1 src {ANCHOR}")
             await until(lambda: destination_for("192.0.2.9"), ANCHOR)
             assert destination_for(CLIENT) == VIP
             run(f"ip route replace default via 10.77.0.1 src {ANCHOR}")
             await until(lambda: destination_for(CLIENT), ANCHOR)
+
+
+@isolated
+async def test_idle_node_leaves_its_table_and_other_interfaces_alone(monkeypatch):
+    asked = []
+    monkeypatch.setattr("kubevip_announce_cloud._reconciling.anchors.ROUTES_SECONDS", 0.05)
+    monkeypatch.setattr("kubevip_netfilter.devices.find_route", asked.append)
+    run(f"ip address add {ANCHOR}/32 dev e0")
+    run(f"ip route add {CLIENT} dev e1")
+    async with translating():
+        before = run("nft --handle list ruleset")
+        await until(lambda: len(asked) > 6)
+        assert run("nft --handle list ruleset") == before
+    assert IPv4Address(CLIENT).packed not in asked

@@ -148,6 +148,23 @@ def test_holder_serves_while_hetzner_refuses(tmp_path):
 
 @pytest.mark.long
 @isolated
+def test_group_comes_to_rest_if_no_node_can_move_one_address(tmp_path):
+    bad = "203.0.113.4"
+    with open_site("floating", tmp_path) as site:
+        site.api.add_floating_ip(bad)
+        site.api.refused[bad] = "locked"
+        shared = {"group": "web", "announce": ["address", "cloud"]}
+        vips = [{"name": "web", "address": site.vip, **shared}, {"name": "bad", "address": bad, **shared}]
+        site.start_all(polls={}, virtualIPs=vips)
+        site.wait_until(lambda: {node for _, node in site.answers}, set(NODES))
+        pause(2 * PROVIDER_SECONDS)
+        answers = len(site.answers)
+        pause(50)  # until the other nodes are fit again
+        assert {node for _, node in site.answers[answers:]} == {site.holder()}
+
+
+@pytest.mark.long
+@isolated
 def test_foreign_aliases_survive_a_failover(tmp_path):
     with open_site("alias", tmp_path) as site:
         for number in (1, 2, 3):

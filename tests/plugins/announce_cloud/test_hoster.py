@@ -78,6 +78,15 @@ async def test_hoster_finds_its_anchor_on_the_machine(tmp_path):
 
 
 @isolated
+async def test_doctor_names_the_networks_that_stay_untranslated(tmp_path):
+    run("ip address add 10.19.0.5/16 dev e1")
+    run("ip route add 198.51.100.0/24 via 10.19.0.1")
+    config = read_keys(HOSTER, commands(tmp_path) | {"anchors": ["10.19.0.0/16"]})
+    findings = await HOSTER.examine(config, make_outlook(VIP))
+    assert "10.19.0.0/16, 198.51.100.0/24" in findings[0].fact
+
+
+@isolated
 async def test_hoster_refuses_the_main_address_as_anchor(tmp_path):
     async with open_node(HOSTER, commands(tmp_path) | {"anchors": [f"{OWN}/32"]}, tmp_path, VIP) as node:
         await until(lambda: node.health().shortfall, 1)

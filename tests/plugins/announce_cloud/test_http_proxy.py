@@ -3,7 +3,7 @@
 import os
 
 from tests.plugins.announce_cloud.isolation import OWN, TOKEN, isolated, served
-from tests.plugins.announce_cloud.nodes import find_faults, read_keys
+from tests.plugins.announce_cloud.nodes import find_faults, make_outlook, read_keys
 from tests.plugins.announce_cloud.test_hetzner import project
 
 from kubevip_announce_cloud._drivers.aws_credentials import Credentials
@@ -34,7 +34,9 @@ async def test_client_asks_the_proxy_and_hides_its_password(tmp_path):
 async def test_client_gets_its_answers_through_the_proxy(tmp_path):
     with project(tmp_path) as (_, keys):
         os.environ["HTTP_PROXY"] = keys["endpoint"].removesuffix("/v1")
-        assert await find_faults(HETZNER, keys | {"endpoint": f"http://{OWN}:1/v1"}) == []
+        findings = await HETZNER.examine(read_keys(HETZNER, keys | {"endpoint": f"http://{OWN}:1/v1"}), make_outlook())
+    assert all(finding.is_good for finding in findings)
+    assert any("NO_PROXY" in finding.fact for finding in findings)
 
 
 @isolated

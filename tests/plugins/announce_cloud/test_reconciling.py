@@ -12,14 +12,15 @@ from tests.waiting import until, until_thread_is_done
 
 from kubevip import Health
 from kubevip.testing import Wire, check_announcer
-from kubevip_announce_cloud._driver import Anchor, CloudError, Intervals, Location, require_tenure
+from kubevip_announce_cloud._driver import Anchor, CloudError, Intervals, Location, RefusedError, require_tenure
 from kubevip_announce_cloud._reconciling.announcer import CloudAnnouncer
 from kubevip_announce_cloud._reconciling.locations import UNUSED_SECONDS, Locations, load
-from kubevip_announce_cloud._reconciling.rules import CONTESTED
+from kubevip_announce_cloud._reconciling.rules import CONTESTED, PATIENCE_SECONDS
 
 pytestmark = pytest.mark.anyio
 
 VIP = "203.0.113.5"
+OTHER = "203.0.113.6"
 ADDRESS = ip_address(VIP)
 READ_SECONDS = 0.1
 MOVE_SECONDS = 1.0
@@ -38,7 +39,9 @@ class Cloud:
         self.without_api = set()
         self.read_only = set()
         self.slow = set()  # the addresses whose moves take a minute
-        self.refused = set()  # the addresses that no node can move
+        self.refused = {}  # the error for each address that no node can move
+        self.unreadable = set()
+        self.anchor = None
         self.problem = ""
 
     def writers(self):
@@ -61,12 +64,15 @@ class Driver:
         await sleep(READ_SECONDS)
         if self._node in cloud.without_api:
             raise CloudError("no API")
-        return found
+        found = {address: evolve(location, anchor=cloud.anchor) for address, location in found.items()}
+        return found | dict.fromkeys(cloud.unreadable, CloudError("unreadable"))
 
     async def move_here(self, address, still_holds):
         require_tenure(still_holds)
         self._cloud.writes.append((current_time(), self._node))
-        if self._node in self._cloud.read_only or address in self._cloud.refused:
+        if address in self._cloud.refused:
+            raise self._cloud.refused[address]("refused")
+        if self._node in self._cloud.read_only:
             raise CloudError("read only")
         await sleep(60 if address in self._cloud.slow else MOVE_SECONDS)
         self._cloud.holders[address] = self._node
@@ -292,27 +298,89 @@ async def test_holder_reports_a_move_that_never_shows(cloud, monkeypatch):
         assert n1.reason() == CONTESTED
 
 
-@both_kinds
-async def test_refused_address_costs_no_fitness_and_few_writes(cloud, reads_all_at_once):
-    other = "203.0.113.6"
-    cloud.refused = {ADDRESS}
-    cloud.slow = {ip_address(other)}
-    async with running(cloud, "n1", (VIP, other), reads_all_at_once=reads_all_at_once) as n1:
-        healths = []
-        n1.healths[VIP].follow(healths.append)
+async def elect(nodes, group, holders):
+    """Give a group to the fittest node, as an election does, and append each new holder to `holders`."""
+
+    def shortfall(node):
+        return sum(node.health(address).shortfall for address in group)
+
+    while True:
+        holder = min(nodes, key=shortfall)
+        holders.append(holder)
+        await holder.take(*group)
+        tenure = holder.tenure
+        await sleep(PATIENCE_SECONDS)
+        while shortfall(holder) == min(map(shortfall, nodes)):
+            await sleep(PATIENCE_SECONDS)
+        await holder.announcer.silence_all([tenure])
+
+
+async def count_tenures(cloud, groups, seconds):
+    """Run three nodes."""
+    holders = []
+    addresses = [address for group in groups for address in group]
+    async with AsyncExitStack() as stack:
+        nodes = [await stack.enter_async_context(running(cloud, name, addresses)) for name in ("n1", "n2", "n3")]
+        async with create_task_group() as tasks:
+            for group in groups:
+                tasks.start_soon(elect, nodes, group, holders)
+            await sleep(seconds)
+            tasks.cancel_scope.cancel()
+    return len(holders)
+
+
+@pytest.mark.parametrize(("error", "tenures"), [(RefusedError, 1), (CloudError, 3)])
+async def test_group_with_a_bad_address_tries_each_node_at_most_once(cloud, error, tenures):
+    cloud.refused = {ADDRESS: error}
+    assert await count_tenures(cloud, [(VIP, OTHER)], 1800) == tenures
+    assert len(cloud.writes) < 20 * tenures
+
+
+@pytest.mark.parametrize(("error", "count", "writes_each"), [(RefusedError, 20, 22), (CloudError, 4, 100)])
+async def test_lone_bad_addresses_spare_the_rate_limit(cloud, error, count, writes_each):
+    cloud.refused = {ADDRESS + number: error for number in range(count)}
+    await count_tenures(cloud, [[str(address)] for address in cloud.refused], 3600)
+    assert len(cloud.writes) < count * writes_each
+    assert len(cloud.reads) < 700  # 480 at rest
+
+
+async def test_unreadable_address_costs_holder_and_standby_the_same(cloud):
+    cloud.unreadable = {ADDRESS}
+    async with running(cloud, "n1", (VIP, OTHER)) as n1, running(cloud, "n2", (VIP, OTHER)) as n2:
         await n1.take()
-        await sleep(1800)
-        assert len(cloud.writes) < 20
-        await n1.give_up()
-        await sleep(31)
-        assert [(bool(it.reason), it.shortfall) for it in healths] == [(True, 0), (False, 0)]
+        await sleep(60)
+        assert n1.health(VIP) == n2.health(VIP)
+
+
+async def test_group_leaves_a_node_that_cannot_move_one_address(cloud):
+    cloud.holders[ip_address(OTHER)] = "n1"
+    cloud.read_only = {"n1"}
+    assert await count_tenures(cloud, [(VIP, OTHER)], 10) == 2
+    assert list(cloud.holders.values()) == ["n2", "n2"]
+
+
+async def test_move_follows_soon_after_a_passing_fault(cloud):
+    cloud.refused = {ADDRESS: CloudError}
+    async with running(cloud, "n1", (VIP, OTHER)) as n1:
+        await n1.take()
+        await sleep(80)
+        cloud.refused = {}
+        await until(n1.is_healthy, seconds=22)
+
+
+async def test_held_address_gets_the_only_anchor(cloud):
+    cloud.anchor = Anchor(IPv4Address("10.0.1.9"), "ens5")
+    async with running(cloud, "n1", (OTHER, VIP)) as n1:
+        await n1.take(VIP)
+        await sleep(60)
+        assert (cloud.holders, n1.health(VIP), n1.health(OTHER).shortfall) == ({ADDRESS: "n1"}, Health(), 1)
 
 
 async def test_holder_that_can_move_nothing_offers_the_group(cloud):
     cloud.read_only = {"n1"}
     async with running(cloud, "n1", (VIP, "203.0.113.6")) as n1:
         await n1.take()
-        await sleep(1)
+        await sleep(600)
         assert [it.value.shortfall for it in n1.healths.values()] == [1, 1]
 
 

@@ -1,16 +1,13 @@
 """One bad address harms no other, whatever the driver and the refusal."""
 
 from contextlib import contextmanager
-from ipaddress import ip_address
 
 import pytest
-from anyio import create_task_group
 from tests.plugins.announce_cloud.isolation import isolated, run
 from tests.plugins.announce_cloud.nodes import open_node
 from tests.plugins.announce_cloud.test_aws import account
 from tests.plugins.announce_cloud.test_hetzner import project
 from tests.plugins.announce_cloud.test_hoster import commands
-from tests.plugins.announce_cloud.test_writes import after_read
 from tests.users import outside_user_namespace
 from tests.waiting import until
 
@@ -95,12 +92,14 @@ def test_each_driver_has_its_refusals_listed():
 )
 @outside_user_namespace
 @isolated
-async def test_group_arrives_and_stays_despite_a_bad_address(tmp_path, provider, cloud, refusal):
+async def test_group_arrives_and_stays_despite_a_bad_address(tmp_path, monkeypatch, provider, cloud, refusal):
+    monkeypatch.setattr("kubevip_announce_cloud._reconciling.rules.OFFER_SECONDS", 0.1)
+    standby_shortfall = refusal in ("DescribeAddresses", "DescribeRouteTables", "isHere")  # standby nodes read too
     with cloud(tmp_path, refusal) as (keys, (bad, *good), have_arrived):
         async with open_node(provider, keys, tmp_path, bad, *good) as node:
             await node.take()
             await until(have_arrived)
-            await until(lambda: node.reason(bad) and not node.health(bad).shortfall)
+            await until(lambda: node.reason(bad) and node.health(bad).shortfall == standby_shortfall)
             assert not any(map(node.reason, good))
 
 
@@ -113,20 +112,6 @@ async def test_full_server_takes_what_fits_and_offers_the_group(tmp_path):
             await node.take()
             await until(lambda: sorted(node.health(alias).shortfall for alias in ALIASES), [0, 0, 0, 0, 1])
             assert len(fake.aliases(1)) == 5
-
-
-@isolated
-async def test_assignments_take_turns_at_a_locked_server(tmp_path):
-    addresses = [ip_address(GOOD) + number for number in range(4)]
-    with project(tmp_path) as (fake, keys):
-        fake.runs_one_assignment = True
-        fake.action_seconds = 0.3
-        floating = [fake.add_floating_ip(str(address), server=2) for address in addresses]
-        async with after_read(HETZNER, keys, tmp_path, *addresses) as driver, create_task_group() as tasks:
-            for address in addresses:
-                tasks.start_soon(driver.move_here, address, lambda: True)
-    assert {it["server"] for it in floating} == {1}
-    assert len(fake.writes) < 2 * len(addresses)
 
 
 @outside_user_namespace

@@ -244,13 +244,17 @@ def find_route(address: bytes) -> Route | None:
     return Route(found[_RTA_PREFSRC], body[7] == _RTN_LOCAL, has_gateway) if _RTA_PREFSRC in found else None
 
 
-def read_route_sources() -> list[tuple[IPv4Network, IPv4Address]]:
+def read_route_sources(interface: str = "") -> list[tuple[IPv4Network, IPv4Address]]:
     """Return the destination of each IPv4 route of the main table, with the source address of its connections.
+
+    A route that names no source costs a request, and a node may have one for each Pod. Such a route is left out if it
+    uses another interface than `interface`, unless it is a default route.
 
     :raises OSError: where netlink does not work.
     """
     with NetlinkSocket(NETLINK_ROUTE) as opened:
         listed = _dump(opened, GETROUTE, bytes((socket.AF_INET,)) + bytes(11))
+    others = {index for index, name in socket.if_nameindex() if name != interface}
     sources: list[tuple[IPv4Network, IPv4Address]] = []
     for answer in listed:
         _, prefix_length, _, _, table, _, _, kind = answer.body[:8]
@@ -260,6 +264,8 @@ def read_route_sources() -> list[tuple[IPv4Network, IPv4Address]]:
         network = IPv4Network((found.get(_RTA_DST, bytes(4)), prefix_length))
         if _RTA_PREFSRC in found:
             sources.append((network, IPv4Address(found[_RTA_PREFSRC])))
+        elif prefix_length and _number(found.get(_RTA_OIF)) in others:
+            continue
         elif route := find_route(network[network.num_addresses // 2].packed):  # ask which source the kernel chooses
             sources.append((network, IPv4Address(route.source)))
     return sources

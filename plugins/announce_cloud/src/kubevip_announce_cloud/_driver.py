@@ -22,6 +22,10 @@ class CloudError(KubevipError):
     """A request has failed, although it may have taken effect. The message has no secret."""
 
 
+class RefusedError(CloudError):
+    """The provider refuses to move this particular address, and will do so until somebody removes the cause."""
+
+
 class Anchor(NamedTuple):
     """The private address to which the cloud translates a virtual IP, and the interface on which packets arrive."""
 
@@ -38,7 +42,7 @@ class Location:
     is_partly_here: bool = False
     """Whether it sends some of them, as when only some route tables name this node."""
     fits_elsewhere: bool = False
-    """Whether another machine has room for the address, at a provider that limits the addresses of a machine."""
+    """Whether another machine has the address, so that a `RefusedError` may concern only this node."""
     problem: str = ""
     """Why a move to this node would not make the address work, and the remedy."""
     is_node_at_fault: bool = False

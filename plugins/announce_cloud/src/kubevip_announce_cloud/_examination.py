@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import os
+from functools import partial
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
 from kubevip import Finding, in_background
 from kubevip.status import items, read_status
+from kubevip_announce_cloud._config import AwsConfig, HosterConfig
 from kubevip_announce_cloud._driver import CloudError
-from kubevip_announce_cloud._drivers.machine import is_local
+from kubevip_announce_cloud._drivers.machine import is_local, read_networks_reached_from
 from kubevip_announce_cloud._drivers.opening import open_driver
 from kubevip_netfilter.devices import read_devices
+from kubevip_netfilter.http_proxy import proxy_for
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -30,10 +34,14 @@ async def examine_driver(provider: str, config: DriverConfig, outlook: Outlook) 
     async with open_driver(config, outlook) as driver:
         try:
             locations = await driver.read(addresses)
-            findings += (_describe(address, locations[address]) for address in addresses)
+            findings += [await _describe(address, locations[address]) for address in addresses]
             findings += await driver.examine(addresses)
         except CloudError as error:
             findings.append(Finding(fact=str(error), consequence="a failover to this node would move no address"))
+    if not isinstance(config, HosterConfig):
+        url = config.url if isinstance(config, AwsConfig) else config.endpoint
+        way = "a proxy" if proxy_for(url, os.environ) else "no proxy"
+        findings.append(Finding(fact=f"this test used {way}; the daemon follows its own HTTPS_PROXY and NO_PROXY"))
     if not addresses:
         findings.append(Finding(fact="no address uses this announcer yet, so none was examined"))
     return findings
@@ -66,11 +74,13 @@ def _list_addresses(provider: str, outlook: Outlook) -> list[IPAddress]:
     return list(dict.fromkeys(addresses))
 
 
-def _describe(address: IPAddress, location: Answer) -> Finding:
+async def _describe(address: IPAddress, location: Answer) -> Finding:
     if isinstance(location, CloudError):
         return Finding(fact=f"{address}: {location}", consequence="a failover to this node would not move the address")
     if location.problem:
         return Finding(fact=f"{address}: {location.problem}", consequence="this node cannot serve the address")
     where = "points at this node" if location.is_here else "does not point at this node"
     anchor = "" if location.anchor is None else f"; its anchor here is {location.anchor.address}"
+    if location.anchor and (own := await in_background(partial(read_networks_reached_from, *location.anchor))):
+        anchor += f", which serves no clients in {', '.join(map(str, own))}, because this machine uses it there"
     return Finding(fact=f"{address} {where}{anchor}")

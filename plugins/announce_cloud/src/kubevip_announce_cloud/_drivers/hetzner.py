@@ -11,7 +11,7 @@ from anyio import Lock
 from attrs import define, field
 
 from kubevip import Finding, in_turns
-from kubevip_announce_cloud._driver import CloudError, Intervals, Location, require_tenure
+from kubevip_announce_cloud._driver import CloudError, Intervals, Location, RefusedError, require_tenure
 from kubevip_announce_cloud._drivers.hetzner_api import ACTION_SECONDS, PER_PAGE, TOKEN_REMEDIES, HetznerApi
 from kubevip_announce_cloud._drivers.http import REQUEST_SECONDS, ApiError, expecting_replies_of, open_client
 from kubevip_announce_cloud._drivers.machine import read_links
@@ -32,7 +32,7 @@ _UNKNOWN = (
     "the project has no such Floating IP, and no private network of this server contains the address: create the "
     "Floating IP, or attach the server to the network"
 )
-_ALIAS_REFUSALS = ("invalid_input", "ip_not_available", "no_subnet_available", "resource_limit_exceeded")
+_REFUSALS = ("invalid_input", "ip_not_available", "no_subnet_available", "resource_limit_exceeded")
 _BLOCKED = "Hetzner has blocked the Floating IP: ask Hetzner's support"
 
 
@@ -69,7 +69,6 @@ class HetznerDriver:
         self._floating_ips: dict[IPAddress, _FloatingIp] = {}  # by their first address
         self._alias_moves: dict[IPAddress, Callable[[], bool]] = {}  # the aliases that wait, each with `still_holds`
         self._alias_lock = Lock()
-        self._assignment_lock = Lock()
 
     async def read(self, addresses: Collection[IPAddress]) -> Mapping[IPAddress, Location]:
         """List the Floating IPs, the servers with their aliases, or both."""
@@ -103,14 +102,20 @@ class HetznerDriver:
     async def move_here(self, address: IPAddress, still_holds: Callable[[], bool]) -> None:
         """Assign the Floating IP, or move the alias."""
         floating = self._floating_ip_of(address)
-        with expecting_replies_of("Hetzner"):
-            if floating is None:
-                await self._move_alias(address, still_holds)
-                return
-            async with floating.lock:
-                if floating.server != self._own_id:
-                    await self._assign_in_turn(floating.id, still_holds)
-                    floating.server = self._own_id
+        try:
+            with expecting_replies_of("Hetzner"):
+                if floating is None:
+                    await self._move_alias(address, still_holds)
+                    return
+                async with floating.lock:
+                    if floating.server != self._own_id:
+                        await self._assign(floating.id, still_holds)
+                        floating.server = self._own_id
+        except ApiError as error:
+            if error.code not in _REFUSALS:
+                raise
+            remedy = "; use a free address of a subnet, and at most five on a server" if floating is None else ""
+            raise RefusedError(f"{error}{remedy}") from error
 
     async def examine(self, addresses: Collection[IPAddress]) -> Sequence[Finding]:
         """Test the token with an update of this server that changes nothing, because a read needs no permission."""
@@ -179,22 +184,10 @@ class HetznerDriver:
         if floating is None and self._network_of(address) is None:
             return Location(problem=_UNKNOWN, is_node_at_fault=holder is not None)
         is_here = holder == self._own_id
-        if floating is None:
-            return Location(is_here=is_here, fits_elsewhere=holder is not None and not is_here)
-        return Location(is_here=is_here, problem=_BLOCKED if floating.is_blocked else "")
+        problem = _BLOCKED if floating is not None and floating.is_blocked else ""
+        return Location(is_here=is_here, fits_elsewhere=holder is not None and not is_here, problem=problem)
 
     # Writing
-
-    async def _assign_in_turn(self, floating_id: int, still_holds: Callable[[], bool]) -> None:
-        """Assign Floating IPs concurrently, but one after another if each action locks this server."""
-        try:
-            await self._assign(floating_id, still_holds)
-        except ApiError as error:
-            if error.code != "locked" or not self._api.running_actions.value:
-                raise
-            async with self._assignment_lock:
-                await self._api.running_actions.wait_until(lambda count: not count)
-                await self._assign(floating_id, still_holds)
 
     async def _assign(self, floating_id: int, still_holds: Callable[[], bool]) -> None:
         path = f"/floating_ips/{floating_id}"
@@ -222,10 +215,6 @@ class HetznerDriver:
             # queue, because a server has room for only a few aliases, and those that have clients come first.
             async with self._alias_lock:
                 await self._add_aliases(network, {str(address): still_holds})
-        except ApiError as error:
-            if error.code in _ALIAS_REFUSALS:
-                raise CloudError(f"{error}; use a free address of a subnet, and at most five on a server") from error
-            raise
         finally:
             if self._alias_moves.get(address) is still_holds:
                 del self._alias_moves[address]

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any
 
 from anyio import current_time, move_on_after, sleep, to_thread
 
-from kubevip import Latest
 from kubevip_announce_cloud._driver import CloudError, require_tenure
 from kubevip_announce_cloud._drivers.http import MAX_PAGES, ApiError, read_code
 from kubevip_announce_cloud._drivers.token import read_token
@@ -42,7 +41,7 @@ class HetznerApi:
         self._http = http
         self._config = config
         self._token = ""
-        self.running_actions = Latest(0)
+        self._running_actions = 0
 
     async def read_token(self) -> None:
         """Read the token's file again."""
@@ -60,18 +59,18 @@ class HetznerApi:
 
     async def run_action(self, path: str, body: Json | None, still_holds: Callable[[], bool]) -> None:
         """Start an action, and wait until it has succeeded."""
+        action = (await self.request("POST", path, body, still_holds))["action"]
         name = path.rpartition("/")[2]
-        self.running_actions.set(self.running_actions.value + 1)
+        began = current_time()
+        self._running_actions += 1
         try:
-            action = (await self.request("POST", path, body, still_holds))["action"]
-            began = current_time()
             with move_on_after(ACTION_SECONDS):
                 while action["status"] == "running":
-                    pause = max(_POLL_SECONDS * self.running_actions.value, (current_time() - began) / 10)
+                    pause = max(_POLL_SECONDS * self._running_actions, (current_time() - began) / 10)
                     await sleep(min(pause, ACTION_SECONDS / 4))
                     action = (await self.request("GET", f"/actions/{int(action['id'])}"))["action"]
         finally:
-            self.running_actions.set(self.running_actions.value - 1)
+            self._running_actions -= 1
         if action["status"] == "running":
             raise CloudError(f"Hetzner has not finished the action {name} within {ACTION_SECONDS:g} s")
         if action["status"] != "success":

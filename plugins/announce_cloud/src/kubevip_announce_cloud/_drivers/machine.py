@@ -8,7 +8,7 @@ from kubevip import in_background
 from kubevip_netfilter.devices import find_route, read_devices, read_route_sources, read_routes
 
 if TYPE_CHECKING:
-    from ipaddress import IPv4Address
+    from ipaddress import IPv4Address, IPv4Network
 
     from kubevip import IPAddress
 
@@ -33,6 +33,13 @@ async def read_default_sources() -> set[IPv4Address]:
     None of them can be an anchor, because replies to the machine's own connections would look like clients.
     """
     return {source for network, source in await in_background(read_route_sources) if not network.prefixlen}
+
+
+def read_networks_reached_from(address: IPv4Address, interface: str) -> list[IPv4Network]:
+    """Return the networks to which this machine connects from an address of an interface. Blocks."""
+    if not is_local(address):
+        return []
+    return [network for network, source in read_route_sources(interface) if source == address]
 
 
 def is_local(address: IPAddress) -> bool:

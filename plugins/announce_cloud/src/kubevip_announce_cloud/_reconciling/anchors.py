@@ -8,8 +8,7 @@ because the kernel translates a connection only once, and kube-proxy has to tran
     postrouting   oifname INTERFACE ip saddr VIP      ip saddr set ANCHOR
 
 If the operating system has the anchor too, the machine may use it for connections of its own. Packets are then not
-translated if they come from the anchor's subnet, from a network whose route has the anchor as its source, or from an
-internal network of the cloud.
+translated if they come from a network whose route has the anchor as its source, or from the cloud's internal networks.
 
 Standby nodes have the rules too, so a failover changes nothing here. The fence decides whether a node answers.
 """
@@ -24,10 +23,9 @@ from anyio import create_task_group, move_on_after
 
 from kubevip import Latest, in_background
 from kubevip.errors import AnnounceError
-from kubevip_announce_cloud._drivers.machine import is_local
+from kubevip_announce_cloud._drivers.machine import is_local, read_networks_reached_from
 from kubevip_netfilter import nftables as nft
 from kubevip_netfilter import uapi
-from kubevip_netfilter.devices import read_route_sources
 from kubevip_netfilter.kept_table import KeptTable
 from kubevip_netfilter.nftables_sets import ACCEPT_IN_A_COPY
 from kubevip_netfilter.translation import put_address
@@ -71,7 +69,9 @@ async def keep_table(name: str, anchors: Latest[Mapping[Anchor, IPAddress]], int
             while True:
                 with move_on_after(ROUTES_SECONDS if current else None):
                     current = await anchors.wait_for_change(current)
-                chains.set(await in_background(partial(_make_chains, name, current, internal)))
+                wanted = await in_background(partial(_make_chains, name, current, internal))
+                if wanted != chains.value:
+                    chains.set(wanted)
     except* OSError as errors:
         message = f"table {name} cannot be written: {errors.exceptions[0]}; it needs CAP_NET_ADMIN and nf_tables"
         raise AnnounceError(message) from errors
@@ -97,13 +97,12 @@ def _make_chains(table: str, anchors: Mapping[Anchor, IPAddress], internal: Sequ
     """Return the changes that fill the table. Blocks."""
     if not anchors:
         return []
-    routes = read_route_sources()
     chains: list[nft.Change] = []
     incoming = [ACCEPT_IN_A_COPY]
     outgoing = [ACCEPT_IN_A_COPY]
     for (anchor, interface), vip in anchors.items():
         chain = f"anchor_{anchor}"
-        routed = [to for to, source in routes if source == anchor or (to.prefixlen and anchor in to)]
+        routed = read_networks_reached_from(anchor, interface)
         own_networks = list(collapse_addresses([*routed, *internal])) if is_local(anchor) else []
         chains += nft.add_chain(nft.IP, table, chain, _translate_incoming(anchor, vip, own_networks))
         # Clients on this machine, such as Pods, do not pass the cloud, and mean the address that they name.

@@ -63,7 +63,6 @@ class CloudAnnouncer:
         self._quick_seconds = quick_interval(poll_seconds)
         self._addresses: dict[IPAddress, _Address] = {}
         self._reads: set[CancelScope] = set()
-        self._serving: dict[Tenure, set[_Address]] = {}  # the addresses of each tenure that `can_serve`
         self._next_standby_read_at = 0.0
         self._changed = Event()
         self._is_paused = False
@@ -171,26 +170,13 @@ class CloudAnnouncer:
             self._end_tenure(entry)
         entry.tenure = tenure
         entry.state.begin_tenure(current_time())
-        self._note_serving(entry, can_serve=entry.state.can_serve)
         entry.is_settled.set(False)
         self._leave_check(entry)
 
     def _end_tenure(self, entry: _Address) -> None:
         entry.state.end_tenure(current_time())
-        self._note_serving(entry, can_serve=False)
         entry.tenure = None
         self._leave_check(entry)
-
-    def _note_serving(self, entry: _Address, *, can_serve: bool) -> None:
-        if entry.tenure is None:
-            return
-        serving = self._serving.setdefault(entry.tenure, set())
-        if can_serve:
-            serving.add(entry)
-        else:
-            serving.discard(entry)
-        if not serving:
-            del self._serving[entry.tenure]
 
     def _leave_check(self, entry: _Address) -> None:
         """Take an address out of its check, and cancel its move."""
@@ -240,51 +226,60 @@ class CloudAnnouncer:
                 answers = await self._driver.read(addresses)
             except CloudError as error:
                 answers = dict.fromkeys(addresses, error)
+        held = [entry for entry in self._addresses.values() if entry.state.is_held]
+        working = {entry.tenure for entry in held if entry.state.location.is_here}
+        waiting_count = sum(not entry.state.location.is_here for entry in held)
         async for entry in in_turns(entries):
             if entry.request is not read:
                 continue
             entry.request = None
             if read.cancelled_caught:
                 continue
+            entry.state.does_group_work = entry.tenure in working
             answer = answers[entry.address]
             if isinstance(answer, CloudError):
                 entry.state.note_read_error(str(answer), current_time())
             elif entry.state.note_read(self._refuse_taken_anchor(entry, answer), current_time()):
                 entry.request = CancelScope()
                 entry.is_moving = True
-                tasks.start_soon(self._move, entry, entry.request)
+                tasks.start_soon(self._move, entry, entry.request, waiting_count)
             self._publish(entry)
         self._reads.remove(read)
         self._changed.set()
 
     def _refuse_taken_anchor(self, entry: _Address, location: Location) -> Location:
-        """Leave an anchor to the address that has it, unless only the newcomer's packets arrive here."""
+        """Give an anchor to the address that arrives here, else to a held one, else to the one that has it.
+
+        The check of the configuration refuses a second address, but does not see those of Kubernetes Services.
+        """
         owner = self._locations.anchors.value.get(location.anchor) if location.anchor else None
         if owner is None or owner == entry.address or not self.is_in_use(owner):
             return location
-        if location.is_here and not self._locations.get(owner).is_here:
+        other = self._addresses[owner].state
+        if (location.is_here, entry.state.is_held) > (other.location.is_here, other.is_held):
             return location
-        return Location(problem=f"this node's anchor serves {owner}: remove the announcer from one of the addresses")
+        problem = f"this node's anchor serves {owner}: remove the announcer from one of the addresses"
+        return Location(problem=problem, is_node_at_fault=True)
 
-    async def _move(self, entry: _Address, move: CancelScope) -> None:
+    async def _move(self, entry: _Address, move: CancelScope, waiting_count: int) -> None:
         def still_holds() -> bool:
             return entry.request is move and entry.tenure is not None and entry.tenure.remaining_seconds > 0
 
         began = current_time()
-        failure = ""
+        failure: CloudError | None = None
         with move:
             try:
                 await self._driver.move_here(entry.address, still_holds)
             except CloudError as error:
-                failure = str(error)
+                failure = error
         if entry.request is not move:
             return
-        if not failure:
+        if failure is None:
             entry.state.note_moved(current_time())
             level = logging.DEBUG if len(self._addresses) > _FEW else logging.INFO
             logger.log(level, "the cloud has moved address=%s here in %.1f s", entry.address, current_time() - began)
         elif still_holds():
-            entry.state.note_move_error(failure, current_time())
+            entry.state.note_move_error(failure, current_time(), waiting_count)
         else:  # an expired lease says nothing about this node's access to the API
             self._end_tenure(entry)
         self._leave_check(entry)
@@ -293,8 +288,6 @@ class CloudAnnouncer:
     def _publish(self, entry: _Address) -> None:
         """Pass an address's state on to the core, to the log and to the disk."""
         self._locations.set(entry.address, entry.state.location)
-        self._note_serving(entry, can_serve=entry.state.can_serve)
-        entry.state.does_group_work = entry.tenure in self._serving
         entry.is_settled.set(entry.state.is_settled)
         health = entry.state.health
         if health == entry.health.value:

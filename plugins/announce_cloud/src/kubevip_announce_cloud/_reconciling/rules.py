@@ -10,8 +10,9 @@ causes an outage, but never a split brain. Therefore:
 - Without the API, only the node at which the cloud last pointed can serve. All other nodes lower their fitness.
 - If another machine keeps taking the address, the holder waits longer and longer before it takes the address back.
 - Reads may lag behind a move. A stale read causes a needless correction, so only lasting corrections prove a rival.
-- An address that fails does not move a group in which another address works. The provider would refuse it to the next
-  holder too, and each failover would interrupt the other addresses.
+- A failed move lowers the fitness, so that another node tries. If no node does better, the address is at fault. Its
+  group then stays, because each failover would interrupt the other addresses.
+- The longer a move has failed, the rarer are its retries, because all addresses share the provider's rate limit.
 """
 
 from __future__ import annotations
@@ -19,12 +20,15 @@ from __future__ import annotations
 from attrs import define, evolve, field
 
 from kubevip import Health, Level
-from kubevip_announce_cloud._driver import Intervals, Location
+from kubevip_announce_cloud._driver import CloudError, Intervals, Location, RefusedError
 
 #: For this long after the beginning or the end of a tenure, a node reads at the quick interval.
 QUICK_PERIOD_SECONDS = 60.0
 #: How long a new holder retries before it lets a fitter node try.
 PATIENCE_SECONDS = 5.0
+#: If a holder still has the group after its moves have failed for so long, no node is fitter. This is shorter than
+#: `FIRST_PENALTY_SECONDS`, so that the group does not return to the nodes that have tried.
+OFFER_SECONDS = 15.0
 
 #: A holder corrects an address this often within `CONTEST_SECONDS` without a pause.
 FREE_CORRECTIONS = 3
@@ -61,6 +65,8 @@ class _Holding:
     is_confirmed: bool = False  # by a move or by a read
     was_read_here: bool = False
     fits_elsewhere: bool = False
+    is_refused: bool = False  # whether the last failed move has raised `RefusedError`
+    failing_since: float | None = None  # when the moves began to fail
     corrections: list[float] = field(factory=list[float])  # when the holder has moved the address back
 
     @property
@@ -92,14 +98,14 @@ class AddressState:
     quick_seconds: float
     is_held: bool = False
     does_group_work: bool = False
-    """Whether this node holds the address, and any address of the same tenure `can_serve`."""
+    """Whether this node holds the address, and the cloud points here for any address of the same tenure."""
     _holding: _Holding = field(factory=_Holding)
     _answered_at: float | None = None  # the end of the last request; None while a first read is due
     _quick_until: float = 0.0
     _wait_until: float = 0.0  # the end of a holder's pause between two moves, or of a former holder's penalty
     _read_error: str = ""
     _move_error: str = ""
-    _failures: int = 0  # the requests that have failed since all was well
+    _failures: int = 0  # the reads that have failed in a row
     _penalty_seconds: float = 0.0
 
     def begin_tenure(self, now: float) -> None:
@@ -127,6 +133,7 @@ class AddressState:
         self.location = location
         self._answered_at = now
         self._read_error = ""
+        self._failures = 0
         if self.is_held:
             self._holding.note_read(location, now)
         if location.is_here:
@@ -134,8 +141,6 @@ class AddressState:
             return False
         if location.problem or (not self.is_held and now >= self._wait_until):
             self._move_error = ""
-        if not self._move_error:
-            self._failures = 0
         if not self.is_held or location.problem or now < self._wait_until:
             return False
         if self._holding.is_confirmed and not self._move_error:  # else the move is the first one, or a retry
@@ -154,14 +159,23 @@ class AddressState:
         self._answered_at = now
         self._failures += 1
 
-    def note_move_error(self, error: str, now: float) -> None:
-        """Record a failed move. The next read shows whether it has taken effect all the same."""
-        self._move_error = error
+    def note_move_error(self, error: CloudError, now: float, waiting_count: int) -> None:
+        """Record a failed move. The next read shows whether it has taken effect all the same.
+
+        :param waiting_count: how many addresses wait for a move to this node. In the long run, they share one rate.
+        """
+        holding = self._holding
+        if holding.failing_since is None:
+            holding.failing_since = now
+        holding.is_refused = isinstance(error, RefusedError)
+        self._move_error = str(error)
         self._answered_at = now
-        self._wait_until = now
-        if self._is_address_at_fault:  # its retries must not use up the rate limit that all addresses share
-            self._wait_until += _double(self.quick_seconds / 6, self._failures, MAX_PAUSE_SECONDS)
-        self._failures += 1
+        failing_seconds = now - holding.failing_since
+        pause = failing_seconds + self.quick_seconds / 3  # doubles with each retry
+        if not holding.is_refused:  # the fault may end at any time
+            pause = max(min(pause, 10 * self.quick_seconds), failing_seconds / 4)
+        pause = max(pause, self._penalty_seconds / 4)  # earlier tenures have failed too
+        self._wait_until = now + min(pause, MAX_PAUSE_SECONDS * max(waiting_count, 1))
 
     def next_read_at(self, intervals: Intervals, now: float) -> float:
         """Return when the next read is due."""
@@ -180,7 +194,7 @@ class AddressState:
         return min(due_at, self._wait_until) if self._wait_until > self._answered_at else due_at
 
     @property
-    def can_serve(self) -> bool:
+    def _can_serve(self) -> bool:
         """Whether clients arrive at this node, or no failure says that they would not after a move."""
         if self.location.problem:
             return False
@@ -192,7 +206,7 @@ class AddressState:
     @property
     def is_settled(self) -> bool:
         """Whether a new holder has no reason to wait for the cloud any longer."""
-        serves_despite_error = bool(self._read_error or self._move_error) and self.can_serve
+        serves_despite_error = bool(self._read_error or self._move_error) and self._can_serve
         return self._holding.is_confirmed or bool(self.location.problem) or serves_despite_error
 
     @property
@@ -201,15 +215,20 @@ class AddressState:
         if self.location.problem:  # a missing address is missing for all nodes, and must not move its group around
             return _degraded(self.location.problem, is_unreachable=self.location.is_node_at_fault)
         if error := self._read_error or self._move_error:
-            return _degraded(error, is_unreachable=not (self.can_serve or self._is_address_at_fault))
+            return _degraded(error, is_unreachable=not (self._can_serve or self._is_address_at_fault))
         if self._holding.is_contested:
             return _degraded(CONTESTED, is_unreachable=False)
         return Health()
 
     @property
     def _is_address_at_fault(self) -> bool:
-        """Whether an error is likely to follow the address to any other node."""
-        return self.does_group_work and not self._holding.fits_elsewhere
+        """Whether the move would fail on any other node too. Failed reads alone cost all nodes the same."""
+        holding = self._holding
+        if holding.failing_since is None or self._answered_at is None:
+            return False
+        if self._answered_at - holding.failing_since >= OFFER_SECONDS:
+            return self.does_group_work or holding.is_refused
+        return self.does_group_work and holding.is_refused and not holding.fits_elsewhere
 
     def _note_here(self, now: float) -> None:
         if self.is_held and not self._holding.is_confirmed:
@@ -218,7 +237,7 @@ class AddressState:
         if not self._holding.corrections:
             self._wait_until = now
         self._move_error = ""
-        self._failures = 0
+        self._holding.failing_since = None
         self._penalty_seconds = 0.0
 
 
