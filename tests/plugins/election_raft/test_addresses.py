@@ -66,11 +66,40 @@ def test_member_moves_only_when_its_address_was_replaced(interface, devices, exp
 )
 def test_member_without_a_subnet_follows_its_route(monkeypatch, source, has_gateway, is_chosen):
     virtual = AddressEvent(1, ip_address("10.0.0.9"), 32, is_gone=False, is_permanent=False, protocol=0)
-    route = Route(ip_address(source).packed, is_local=False, has_gateway=has_gateway)
     monkeypatch.setattr(own_address, "read_devices", lambda: ((), [virtual._replace(metric=VIRTUAL_IP_METRIC)]))
-    monkeypatch.setattr(own_address, "find_outward_route", lambda _: route)
+    route_from(monkeypatch, source, has_gateway=has_gateway)
     found = own_address.read_own_address(machine(eth0=["198.51.100.1/32"], eth1=[f"{source}/32"]), VIP)
     assert found == (ip_address(source) if is_chosen else None)
+
+
+def route_from(monkeypatch, source, *, has_gateway=True):
+    route = Route(ip_address(source).packed, is_local=False, has_gateway=has_gateway)
+    monkeypatch.setattr(own_address, "find_outward_route", lambda _: route)
+
+
+@pytest.mark.parametrize(
+    ("private", "before", "expected"),
+    [
+        ({"eth1": ["10.0.0.2/32"]}, "", "10.0.0.2"),
+        ({"eth1": ["10.0.0.2/32"]}, "198.51.100.1", "198.51.100.1"),
+        ({"eth1": ["10.0.0.2/24"]}, "", "198.51.100.1"),
+        ({"lo": ["10.0.0.2/32"]}, "", "198.51.100.1"),
+    ],
+)
+def test_new_member_prefers_a_clouds_private_network(monkeypatch, private, before, expected):
+    route_from(monkeypatch, "10.0.0.2")
+    assert str(own_address.read_own_address(machine(eth0=["198.51.100.1/24"], **private), VIP, before)) == expected
+
+
+@pytest.mark.anyio
+async def test_leader_returns_to_a_private_network_that_comes_late(monkeypatch):
+    polls = [True] * 3
+    monkeypatch.setattr(address_watch, "POLL_SECONDS", 0)
+    monkeypatch.setattr(address_watch, "has_address", lambda _: polls.pop())
+    route_from(monkeypatch, "10.0.0.2")
+    both = machine(eth0=["198.51.100.1/32"], eth1=["10.0.0.2/32"])
+    with pytest.raises(address_watch.MovedError):
+        await address_watch.watch_address(lambda: both, VIP, ip_address("198.51.100.1"), "10.0.0.2", lambda: True)
 
 
 def test_replacement_reports_its_own_address():
@@ -138,6 +167,17 @@ async def test_member_bootstraps_only_once_for_each_order(members, tmp_path):
             assert n1.status()["epoch"] == 1
     (tmp_path / "n1/raft/state").unlink()
     with pytest.raises(search.NoClusterError, match="init --restore"):
+        await AsyncExitStack().enter_async_context(members.open("n1"))
+
+
+@pytest.mark.anyio
+async def test_permission_from_init_counts_once(members, tmp_path):
+    (tmp_path / "n1/cluster").mkdir(parents=True)
+    (tmp_path / "n1/cluster/bootstrap").touch()
+    async with members.open("n1") as n1:
+        await wait_for_leader(n1)
+    (tmp_path / "n1/raft/state").unlink()
+    with pytest.raises(search.NoClusterError):
         await AsyncExitStack().enter_async_context(members.open("n1"))
 
 

@@ -12,7 +12,12 @@ from anyio import CapacityLimiter, sleep
 
 from kubevip import IPAddress, Machine, in_background
 from kubevip.errors import Awaited, ElectionError
-from kubevip_election_raft._membership.own_address import find_new_address, has_address, read_own_address
+from kubevip_election_raft._membership.own_address import (
+    find_new_address,
+    find_route_source,
+    has_address,
+    read_own_address,
+)
 
 #: If all members move at once, the history dates the outage from the stop of the member, so it can be this much short.
 POLL_SECONDS = 0.5
@@ -28,7 +33,8 @@ async def watch_address(
     """Wait until another address has replaced `own` on the network of `near`.
 
     :param saved: the member's address before this start. If `own` is another one, the member may have started before
-        its DHCP lease arrived. It then repeats its choice for as long as it finds no leader.
+        its DHCP lease arrived. It then repeats its choice for as long as it finds no leader. The only voter always
+        finds one, so a member also chooses again when it reaches `near` from `saved` through a router.
     :raises MovedError: then.
     """
     thread = CapacityLimiter(1)
@@ -40,7 +46,7 @@ async def watch_address(
         try:
             if not has_address(own):
                 new = await in_background(lambda: find_new_address(before, read_machine(), near, own), thread)
-            elif not is_confirmed:
+            elif not is_confirmed or (str(own) != saved and str(find_route_source(near)) == saved):
                 new = await in_background(lambda: read_own_address(read_machine(), near, saved), thread)
             else:
                 continue

@@ -44,15 +44,32 @@ def read_own_address(machine: Machine, near: IPAddress, before: str = "") -> IPA
     if sys.platform != "linux":
         return own_address(machine, near, before)
     _, details = read_devices()
-    return own_address(machine, near, before, details) or _find_routed_address(machine, near, details)
+    local = own_address(machine, near, before, details)
+    routed = _find_routed_address(machine, near, details)
+    if local is None or (routed and str(local) != before and _is_on_private_network(machine, near, routed)):
+        return routed
+    return local
+
+
+def _is_on_private_network(machine: Machine, near: IPAddress, source: IPAddress) -> bool:
+    """Return whether `source` is a /32 on a second interface, while no subnet has `near`."""
+    default = machine.device_for(near)
+    interface = machine.device_of(source)
+    has_subnet = machine.has_subnet_for(near, default) or machine.has_subnet_for(source, interface)
+    return not has_subnet and interface not in (default, "lo")
+
+
+def find_route_source(near: IPAddress) -> IPAddress | None:
+    """Return the source address of the route to `near`; None unless that route leads through a router."""
+    route = find_outward_route(near)
+    return ip_address(route.source) if route is not None and route.has_gateway else None
 
 
 def _find_routed_address(machine: Machine, near: IPAddress, details: Collection[AddressEvent]) -> IPAddress | None:
     """Return the address from which the machine reaches `near` through a router. Many clouds give it only a /32."""
-    route = find_outward_route(near)
-    if route is None or not route.has_gateway:
+    source = find_route_source(near)
+    if source is None:
         return None
-    source = ip_address(route.source)
     # Without an address of the machine's own, the kernel falls back on any other.
     is_virtual = source == near or any(it.address == source and it.is_marked for it in details)
     if is_virtual or source.is_link_local or source.is_loopback or not machine.device_of(source):

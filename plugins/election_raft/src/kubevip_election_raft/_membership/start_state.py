@@ -44,6 +44,7 @@ DISK_ID_BITS = 48
 
 _RESTORE = (
     ". If all machines were restored from backups, run `kubevip init --restore` on one of them that is not a witness"
+    ". If the cluster runs, run `kubevip join` here with the address of a member"
 )
 
 #: By state directory, the number of the next opening (start) of a member in this process. Each opening gets its own
@@ -121,11 +122,12 @@ async def begin(
         return StartState(identity=identity, own=own, saved=saved, listed=config.records)
     hints = Hints(config, host, discovery)
     is_restore = hints.take_restore_order()
-    is_first = is_restore or discovery.is_first
     known = members_of(saved)
     if known:
         others = tuple(record for record in known if record.name != own.name)
         return StartState(identity=identity, own=own, saved=saved, listed=(*others, own))
+    is_new = config.is_from_init and await hints.bootstrap_file.exists()
+    is_first = is_new or is_restore or discovery.is_first
     found = await search_cluster(
         hints.list_endpoints,
         identity,
@@ -137,6 +139,8 @@ async def begin(
         needs_silence=config.is_from_init and discovery.is_first and not is_restore,
         remedy=_RESTORE if config.is_from_init else "",
     )
+    if is_new:
+        await hints.bootstrap_file.unlink(missing_ok=True)
     is_restore |= hints.take_restore_order()  # the first machine may have been searching already
     if is_restore and not found.answered_by:  # a survivor's log has nothing in common with the new one
         found = evolve(found, epoch=draw_next_epoch(identity.epoch, rng))
