@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 from tests.integration.how_to.machines import open_machines
 from tests.integration.test_balancing_examples import serve
+from tests.integration.test_changing_machines import restore_all, wait_for_three_voters
 from tests.integration.test_init_and_join import list_written, refuse, start
 from tests.packaging.test_documentation import blocks, text_of
 from tests.plugins.announce_cloud import aws
@@ -173,11 +174,12 @@ def test_aws_section_leads_to_a_failover(address, monkeypatch):
 def test_pair_with_peers_fails_over():
     with open_cloud() as cloud:
         cloud.open_hetzner()
-        cloud.text = re.sub(r".*name: db.*\n", "", cloud.text) + re.search(r"`(elections: .*?)`", text_of(GUIDE))[1]
+        cloud.text = cloud.text.replace("announce:", "group: main, announce:")
+        cloud.text += re.search(r"`(elections: .*?)`", text_of(GUIDE))[1]
         cloud.init = cloud.init.replace("--timing relaxed", "--pair")
         cloud.start_cluster("n2")
         assert len(cloud.machines.list_holders(PUBLIC)) == 1
-        cloud.fail_over(PUBLIC)
+        cloud.fail_over(PUBLIC, ALIAS)
 
 
 @pytest.mark.long
@@ -213,3 +215,23 @@ def test_cluster_outlives_its_token_and_its_first_machine():
 
         machines.check("n1", f"kubevip leave; test ! -e {TOKEN_FILE}")
         cloud.wait_for_answer(PUBLIC, but="n1")
+
+
+@pytest.mark.long
+@isolated
+def test_backups_restore_machines_that_cannot_reach_the_virtual_ip():
+    with open_cloud() as cloud:
+        machines = cloud.machines
+        cloud.text = "apiVersion: kubevip/v1\nannouncers: {probe: {port: 8081}}\nvirtualIPs:\n"
+        cloud.text += "- {name: web, address: 10.77.0.200, announce: [probe]}\n"
+        cloud.start_cluster("n2", "n3")
+        wait_until((machines.directory / "n1/etc/kubevip/pki/addresses").exists)
+        restore_all(machines, ["n1"])
+        wait_for_three_voters(machines)
+
+        restore_all(machines, NODES)
+        wait_until(lambda: "`kubevip init --restore`" in machines.run("n1", "kubevip status").stdout)
+        join = machines.check("n2", "kubevip init --restore").splitlines()[-1]
+        for name in "n1", "n3":
+            machines.check(name, join)
+        wait_for_three_voters(machines)

@@ -47,7 +47,7 @@ SITE = (
 
 @cache
 def load_registry():
-    return load_plugins(options_from({}, {"KUBEVIP_PLUGINS": "raft,arp,tcp,exec,cluster,cloud"}))
+    return load_plugins(options_from({}, {"KUBEVIP_PLUGINS": "raft,arp,tcp,exec,cluster,cloud,bgp"}))
 
 
 class Machine:

@@ -7,17 +7,18 @@ import yaml
 from attrs import evolve
 from tests.plugins.cluster.loopback import SITE, VIP
 from tests.plugins.cluster.test_apply import refuse
-from tests.plugins.cluster.test_init_and_join_commands import site  # noqa: F401 -- a fixture
+from tests.plugins.cluster.test_init_and_join_commands import MEMBER, make_status, site  # noqa: F401 -- a fixture
 
 from kubevip import Finding
 from kubevip_announce_cloud import _examination
-from kubevip_cluster._commands import token
+from kubevip_cluster._commands import join, token
 from kubevip_cluster._setup import network
 from kubevip_cluster._versions.store import Store
 from kubevip_netfilter.devices import Route
 
 OWN = "198.51.100.1"
 PLAIN = f"apiVersion: kubevip/v1\nvirtualIPs:\n- {{name: web, address: {VIP}}}\n"
+BGP = "announcers: {bgp: {asn: 65001, routerId: 192.0.2.70, peers: [{name: rack, address: 127.0.0.9, asn: 65000}]}}\n"
 
 
 def with_announcer(token_file):
@@ -26,8 +27,7 @@ def with_announcer(token_file):
 
 
 @pytest.fixture
-def lan(site, tmp_path, monkeypatch):  # noqa: F811
-    monkeypatch.setattr(network, "FIRMWARE", tmp_path)
+def lan(site):  # noqa: F811
     return site
 
 
@@ -78,6 +78,7 @@ def test_machine_joins_at_a_member_and_gets_the_token(cloud, tmp_path, path):
         lambda text: text.replace("tokenFile", "tokenFil"),
         lambda text: text.replace("/token", "/missing"),
         lambda text: text.replace(VIP, OWN),
+        lambda text: text.replace("announce:", "interface: enp7s0, announce:"),
         lambda text: PLAIN,
     ],
 )
@@ -159,3 +160,63 @@ def test_apply_leaves_members_their_own_credentials(machines, tmp_path):
         machine.store.install(evolve(current, text=text))
     machines[0].apply(SITE)
     assert (machines[1].version, machines[1].store.load_current().files) == (2, {})
+
+
+def test_apply_moves_an_address_from_bgp_to_arp(machines):
+    machines[0].apply(PLAIN.replace("}", ", announce: [address, bgp]}") + BGP)
+    machines[0].apply(PLAIN)
+    assert machines[1].version == 3
+
+
+def test_no_backup_has_the_permission_to_bootstrap(cloud):
+    assert cloud.init() == 0
+    assert cloud.read("n1")["etc/role"] == b"member\n"
+    (cloud.directory / "n1/state/cluster/bootstrap").unlink()
+    assert (cloud.init(), "state/cluster/bootstrap" in cloud.read("n1")) == (0, False)
+
+
+def test_repeated_join_tells_the_daemon_where_to_ask(cloud):
+    cloud.start_n1()
+    assert cloud.join() == 0
+    cloud.write("n2/etc/pki/addresses", "127.0.0.7\n")
+    assert cloud.join() == 0
+    assert cloud.read("n2")["etc/pki/addresses"].decode().split() == [MEMBER, "127.0.0.7"]
+
+
+@pytest.mark.parametrize(("reason", "code"), [("", 0), ("no credentials", 1)])
+def test_init_waits_for_the_daemons_own_move(cloud, reason, code):
+    def read_status(seconds):
+        status = make_status()
+        if seconds > 5:
+            status["vips"][0] |= {"is_held": True, "health": {"reason": reason}}
+        return status
+
+    assert cloud.init() == 0
+    cloud.status = read_status
+    assert (cloud.init(), reason in cloud.output) == (code, True)
+
+
+def test_join_needs_the_subnet_beside_bgp_too(lan, tmp_path):
+    lan.address = tmp_path / "site.yaml"
+    lan.write("site.yaml", PLAIN + "- {name: far, address: 203.0.113.5, announce: [address, bgp]}\n" + BGP)
+    lan.start_n1()
+    lan.subnets = {"eth0": f"{OWN}/24"}
+    assert (lan.join(), lan.read("n2")) == (1, {})
+
+
+def test_unanswered_join_names_the_subnets(lan, monkeypatch):
+    monkeypatch.setattr(join, "RETRY_SECONDS", 0)
+    lan.start_n1()
+    lan.stack.close()
+    lan.subnets = {"eth0": f"{OWN}/24"}
+    assert (lan.join(), "198.51.100.0/24" in lan.output) == (1, True)
+
+
+def test_commands_print_the_warnings_about_addresses(cloud):
+    unassigned = "- {name: db, address: 10.0.0.100, announce: [cloud]}\n- {interface: enp7s0, "
+    cloud.address.write_text(cloud.address.read_text().replace("- {", unassigned))
+    cloud.subnets["enp7s0"] = "10.0.0.2/32"
+    cloud.start_n1()
+    assert "virtualIPs[0].announce" in cloud.output
+    del cloud.subnets["enp7s0"]
+    assert (cloud.join(), "enp7s0" in cloud.output) == (0, True)

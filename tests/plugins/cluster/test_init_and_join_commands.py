@@ -28,7 +28,7 @@ from kubevip_cluster._member.admission import Admission
 from kubevip_cluster._member.daemon import Daemon
 from kubevip_cluster._member.observer import open_member
 from kubevip_cluster._member.peers import load_peers, save_peers
-from kubevip_cluster._setup import checks, installation, service
+from kubevip_cluster._setup import checks, installation, network, service
 from kubevip_cluster._versions import store
 from kubevip_daemon._cli.main import main
 
@@ -137,6 +137,7 @@ def site(tmp_path, capsys, monkeypatch):
     monkeypatch.setattr(machine_reader, "_manager", lambda: SimpleNamespace(hook=site))
     monkeypatch.setattr(checks, "find_owner", lambda *_: site.owner)
     monkeypatch.setattr(installation.Installation, "run_command", site.run_command)
+    monkeypatch.setattr(network, "FIRMWARE", tmp_path)
     monkeypatch.setattr(service, "time", site)
     monkeypatch.setattr(Client, "request", site.request)
     monkeypatch.setattr(Daemon, "request", find_file)

@@ -3,6 +3,7 @@
 import pytest
 from attrs import evolve
 from tests.plugins.cluster.members import make_keys
+from tests.waiting import until
 
 from kubevip.testing import free_port, make_host
 from kubevip_cluster._config import ClusterConfig
@@ -26,7 +27,7 @@ def member(tmp_path):
         async def status():
             return fields
 
-        (tmp_path / name).mkdir()
+        (tmp_path / name).mkdir(exist_ok=True)
         config = ClusterConfig(port=port, pki=keys / name, ca_key=keys / "_ca/ca.key")
         return config, evolve(make_host(tmp_path / name), node_name=name, status=status)
 
@@ -74,3 +75,11 @@ async def test_partner_moves_only_if_its_old_address_is_silent(member):
         assert peers.addresses == {"n1": "127.0.0.2"}
     await peers.identify(["n1"], "127.0.0.99")
     assert peers.addresses == {"n1": "127.0.0.99"}
+
+
+async def test_restored_member_asks_at_the_addresses_in_its_backup(member):
+    config, host = member("n2", elections=[{"leader": "n1", "members": [{"name": "n1", "address": "127.0.0.2:1"}]}])
+    async with open_member(config, host):
+        await until((config.pki / "addresses").exists)
+    async with open_member(*member("n1", elections=[RAFT])):
+        assert (await search(*member("n2")))[0].keys() == {"n1", "n3"}

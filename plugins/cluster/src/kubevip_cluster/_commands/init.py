@@ -55,7 +55,11 @@ def run(parsed: argparse.Namespace, client: Client) -> None:
         print("This was a dry run: nothing was changed.")
         return
 
+    found = survey(installation.options)
     if service.start(installation, client, is_wanted=not parsed.no_start):
+        # The checks ran with this shell's credentials and proxy, which the daemon may lack.
+        if routed := {vip.name for vip in found.resolved.vips if vip.is_routed}:
+            service.wait_for_status(client, lambda status: Cluster(status).has_moved(routed))
         cluster = _wait_until_served(installation, client)
         print(cluster.describe(str(address)))
         is_alone = len(cluster.names) == 1
@@ -68,7 +72,6 @@ def run(parsed: argparse.Namespace, client: Client) -> None:
         print(f"Run this on the other machine within {DEFAULT_HOURS} hours:")
     else:
         print(f"Run this on two more machines within {DEFAULT_HOURS} hours:")
-    found = survey(installation.options)
     print(f"    {write_join(found, make_token(found))}")
 
 
@@ -86,9 +89,15 @@ def _set_up(installation: Installation, address: IPAddress, file: FirstFile | No
         time=time.time(),  # noqa: TID251 -- other machines compare it
         author=f"`kubevip init` on {installation.node}",
     )
-    with installation.stage(version, "first", None) as staged:
+    # The role "first" bootstraps whenever the machine has no state and nobody answers. In a cloud the virtual IP may
+    # never answer, so a backup with that role would start a second cluster.
+    is_routed = file is not None and file.vip.is_routed
+    with installation.stage(version, "member" if is_routed else "first", None) as staged:
+        if is_routed:
+            staged.allow_one_bootstrap()
         found = checks.check_configuration(staged, installation, "choose other ports with --port and --raft-port")
-        checks.check_announcers(found, staged, installation, only_warns=parsed.no_start)
+        if file is not None:
+            checks.check_announcers(found, staged, installation, only_warns=parsed.no_start)
         if interface:
             print(f"{address} is free on {interface}.")
         if parsed.dry_run:
@@ -138,6 +147,10 @@ def _restore(installation: Installation, parsed: argparse.Namespace, client: Cli
         client.request("restore", {}, ("observer", _find_open_observer(status)))
     cluster = _wait_until_served(installation, client)
     print(f"The cluster runs, with {', '.join(cluster.names)}. Other restored machines join by themselves.")
+    found = survey(installation.options)
+    if any(vip.is_routed for vip in found.resolved.vips):
+        print("If this machine's address has changed, they may not find it. Then run this on them:")
+        print(f"    {write_join(found, make_token(found))}")
 
 
 def _find_open_observer(status: Status) -> str:

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import sys
 from contextlib import suppress
+from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
 import anyio
 
 from kubevip import __version__
+from kubevip.cli import survey
 from kubevip.errors import KubevipError
 from kubevip.status import part, text
 from kubevip_cluster._channel.client import Endpoint, RefusedError, ask
@@ -18,8 +20,9 @@ from kubevip_cluster._commands.settling import wait_for_cluster
 from kubevip_cluster._commands.token import find_raft_port
 from kubevip_cluster._config import RENEW_COMMAND
 from kubevip_cluster._member.peers import load_peers, save_peers
+from kubevip_cluster._member.search import load_addresses, save_addresses
 from kubevip_cluster._setup import checks, network, service
-from kubevip_cluster._setup.installation import Authority, Installation, SetupError
+from kubevip_cluster._setup.installation import PKI_NAME, Authority, Installation, SetupError
 from kubevip_cluster._token import Token
 from kubevip_cluster._versions.version import Version
 from kubevip_keeper.secret_files import read_secret, to_utf8
@@ -50,6 +53,7 @@ def run(parsed: argparse.Namespace, client: Client) -> None:
         print("This was a dry run: nothing was changed.")
         return
     anyio.run(_ask_to_return, Endpoint(address=str(parsed.address), port=parsed.port), token, installation)
+    _save_address(installation, parsed.address)
     if service.start(installation, client, is_wanted=not parsed.no_start):
         cluster = wait_for_cluster(installation, client)
         resilience = cluster.describe(cluster.choose_address(str(parsed.address)))
@@ -62,6 +66,13 @@ def _read_token(parsed: argparse.Namespace) -> str:
     if parsed.token_file is None:
         return str(parsed.token)
     return read_secret(parsed.token_file).decode(errors="replace")
+
+
+def _save_address(installation: Installation, address: IPAddress) -> None:
+    """Let the daemon search at a member's own address. A restored machine may know no other way to its cluster."""
+    if all(vip.address != address for vip in survey(installation.options, is_about_file=True).resolved.vips):
+        pki = installation.directory / PKI_NAME
+        save_addresses(pki, {*load_addresses(pki), str(address)})
 
 
 def _set_up(installation: Installation, token: Token, parsed: argparse.Namespace, client: Client) -> None:
@@ -81,9 +92,8 @@ def _set_up(installation: Installation, token: Token, parsed: argparse.Namespace
             raise SetupError(f"the cluster's election does not use port {parsed.raft_port}: join without --raft-port")
         if parsed.witness and raft_port is None:
             raise SetupError("a pair has no votes, so it has no use for a witness: join without --witness")
-        if all(map(network.uses_arp, found.resolved.vips)):
-            _check_arp(found, parsed.address)
-        elif not parsed.witness:  # a cluster may need this machine's vote while the cloud's API is down
+        _check_arp(found, parsed.address)
+        if not parsed.witness:  # a cluster may need this machine's vote while the cloud's API is down
             checks.check_announcers(found, staged, installation, only_warns=True)
         if parsed.dry_run:
             print(f"{member} accepts the token.")
@@ -101,9 +111,12 @@ def _set_up(installation: Installation, token: Token, parsed: argparse.Namespace
 
 
 def _check_arp(found: Survey, asked: IPAddress) -> None:
-    """Check that the cluster is on this machine's network. Warn if a member has answered, but no virtual IP does."""
+    """Check that a cluster on a LAN is in this machine's subnet. Warn if a member answers, but no virtual IP does."""
+    vips = found.resolved.vips
+    addresses = [vip.address for vip in vips if network.uses_arp(vip)]
+    if vips and (vips[0].is_routed or not addresses):
+        return
     checks.find_interface(asked)
-    addresses = [vip.address for vip in found.resolved.vips]
     if not addresses or asked in addresses:
         return
     network.warn_of_cloud()
@@ -122,9 +135,12 @@ async def ask_to_join(endpoint: Endpoint, token: Token, request: Message) -> tup
             raise SetupError(f"the cluster refuses this machine: {error}") from None
         except ChannelError as error:
             if anyio.current_time() >= end:
+                hints = filter(
+                    None, (checks.explain_missing_subnet(ip_address(endpoint.address)), network.CLOUD_ADVICE)
+                )
                 raise KubevipError(
                     f"{error}: check that no firewall blocks port {endpoint.port}/tcp. If the virtual IP is down or "
-                    f"has changed, give the address of any running member instead. {network.CLOUD_ADVICE}"
+                    f"has changed, give the address of any running member instead. {'. '.join(hints)}"
                 ) from None
         await anyio.sleep(service.POLL_SECONDS)
 

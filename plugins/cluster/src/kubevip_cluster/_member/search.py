@@ -5,27 +5,37 @@ changed. This node then asks for the members at the addresses that it knows, and
 
 The answers are only hints, and make nobody a member. The election `raft` gets them through `Host.shared`, and asks
 there for its cluster. In a pair the call itself is enough, because a member records its callers, and calls them back.
+
+In a cloud, a virtual IP may not lead to the members' ports. So their addresses are also saved next to the certificates,
+where a backup has them.
 """
 
 from __future__ import annotations
 
+import logging
 from contextlib import suppress
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
 from anyio import create_task_group, to_thread
 
+from kubevip import save_file
 from kubevip.errors import KubevipError
 from kubevip_cluster._channel.client import CONNECT_SECONDS, Endpoint, ask
 from kubevip_cluster._channel.tls import load_member_context
 
 if TYPE_CHECKING:
     import ssl
+    from collections.abc import Iterable
+    from pathlib import Path
 
     from kubevip import Host
     from kubevip_cluster._config import ClusterConfig
     from kubevip_cluster._member.peers import Peers
 
+logger = logging.getLogger("kubevip.cluster")
+
+ADDRESSES_FILE = "addresses"
 SEARCH_SECONDS = 8.0
 
 
@@ -36,6 +46,7 @@ class Search:
         self._config = config
         self._node = host.node_name
         self._peers = peers
+        self._saved: set[str] = set()  # by this process, so that a member that starts alone keeps the file
         self._found = host.shared(f"members of {config.pki}")
         self._restore = host.shared(f"restore of {config.pki}")
 
@@ -44,14 +55,26 @@ class Search:
         await self._peers.repeat(self._ask_if_needed, SEARCH_SECONDS)
 
     async def _ask_if_needed(self) -> None:
+        await self._save_changes()
         if not (self._peers.endpoints and any(election.leader for election in self._peers.elections)):
             await self.ask_all()
 
+    async def _save_changes(self) -> None:
+        addresses = {endpoint.address for endpoint in self._peers.endpoints.values()}
+        if addresses == self._saved or self._peers.is_raft_closed:
+            return
+        self._saved = addresses
+        try:
+            await to_thread.run_sync(save_addresses, self._config.pki, addresses)
+        except OSError as error:
+            logger.warning("cannot save the members' addresses in %s: %s", self._config.pki, error.strerror)
+
     async def ask_all(self) -> None:
-        """Ask at the members, at the addresses in the previous answers, and at some virtual IPs."""
+        """Ask at the members, at the saved addresses, at those in the previous answers, and at some virtual IPs."""
         known = {name: endpoint.address for name, endpoint in self._peers.endpoints.items()}
         addresses = {*known.values(), *map(str, self._found.value.values()), *self._peers.virtual_ips}
         self._found.set(known)
+        addresses |= await to_thread.run_sync(load_addresses, self._config.pki)
         try:
             context = await to_thread.run_sync(load_member_context, self._config.pki)
         except OSError:  # the files are being replaced
@@ -73,3 +96,18 @@ class Search:
             answer = await ask(endpoint, context, "members", seconds=CONNECT_SECONDS)
             others = {name: str(ip_address(str(address))) for name, address in answer.items() if name != self._node}
             self._found.set({**self._found.value, **others})
+
+
+def load_addresses(pki: Path) -> set[str]:
+    """Return the saved addresses of members; none if the file is missing or damaged. Blocks."""
+    with suppress(OSError, ValueError):
+        return {str(ip_address(word)) for word in (pki / ADDRESSES_FILE).read_text().split()}
+    return set()
+
+
+def save_addresses(pki: Path, addresses: Iterable[str]) -> None:
+    """Save the addresses at which a search asks. Blocks.
+
+    :raises OSError: when the disk refuses.
+    """
+    save_file(pki / ADDRESSES_FILE, "".join(f"{address}\n" for address in sorted(addresses)).encode())

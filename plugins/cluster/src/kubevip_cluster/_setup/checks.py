@@ -6,10 +6,11 @@ import re
 from typing import TYPE_CHECKING
 
 import anyio
+from attrs import evolve
 
 from kubevip.cli import read_machine, survey
 from kubevip.errors import NoDaemonError, NotPermittedError
-from kubevip.status import read_status
+from kubevip.status import list_some, read_status
 from kubevip_cluster._channel.listeners import MAX_SOCKETS, list_addresses
 from kubevip_cluster._setup.installation import SetupError
 from kubevip_cluster._setup.network import CLOUD_ADVICE, examine_announcers
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from kubevip_cluster._setup.installation import Installation
 
 PROBES = 3
+MAX_WARNINGS = 10
 _NODE_NAME = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}", re.IGNORECASE)
 
 
@@ -44,13 +46,18 @@ def check_new_machine(installation: Installation, client: Client) -> None:
 
 def find_interface(address: IPAddress) -> str:
     """Return the interface whose subnet has `address`."""
+    if problem := explain_missing_subnet(address):
+        raise SetupError(f"{problem}. {CLOUD_ADVICE}")
+    return read_machine().device_for(address)
+
+
+def explain_missing_subnet(address: IPAddress) -> str:
+    """Say that no subnet of this machine has `address`; "" if one has."""
     machine = read_machine()
-    interface = machine.device_for(address)
-    if not machine.has_subnet_for(address, interface):
-        networks = {str(own.network): None for it in machine.interfaces for own in it.addresses if _is_shared(own.ip)}
-        subnets = ", ".join(networks) or "none"
-        raise SetupError(f"{address} is in no subnet of this machine (subnets: {subnets}). {CLOUD_ADVICE}")
-    return interface
+    if machine.has_subnet_for(address, machine.device_for(address)):
+        return ""
+    networks = {str(own.network): None for it in machine.interfaces for own in it.addresses if _is_shared(own.ip)}
+    return f"{address} is in no subnet of this machine (subnets: {', '.join(networks) or 'none'})"
 
 
 def _is_shared(address: IPAddress) -> bool:
@@ -68,8 +75,17 @@ def check_unassigned(address: IPAddress) -> None:
 
 
 def check_announcers(found: Survey, staged: Installation, real: Installation, *, only_warns: bool) -> None:
-    """Check that the cloud accepts the credentials, and knows this machine and the addresses."""
+    """Check that this machine can hold the addresses, and that a cloud would move them here. Print their warnings."""
+    warnings = [
+        str(evolve(it, place=evolve(it.place, file="", line=0)))  # the staged file is not the one that the user knows
+        for it in found.problems
+        if it.place.path[:1] in (("virtualIPs",), ("announcers",))
+    ]
+    if warnings:
+        print(list_some(warnings, MAX_WARNINGS, separator="\n").replace(str(staged.directory), str(real.directory)))
     problems = "".join(f"\n    {problem}" for problem in anyio.run(examine_announcers, found))
+    if unfit := sorted({name for answer in found.answers for name in answer.description.cannot_hold}):
+        problems += f"\n    it cannot hold {list_some(unfit)}: check the keys `interface` and `announce`"
     if not problems:
         return
     problems = problems.replace(str(staged.directory), str(real.directory))

@@ -152,6 +152,10 @@ class Installation:
         Store(self.config_file, self.options.state_dir).install(version)
         self._marker.unlink()
 
+    def allow_one_bootstrap(self) -> None:
+        """Let the election `raft` bootstrap the cluster, whatever the role. It removes the file when it does."""
+        save_file(self.options.state_dir / STATE_NAME / "bootstrap", b"")
+
     def give_to(self, user: str) -> None:
         """Make `user` the owner of the files, for a daemon that does not run as root."""
         for top in (self.directory, self.options.state_dir):

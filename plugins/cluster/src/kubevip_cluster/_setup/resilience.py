@@ -60,6 +60,12 @@ class Cluster:
         """Whether any virtual IP has a holder."""
         return any(vip.holder for vip in self.status.vips)
 
+    def has_moved(self, names: Collection[str]) -> bool:
+        """Return whether the cluster serves, and none of these virtual IPs has a problem or is still moving here."""
+        vips = [vip for vip in self.status.vips if vip.name in names]
+        is_moving = any(vip.holder == self.status.node and not vip.is_held for vip in vips)
+        return self.is_served and not is_moving and not any(vip.health.reason for vip in vips)
+
     def takes_part(self, max_voters: int) -> bool:
         """Return whether the node is a member, and the members that it hears have got their first votes."""
         election = self.election
