@@ -1,4 +1,4 @@
-"""The cost of each library that docs/explanation/libraries.md names, beside the code that kubevip uses in its place.
+"""The cost of each library that docs/explanation/architecture.md names, beside the code that kubevip uses in its place.
 
 All times are processor times, so a busy machine changes them little. Imports are measured in a new process that has
 loaded anyio, attrs and ssl, as a daemon has. Netlink is measured without a kernel: it is the same for both.

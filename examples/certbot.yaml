@@ -1,4 +1,4 @@
-# A site whose certificate comes from certbot; see docs/how-to/serve/certbot.md. Only port 80 leads to certbot.
+# A site whose certificate comes from certbot; see docs/how-to/serve/http.md. Only port 80 leads to certbot.
 apiVersion: kubevip/v1
 elections:
   single: {}

@@ -221,7 +221,7 @@ def extras_page() -> Iterator[str]:
     yield "# Extras"
     yield (
         "An *extra* is an optional feature of kubevip. When you\n"
-        "[install kubevip from wheels](../how-to/install/wheels.md), you list the extras that you want, as in\n"
+        "[install kubevip from wheels](../how-to/install/bare-metal.md), you list the extras that you want, as in\n"
         "`dist/install DIRECTORY raft,arp,tcp`. Without any extra, kubevip can read a configuration, but its only\n"
         "election is `single`, in which one node always holds the virtual IPs. If a configuration needs an extra that\n"
         "is not installed, the error names that extra."
@@ -397,7 +397,7 @@ def names_page() -> Iterator[str]:
     """Yield the paragraphs of the page that explains the public names, from their source."""
     yield "# Plugin API"
     yield (
-        "[Plugins](../how-to/extend/first-plugin.md) and [programs](../how-to/extend/follow-the-election.md) may use\n"
+        "[Plugins](../how-to/extend/plugins.md) and [programs](../how-to/extend/plugins.md) may use\n"
         "these names. Every later release keeps them."
     )
     yield "## Start here"

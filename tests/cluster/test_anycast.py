@@ -1,8 +1,8 @@
-"""The static Pod of docs/how-to/serve/bgp-kubernetes.md: the API servers behind a BIRD router, from `kubeadm init`."""
+"""The static Pod of docs/how-to/serve/bgp.md: the API servers behind a BIRD router, from `kubeadm init`."""
 
 from tests.cluster.cluster import VIP, documented, eventually
 
-STATIC_POD = documented("how-to/serve/bgp-kubernetes.md", "kubevip manifest pod", "--bgp-peer")
+STATIC_POD = documented("how-to/serve/bgp.md", "kubevip manifest pod", "--bgp-peer")
 ADDRESS = STATIC_POD.partition("--vip ")[2].split()[0]
 #: With fewer nodes, etcd does not survive the loss of one.
 ROLES = {"n1": "first", "n2": "control-plane", "n3": "control-plane"}

@@ -11,7 +11,7 @@ from tests.cluster.cluster import ROOT, SHOP, TOOL, documented, eventually
 
 from kubevip_control_plane._manifest.wanted import DEFAULT_IMAGE
 
-TUTORIAL = "tutorial/first-service.md"
+TUTORIAL = "how-to/install/kubernetes.md"
 NAMESPACE_ADDRESS = "192.168.0.200"
 #: The nodes have no sshd, and only the cluster's own network reaches the API.
 PROGRAMS = {

@@ -51,7 +51,7 @@ def test_manifest_applied_again_takes_effect_by_a_roll_out(cluster):
     cluster.wait_for_roll_out()
     before = cluster.status("n4", SERVICES_STATE)["config"]["text_digest"]
     cluster.sh("n1", QUICK_START.replace(" | ", " --last-resort --metrics | "))
-    cluster.sh("n1", documented("reference/manifests.md", "kubectl -n kube-system rollout status"))
+    cluster.sh("n1", documented("reference/kubernetes.md", "kubectl -n kube-system rollout status"))
     template = cluster.get("-n kube-system daemonset kubevip-services")["spec"]["template"]
     digests = {cluster.status(node, SERVICES_STATE)["config"]["text_digest"] for node in cluster.nodes}
     assert digests == {template["metadata"]["annotations"]["kubevip.io/config-digest"]} != {before}

@@ -82,7 +82,7 @@ def test_uninstalled_chart_leaves_lease_and_service_free(cluster):
     address = cluster.address_of("shop")
     eventually(lambda: holder_of_lease(cluster) == "kubevip-raft", "the nodes' Lease")
     with other_elector(cluster):
-        at_home(cluster, documented("how-to/install/uninstall.md", "helm -n kube-system uninstall"))
+        at_home(cluster, documented("how-to/install/kubernetes.md", "helm -n kube-system uninstall"))
         check_removal(cluster, address)
 
 
@@ -108,7 +108,7 @@ def test_deleted_manifest_takes_its_lease_along(cluster):
     cluster.sh("n1", BY_MANIFEST.replace("kubectl apply", "kubectl delete"))
     eventually(lambda: not holder_of_lease(cluster), "no Lease")
     cleaned = eventually(
-        lambda: cluster.sh("n1", documented("how-to/install/uninstall.md", "kubevip uninstall")), "the Pods' end"
+        lambda: cluster.sh("n1", documented("how-to/install/kubernetes.md", "kubevip uninstall")), "the Pods' end"
     )
     assert cleaned == "Service default/shop: cleaned\n"
     assert "kubevip.io" not in json.dumps(cluster.get("service shop"))

@@ -1,4 +1,4 @@
-"""The command of docs/how-to/serve/bgp-kubernetes.md: Services of two workers behind BIRD (Debian: bird2)."""
+"""The command of docs/how-to/serve/bgp.md: Services of two workers behind BIRD (Debian: bird2)."""
 
 import json
 from collections import Counter
@@ -7,7 +7,7 @@ from contextlib import suppress
 import pytest
 from tests.cluster.cluster import CLIENT, SERVICES_STATE, CommandError, documented, eventually
 
-QUICK_START = documented("how-to/serve/bgp-kubernetes.md", "kubevip manifest daemonset --services --pool")
+QUICK_START = documented("how-to/serve/bgp.md", "kubevip manifest daemonset --services --pool")
 PASSWORD = "of-the-router"
 
 

@@ -1,4 +1,4 @@
-"""The load balancers in examples/ and the checks in docs/how-to/serve/backend-checks.md work as they are written.
+"""The load balancers in examples/ and the checks in docs/how-to/serve/load-balancing.md work as they are written.
 
 Whole files run in a real daemon, with an election of one node and servers that answer as Patroni and Vault document it.
 The checks of databases meet the real ones, where these are installed.
@@ -230,7 +230,7 @@ def test_site_redirects_routes_and_edits(tmp_path):
 def check_from_guide(heading, port):
     """Return the result of the check that the guide has under `heading`: "" if it passes."""
     block = re.search(
-        rf"(?s)### {heading}\n.*?```yaml\n(.*?)```", (ROOT / "docs/how-to/serve/backend-checks.md").read_text()
+        rf"(?s)### {heading}\n.*?```yaml\n(.*?)```", (ROOT / "docs/how-to/serve/load-balancing.md").read_text()
     )[1]
     return run_check(yaml.safe_load(block)["healthCheck"], port)
 

@@ -43,7 +43,7 @@ from kubevip_source_file._reading import read_configuration
 
 TABLE = Path(__file__).with_name("edits.yaml").read_text()
 PARTS = [name for name in yaml.safe_load(TABLE) if name not in ("base", "shared")]
-MANUAL = Path(__file__).parents[2] / "docs" / "reference/hot-reload.md"
+MANUAL = Path(__file__).parents[2] / "docs" / "how-to/operate/apply.md"
 ADDRESS = "192.0.2.7"
 
 #: How long a difference may last. It is short enough for a test to report several before its timeout.

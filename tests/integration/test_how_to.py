@@ -23,7 +23,7 @@ VIP = "192.168.0.75"
 def cluster_of_the_tutorial():
     """Yield three running nodes, of which n1 holds the address."""
     with open_machines() as machines:
-        Guide("tutorial/three-nodes.md", machines).follow(1, 2, 3, 4)
+        Guide("how-to/install/list-of-members.md", machines).follow(1, 2, 3, 4)
         yield machines
 
 
@@ -34,7 +34,7 @@ def wait_for_holder(machines, name):
 def test_tutorial_for_three_nodes_works():
     def body():
         with open_machines() as machines:
-            guide = Guide("tutorial/three-nodes.md", machines)
+            guide = Guide("how-to/install/list-of-members.md", machines)
             guide.follow(1, 2, 3, 4)
             wait_for_holder(machines, "n1")
             machines.power_off("n1")
@@ -50,7 +50,7 @@ def test_tutorial_for_three_nodes_works():
 def test_guide_replaces_a_node():
     def body():
         with cluster_of_the_tutorial() as machines:
-            guide = Guide("how-to/operate/replace-a-node.md", machines)
+            guide = Guide("how-to/operate/members.md", machines)
             machines.power_off("n3")
             guide.follow(1)
             machines.reinstall("n3")
@@ -64,7 +64,7 @@ def test_guide_replaces_a_node():
 def test_guide_adds_and_removes_a_node():
     def body():
         with cluster_of_the_tutorial() as machines:
-            guide = Guide("how-to/operate/add-or-remove-a-node.md", machines)
+            guide = Guide("how-to/operate/members.md", machines)
             guide.follow(1, 2, 3, 4, 5)
             wait_for_holder(machines, "n4")
             guide.follow()
@@ -77,7 +77,7 @@ def test_guide_adds_and_removes_a_node():
 def test_guide_recovers_a_lost_quorum():
     def body():
         with cluster_of_the_tutorial() as machines:
-            guide = Guide("how-to/operate/recover-lost-quorum.md", machines)
+            guide = Guide("how-to/operate/members.md", machines)
             machines.power_off("n2")
             machines.power_off("n3")
             guide.follow(1, 2, 3, 4)
@@ -99,7 +99,7 @@ def test_guide_finds_the_cause_of_a_failover():
             wait_for_holder(machines, "n2")
             wait_until(lambda: "carrier" in machines.check("n1", "kubevip history"))
             machines.network.restore("n1")
-            Guide("how-to/operate/why-did-it-fail-over.md", machines).follow()
+            Guide("how-to/operate/history.md", machines).follow()
 
     sandbox.call(body)
 
@@ -116,7 +116,7 @@ def test_guide_serves_several_https_sites():
                     machines.check("admin", f"ip address add 10.77.0.{number}/32 dev e0")
                     with machines.network.hosts["admin"].entered():
                         serve(f"10.77.0.{number}", 8080, lambda *_, site=site: (200, f"Welcome to the {site}\n"))
-            Guide("how-to/serve/https-sites.md", machines).follow()
+            Guide("how-to/serve/http.md", machines).follow()
 
     sandbox.call(body)
 
@@ -129,7 +129,7 @@ def test_guide_follows_the_primary_of_postgresql():
         os.environ["PATH"] = f"{programs}{os.pathsep}{os.environ['PATH']}"
         with open_machines() as machines:
             start_postgresql(machines)
-            guide = Guide("how-to/serve/database-primary.md", machines)
+            guide = Guide("how-to/serve/databases.md", machines)
             guide.follow(1, 2, 3, 4, 5)
             wait_for_holder(machines, "n1")
             guide.follow()

@@ -15,7 +15,7 @@ from kubevip_lab._network import sandbox
 
 pytestmark = [pytest.mark.netns, pytest.mark.slow, pytest.mark.timeout(300)]
 
-GUIDE = Path(__file__).parents[2] / "docs/how-to/serve/database-cluster.md"
+GUIDE = Path(__file__).parents[2] / "docs/how-to/serve/databases.md"
 VIP = "10.77.0.100"
 NODES = ("lb1", "lb2", "router")
 

@@ -9,7 +9,7 @@ import pytest
 from tests.checkout import ROOT
 from tests.integration.failing_clusters import Shape, run_daemons, run_simulation
 
-PAGE = ROOT / "docs/explanation/kubernetes-services.md"
+PAGE = ROOT / "docs/how-to/install/kubernetes.md"
 
 PAIRS = [Shape(2), Shape(2, servers=1), Shape(2, servers=2)]
 CLUSTERS = {

@@ -102,7 +102,7 @@ def test_manual_opens_firewalld_and_starts_the_unit(machines):
     assert f"firewall: firewalld blocks port 6443/tcp to {VIP}" in machines.doctor()
     machines.sh("n1", "firewall-cmd --permanent --add-port 6444/tcp")  # for the backend
     commands = machines.open_firewall()
-    shown = re.findall(r"firewall-cmd --.*", (ROOT / "docs" / "how-to/install/firewall.md").read_text())
+    shown = re.findall(r"firewall-cmd --.*", (ROOT / "docs" / "reference/ports-and-files.md").read_text())
     assert set(shown) <= set(commands)
     for node in MEMBERS:
         (machines.folder / f"www-{node}").mkdir()

@@ -142,7 +142,7 @@ def test_package_replaces_the_released_one_under_a_client(fleet, released_packag
 
 def test_manual_gives_a_pair_an_address(fleet, package):
     """The machines keep their names, and an emulated one needs a longer interval."""
-    file = re.search(r"```yaml\n(.*?)```", (ROOT / "docs/how-to/serve/two-nodes.md").read_text(), re.DOTALL)[1]
+    file = re.search(r"```yaml\n(.*?)```", (ROOT / "docs/how-to/serve/choose-an-election.md").read_text(), re.DOTALL)[1]
     file = file.replace("name: lb", "name: n").replace("    id: 51\n", "    id: 51\n    interval: 3s\n")
     for node in ("n1", "n2"):
         fleet.sh(node, "rm kubevip*.deb; systemctl start nginx")

@@ -1,4 +1,4 @@
-"""The Ansible role on fresh machines, by the command of docs/how-to/install/ansible.md."""
+"""The Ansible role on fresh machines, by the command of docs/how-to/install/bare-metal.md."""
 
 import re
 import shutil
@@ -12,7 +12,7 @@ from kubevip import __version__
 
 pytestmark = pytest.mark.packaging
 
-PLAY = re.search(r"^\$ (ansible-playbook .*)", (ROOT / "docs/how-to/install/ansible.md").read_text(), re.MULTILINE)[1]
+PLAY = re.search(r"^\$ (ansible-playbook .*)", (ROOT / "docs/how-to/install/bare-metal.md").read_text(), re.MULTILINE)[1]
 CONFIG = (
     with_slow_timing(documented("3. Write the configuration", "yaml", "wheels")[0]).partition("loadBalancers:")[0]
     + BALANCER

@@ -126,7 +126,7 @@ def test_every_key_without_a_table_is_documented(cls: type[Any]) -> None:
 
 def test_every_variable_of_the_original_format_is_documented() -> None:
     names = {*environment.OVERRIDES, *environment.OBSOLETE}
-    assert names - code_words("docs/reference/configuration/original.md") == set()
+    assert names - code_words("docs/how-to/migrate/from-kube-vip.md") == set()
 
 
 # Commands
@@ -151,7 +151,7 @@ def test_exit_statuses_are_documented_as_they_are() -> None:
 def test_every_hook_is_documented() -> None:
     hooks = {name for name, _ in inspect.getmembers(hookspecs, inspect.isfunction) if name.startswith("kubevip_")}
     assert hooks
-    assert hooks - code_words("docs/how-to/extend/first-plugin.md") == set()
+    assert hooks - code_words("docs/how-to/extend/plugins.md") == set()
 
 
 @pytest.mark.process
@@ -159,7 +159,7 @@ def test_plugin_in_the_documentation_works(tmp_path: Path) -> None:
     package = tmp_path / "kubevip_agent_heartbeat"
     package.mkdir()
     (package / "__init__.py").touch()
-    page = text_of("docs/how-to/extend/first-plugin.md")
+    page = text_of("docs/how-to/extend/plugins.md")
     written = re.findall(
         r"`src/(\S+?\.py)`[^`]*(?:`[^`\n]+`[^`]*)*```python\n(.*?)^```$", page, re.MULTILINE | re.DOTALL
     )
@@ -169,7 +169,7 @@ def test_plugin_in_the_documentation_works(tmp_path: Path) -> None:
     ]
     for path, code in written:
         (tmp_path / path).write_text(code)
-    (tmp_path / "test_it.py").write_text(blocks("docs/how-to/extend/first-plugin.md", "python")[-1])
+    (tmp_path / "test_it.py").write_text(blocks("docs/how-to/extend/plugins.md", "python")[-1])
     (tmp_path / "run_it.py").write_text(
         """
 import sys
@@ -200,7 +200,7 @@ async def main():
 anyio.run(main)
 """
     )
-    (configured,) = (block for block in blocks("docs/how-to/extend/first-plugin.md", "yaml") if "heartbeat" in block)
+    (configured,) = (block for block in blocks("docs/how-to/extend/plugins.md", "yaml") if "heartbeat" in block)
     result = subprocess.run(
         [sys.executable, "run_it.py"],
         input=configured,
@@ -241,7 +241,7 @@ def test_whole_plugin_of_a_guide_passes_its_test(page: str, module: str, tmp_pat
 
 @pytest.mark.anyio
 async def test_source_of_the_guide_feeds_a_running_core(tmp_path: Path) -> None:
-    page, plugin = "docs/how-to/extend/source.md", tmp_path / "plugin.py"
+    page, plugin = "docs/how-to/extend/plugins.md", tmp_path / "plugin.py"
     plugin.write_text(blocks(page, "python")[0])
     (tmp_path / "sites.json").write_text(blocks(page, "json")[0])
     desired, _ = read_configuration(blocks(page, "yaml")[0].replace("/etc", str(tmp_path)).encode(), "c.yaml", {})

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 pytestmark = [pytest.mark.packaging, pytest.mark.slow, pytest.mark.timeout(700)]
 
-GUIDE = ROOT / "docs" / "how-to/install/wheels.md"
+GUIDE = ROOT / "docs" / "how-to/install/bare-metal.md"
 
 CONFIG = """\
 apiVersion: kubevip/v1

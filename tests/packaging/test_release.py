@@ -169,7 +169,7 @@ def test_archive_has_every_command_of_the_guides_for_machines(empty_root: Path) 
 
 @pytest.mark.netns
 def test_archive_loads_a_plugin_that_the_guides_command_has_installed(empty_root: Path, offline, tmp_path) -> None:
-    guide = (ROOT / "docs/how-to/extend/first-plugin.md").read_text()
+    guide = (ROOT / "docs/how-to/extend/plugins.md").read_text()
     command = re.search(r"^\| a package .*`python3 (.*)`", guide, re.MULTILINE)[1]
     shutil.copytree(ROOT / "templates/plugin", tmp_path / "plugin")
     name = tomllib.loads((tmp_path / "plugin/pyproject.toml").read_text())["project"]["name"]
@@ -251,6 +251,6 @@ def test_list_of_members_takes_few_commands(tmp_path: Path) -> None:
 
 def test_compose_file_of_the_manual_is_the_example() -> None:
     example = yaml.safe_load((ROOT / "examples/compose.yaml").read_text())
-    shown = re.search(r"```yaml\n(.*?)```", (ROOT / "docs/how-to/install/containers.md").read_text(), re.DOTALL)[1]
+    shown = re.search(r"```yaml\n(.*?)```", (ROOT / "docs/how-to/install/bare-metal.md").read_text(), re.DOTALL)[1]
     assert yaml.safe_load(shown) == example
     assert tuple(example["services"]["kubevip"]["cap_add"]) == CAPABILITIES
