@@ -1,7 +1,7 @@
 """Divides the tests into stages, so that tests with deadlines never run beside tests that keep a CPU busy.
 
 `--stage NAME` selects the tests of one stage. `make test` runs the stage `quick`, and `make test-all` runs all stages,
-one after another. The markers of a test decide its stage: see `find_stage`, and "Tests" in CONTRIBUTING.md.
+one after another. The markers of a test decide its stage: see `find_stage`, and tests/README.md.
 
 A stage leaves out its tests that are marked `long`. With `--long` it runs only those, as in `make test-long`.
 """
