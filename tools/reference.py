@@ -90,7 +90,7 @@ PROVIDER_PAGES = {
 }
 HOW_TO_READ = (
     "[Configuration](index.md) explains how to write values. You can edit a key without downtime, unless its\n"
-    'entry says "an edit interrupts traffic". [Hot reload](../hot-reload.md#keys-that-interrupt) has the details.'
+    'entry says "an edit interrupts traffic". The manual [lists these keys](../../how-to/operate/apply.md#keys-that-interrupt).'
 )
 
 
@@ -113,7 +113,7 @@ def file_page() -> Iterator[str]:
 def original_page() -> Iterator[str]:
     """Yield the paragraphs of the page for the keys of kube-vip's format."""
     yield "# Keys of the original format"
-    yield "[The original format](original.md) has an example, and the environment variables that override these keys."
+    yield "[The original format](../../how-to/migrate/from-kube-vip.md#original-format) has an example, and the environment variables that override these keys."
     yield from describe_class(OriginalFile, "")
     for title, cls in (
         ("Keys of a peer", OriginalPeer),
@@ -175,7 +175,7 @@ def read_interrupting_keys() -> dict[str, list[str]]:
 
     tests/integration/test_edits.py compares that table with what a running daemon does.
     """
-    listed = (REFERENCE / "hot-reload.md").read_text().partition("## Keys that interrupt")[2]
+    listed = (REFERENCE.parent / "how-to/operate/apply.md").read_text().partition("## Keys that interrupt")[2]
     found = dict[str, list[str]]()
     for owner, keys in re.findall(r"^\| (.+?) \| (.+?) \|", listed, re.MULTILINE):
         found.setdefault(owner.replace("`", ""), []).extend(re.findall(r"`(.+?)`", keys) or [""])
@@ -221,7 +221,7 @@ def extras_page() -> Iterator[str]:
     yield "# Extras"
     yield (
         "An *extra* is an optional feature of kubevip. When you\n"
-        "[install kubevip from wheels](../how-to/install/bare-metal.md), you list the extras that you want, as in\n"
+        "[install kubevip from wheels](../how-to/install/bare-metal.md#install-from-wheels), you list the extras that you want, as in\n"
         "`dist/install DIRECTORY raft,arp,tcp`. Without any extra, kubevip can read a configuration, but its only\n"
         "election is `single`, in which one node always holds the virtual IPs. If a configuration needs an extra that\n"
         "is not installed, the error names that extra."
@@ -239,7 +239,7 @@ def chart_page() -> Iterator[str]:
     """Yield the paragraphs of the page that shows the chart's values."""
     values = (ROOT / "tools/helm/values.yaml").read_text().replace("@REPOSITORY@", "kubevip")
     yield "# Values of the Helm chart"
-    yield "These are all values of the chart, with their defaults. [Manifests](manifests.md) says how to get the chart."
+    yield "These are all values of the chart, with their defaults. See also [how to get it](kubernetes.md#the-chart)."
     yield f"```yaml\n{values}```"
 
 
