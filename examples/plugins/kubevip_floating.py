@@ -14,13 +14,18 @@ An announcer for production needs more, as `plugins/announce_cloud` shows:
 - longer intervals, because APIs limit requests, and two holders must not take an address from each other for ever.
 """
 
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
 from importlib import import_module
+from typing import TYPE_CHECKING
 
 from anyio import Event, create_task_group, move_on_after, sleep, to_thread
 from attrs import frozen
 
-from kubevip import Health, Level, Provider, hookimpl
+from kubevip import Health, Host, Level, Provider, Tenure, VirtualIP, hookimpl
+
+if TYPE_CHECKING:
+    from httpx import AsyncClient
 
 REQUEST_SECONDS = 4.0
 POLL_SECONDS = 1.5
@@ -39,12 +44,12 @@ class Floating:
     #: How long `announce` waits for the cloud. Without this attribute, the core would take the wait for a hang.
     max_start_seconds = 2 * REQUEST_SECONDS
 
-    def __init__(self, client, node: str) -> None:
+    def __init__(self, client: "AsyncClient", node: str) -> None:
         self._client = client
         self._node = node
 
     @asynccontextmanager
-    async def announce(self, vip, tenure, report):
+    async def announce(self, vip: VirtualIP, tenure: Tenure, report: Callable[[Health], None]) -> AsyncIterator[None]:
         confirmed = Event()
         async with create_task_group() as tasks:
             tasks.start_soon(self._keep_assigned, vip, tenure, report, confirmed)
@@ -53,7 +58,9 @@ class Floating:
             yield
             tasks.cancel_scope.cancel()
 
-    async def _keep_assigned(self, vip, tenure, report, confirmed) -> None:
+    async def _keep_assigned(
+        self, vip: VirtualIP, tenure: Tenure, report: Callable[[Health], None], confirmed: Event
+    ) -> None:
         import httpx
 
         path = f"/ips/{vip.address}"
@@ -76,7 +83,7 @@ class Floating:
 
 
 @asynccontextmanager
-async def open_floating(config, host):
+async def open_floating(config: FloatingConfig, host: Host) -> AsyncIterator[Floating]:
     httpx = await to_thread.run_sync(import_module, "httpx")  # in a thread, so that no heartbeat waits for it
     async with httpx.AsyncClient(base_url=config.url, timeout=REQUEST_SECONDS) as client:
         yield Floating(client, host.node_name)
@@ -93,5 +100,5 @@ FLOATING = Provider(
 
 
 @hookimpl
-def kubevip_announcers():
+def kubevip_announcers() -> Iterator[Provider]:
     yield FLOATING

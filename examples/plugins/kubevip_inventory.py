@@ -4,6 +4,7 @@
 """
 
 import json
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -14,6 +15,7 @@ from kubevip import (
     Backend,
     Desired,
     Feed,
+    Host,
     IPAddress,
     LoadBalancer,
     Place,
@@ -53,7 +55,8 @@ class Sites:
 
 class Inventory:
     def __init__(self, config: InventoryConfig) -> None:
-        self._config, self._places = config, Places(root=Place(file=str(config.file)))
+        self._config = config
+        self._places = Places(root=Place(file=str(config.file)))
 
     async def run(self, feed: Feed) -> None:
         """Read the file once a second, and at once after `kubevip reload`."""
@@ -70,7 +73,7 @@ class Inventory:
                     feed.publish(desired)  # always everything; the core finds what has changed
                 last = desired
             with move_on_after(1.0):
-                await feed.reload.wait_until(lambda count: count != asked)
+                await feed.reload.wait_until(lambda count, asked=asked: count != asked)
 
     def _read(self) -> Desired:
         try:
@@ -95,7 +98,7 @@ class Inventory:
 
 
 @asynccontextmanager
-async def open_inventory(config, host):
+async def open_inventory(config: InventoryConfig, host: Host) -> AsyncIterator[Inventory]:
     yield Inventory(config)
 
 
@@ -103,5 +106,5 @@ INVENTORY = Provider(name="inventory", summary="Sites of a JSON file", config=In
 
 
 @hookimpl
-def kubevip_config_sources():
+def kubevip_config_sources() -> Iterator[Provider]:
     yield INVENTORY

@@ -1,15 +1,21 @@
 """The election "redis": the node that has a group's lock in Redis holds the group. It needs the package redis."""
 
 import logging
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, suppress
 from itertools import count
+from typing import TYPE_CHECKING
 
 from anyio import current_time, fail_after, get_cancelled_exc_class, move_on_after, sleep
 from attrs import frozen
 
-from kubevip import Candidacy, Duration, Following, Leading, Provider, hookimpl
+from kubevip import Candidacy, Duration, Following, Host, Leading, Provider, hookimpl
+
+if TYPE_CHECKING:
+    from redis.asyncio import Redis
 
 log = logging.getLogger("kubevip.redis")
+DEFAULT_LOCK = Duration(3.0)
 TERMS = count(1)  # of the process, because the core may open the election again
 
 #: Takes or renews the lock, and returns its owner. Redis counts its uptime in whole seconds.
@@ -29,13 +35,16 @@ class RedisConfig:
 
     url: str
     """The server. A replica must not take its place: it may lack the newest locks."""
-    lock: Duration = Duration(3.0)
+    lock: Duration = DEFAULT_LOCK
     """How long a lock lasts; a lost node is replaced after this time."""
 
 
 class RedisElection:
-    def __init__(self, client, errors, config, host):
-        self._client, self._errors, self._seconds, self._host = client, errors, config.lock, host
+    def __init__(self, client: "Redis", errors: tuple[type[Exception], ...], config: RedisConfig, host: Host) -> None:
+        self._client = client
+        self._errors = errors
+        self._seconds = config.lock
+        self._host = host
 
     async def campaign(self, candidacy: Candidacy) -> None:
         key = f"kubevip:{candidacy.group}"
@@ -48,7 +57,8 @@ class RedisElection:
             raise
 
     async def _stand(self, candidacy: Candidacy, key: str, me: str) -> None:
-        term, valid_until = 0, 0.0
+        term = 0
+        valid_until = 0.0
         while True:
             asked = current_time()
             try:
@@ -68,7 +78,7 @@ class RedisElection:
 
 
 @asynccontextmanager
-async def open_redis(config, host):
+async def open_redis(config: RedisConfig, host: Host) -> AsyncIterator[RedisElection]:
     from redis.asyncio import Redis, RedisError  # not at the top: listing the plugins stays cheap
 
     client = Redis.from_url(config.url, decode_responses=True)
@@ -83,5 +93,5 @@ REDIS = Provider(name="redis", summary="A lock in Redis decides who holds", conf
 
 
 @hookimpl
-def kubevip_elections():
+def kubevip_elections() -> Iterator[Provider]:
     yield REDIS
