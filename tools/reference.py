@@ -90,7 +90,8 @@ PROVIDER_PAGES = {
 }
 HOW_TO_READ = (
     "[Configuration](index.md) explains how to write values. You can edit a key without downtime, unless its\n"
-    'entry says "an edit interrupts traffic". The manual [lists these keys](../../how-to/operate/apply.md#keys-that-interrupt).'
+    'entry says "an edit interrupts traffic".\n'
+    "[Keys that interrupt](../../how-to/operate/apply.md#keys-that-interrupt) has the details."
 )
 
 
@@ -113,7 +114,10 @@ def file_page() -> Iterator[str]:
 def original_page() -> Iterator[str]:
     """Yield the paragraphs of the page for the keys of kube-vip's format."""
     yield "# Keys of the original format"
-    yield "[The original format](../../how-to/migrate/from-kube-vip.md#original-format) has an example, and the environment variables that override these keys."
+    yield (
+        "[The original format](../../how-to/migrate/from-kube-vip.md#original-format) has an example, and the\n"
+        "environment variables that override these keys."
+    )
     yield from describe_class(OriginalFile, "")
     for title, cls in (
         ("Keys of a peer", OriginalPeer),
@@ -221,7 +225,8 @@ def extras_page() -> Iterator[str]:
     yield "# Extras"
     yield (
         "An *extra* is an optional feature of kubevip. When you\n"
-        "[install kubevip from wheels](../how-to/install/bare-metal.md#install-from-wheels), you list the extras that you want, as in\n"
+        "[install kubevip from wheels](../how-to/install/bare-metal.md#install-from-wheels), you list the extras\n"
+        "that you want, as in\n"
         "`dist/install DIRECTORY raft,arp,tcp`. Without any extra, kubevip can read a configuration, but its only\n"
         "election is `single`, in which one node always holds the virtual IPs. If a configuration needs an extra that\n"
         "is not installed, the error names that extra."
@@ -396,10 +401,7 @@ FIRST_NAMES = {
 def names_page() -> Iterator[str]:
     """Yield the paragraphs of the page that explains the public names, from their source."""
     yield "# Plugin API"
-    yield (
-        "[Plugins](../how-to/extend/plugins.md) and [programs](../how-to/extend/plugins.md) may use\n"
-        "these names. Every later release keeps them."
-    )
+    yield ("[Plugins and programs](../how-to/extend/plugins.md) may use\nthese names. Every later release keeps them.")
     yield "## Start here"
     yield "Most plugins need only a few of these twelve names. The sections after the table list all names by module."
     rows = [f"| [`{name}`](#{name.replace('.', '').lower()}) | {purpose} |" for name, purpose in FIRST_NAMES.items()]

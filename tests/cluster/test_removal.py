@@ -1,4 +1,4 @@
-"""kubevip comes, serves and leaves, by the commands of kubernetes.md and uninstall.md."""
+"""kubevip comes, serves and leaves, by the commands of kubernetes.md."""
 
 import json
 import subprocess

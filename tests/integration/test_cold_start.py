@@ -62,12 +62,11 @@ virtualIPs:
 
 def by_raft(addresses: dict[str, Any]) -> str:
     """Return the file of the documentation, for the lab's nodes."""
-    found = re.search(r"```yaml\n(apiVersion.*?)```", DOCUMENTED.read_text(), re.DOTALL)
+    found = re.search(r"```yaml\n(groups:.*?)```", DOCUMENTED.read_text(), re.DOTALL)
     assert found is not None
-    text = found.group(1).replace("192.168.0.75", VIP)
-    for number, (node, address) in enumerate(addresses.items(), 1):
-        text = text.replace(f"name: cp{number}, address: 192.168.0.{69 + number}", f"name: {node}, address: {address}")
-    return text
+    members = ", ".join(f"{{name: {node}, address: {address}}}" for node, address in addresses.items())
+    election = f"apiVersion: kubevip/v1\nelections:\n  raft:\n    members: [{members}]\n"
+    return election + found[1].replace("192.168.0.75", VIP)
 
 
 class ApiServer:

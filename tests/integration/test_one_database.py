@@ -21,10 +21,11 @@ NODES = ("lb1", "lb2", "router")
 
 
 def write_config():
-    config = yaml.safe_load(re.search(r"```yaml\n(.*?)```", GUIDE.read_text(), re.DOTALL)[1])
+    config = yaml.safe_load(re.search(r"(loadBalancers:\n- name: galera\n.*?)```", GUIDE.read_text(), re.DOTALL)[1])
     members = [{"name": name, "address": ADDRESSES[name]} for name in NODES]
-    config["elections"]["raft"] = {"members": members, "insecure": True, "timing": "relaxed"}
-    config["virtualIPs"][0]["address"] = VIP
+    config["apiVersion"] = "kubevip/v1"
+    config["elections"] = {"raft": {"members": members, "insecure": True, "timing": "relaxed"}}
+    config["virtualIPs"] = [{"name": "web", "address": VIP}]
     (balancer,) = config["loadBalancers"]
     balancer["backends"] = [f"{ADDRESSES['client']}:{port}" for port in (3307, 3308)]
     balancer["healthCheck"] |= {"interval": "300ms", "timeout": "2s", "fall": 2}

@@ -37,7 +37,11 @@ def documented(heading: str, language: str = "console", page: str = "bare-metal"
     assert blocks, heading
     if language != "console":
         return blocks
-    return ["\n".join(re.findall(r"^[$#>] (.*)", block, re.MULTILINE)) for block in blocks]
+    return ["\n".join(re.findall(r"^(?:admin)?[$#>] (.*)", block, re.MULTILINE)) for block in blocks]
+
+
+#: The manual's configuration with a list of members.
+(LISTED,) = documented("1. Write the configuration", "yaml", "list-of-members")
 
 
 class Machines:

@@ -1,4 +1,4 @@
-"""wheels.md and firewall.md on a real machine, beside its firewalls, its network manager and its hypervisor."""
+"""The wheels on a real machine, beside its firewalls, its network manager and its hypervisor."""
 
 import json
 import re
@@ -8,7 +8,17 @@ import time
 
 import pytest
 from tests.checkout import ROOT
-from tests.machines.machines import CLIENT, KUBEVIP, MEMBERS, OWN, TOOL, VIP, CommandError, documented, eventually
+from tests.machines.machines import (
+    CLIENT,
+    KUBEVIP,
+    LISTED,
+    MEMBERS,
+    OWN,
+    VIP,
+    CommandError,
+    documented,
+    eventually,
+)
 
 pytestmark = pytest.mark.packaging
 
@@ -16,16 +26,9 @@ GUEST_MAC = "52:54:00:00:00:01"
 MORE_EXTRAS = "nft,checks,exec"
 PIP_CONF = f"[global]\nno-index = true\nfind-links = http://{CLIENT}:8000/wheelhouse/\ntrusted-host = {CLIENT}\n"
 
-#: The manual copies keys by ssh. Only n1 has a disk of its own; the other members read theirs in the directory.
-SSH = f"""
-ssh() {{ [ $1 != root@n1 ] || {TOOL} exec n1 "${{*:2}}" </dev/null; }}
-scp() {{
-  [[ ${{*: -1}} = root@n1:* ]] || return 0
-  local to=${{*: -1}} file
-  for file in "${{@:1:$#-1}}"; do
-    {TOOL} exec n1 "install -m $(stat -c %a $file) /dev/stdin ${{to#*:}}${{file##*/}}" <$file
-  done
-}}
+API_SERVERS = """\
+loadBalancers:
+- {name: kube-apiserver, type: tcp, port: 6443, bindTo: [web], backends: [{members: raft, port: 6444}]}
 """
 #: D-Bus waits 25 s for an answer (status 254), and an emulated firewalld may need longer to reload.
 PATIENT_FIREWALL_CMD = """
@@ -66,20 +69,22 @@ def assert_all_is_well(machines, *ports):
 
 
 def test_manual_installs_configures_and_makes_keys(machines):
-    (build,) = documented("1. Build the wheels", page="wheels")
+    (build,) = documented("1. Build the wheels")
     at_desk(machines, f"rm -rf dist\n{build}\nmv kubevip.tar {machines.folder}", ROOT)
     download = "pip download -q -d wheelhouse --only-binary :all: -c dist/constraints.txt --find-links dist"
-    wanted = f"--python-version 3.11 pip 'kubevip[raft,arp,tcp,{MORE_EXTRAS}]'"
+    wanted = f"--python-version 3.11 pip 'kubevip[raft,arp,tcp,cluster,{MORE_EXTRAS}]'"
     at_desk(machines, f"tar xf kubevip.tar; {sys.executable} -m {download} {wanted}")
     machines.start("client", f"{sys.executable} -m http.server 8000", "files.log")
     eventually(lambda: machines.sh("n1", f"curl -sfO http://{CLIENT}:8000/kubevip.tar; echo done"), "the wheels")
     machines.sh("n1", "cat >/etc/pip.conf", PIP_CONF)  # the guest reaches no package index
-    machines.sh("n1", *documented("2. Install kubevip on each machine", page="wheels"))
-    machines.configure(*documented("3. Write the configuration", "yaml", "wheels"))
-    (keys,) = documented("4. Create the certificates", page="wheels")
-    (check,) = documented("5. Check the configuration", page="wheels")
-    at_desk(machines, SSH + keys)
-    assert "ok: config.yaml" in machines.sh("n1", check)
+    machines.sh("n1", *documented("2. Install kubevip on each machine"))
+    machines.configure(LISTED + API_SERVERS)
+    (keys,) = documented("2. Create the certificates", page="list-of-members")
+    at_desk(machines, f"dist/install keytool keys; PATH=keytool/bin:$PATH\n{keys}")
+    # Only n1 has a disk of its own; the other members read their certificates in the directory.
+    for file in (machines.folder / "keys/n1").iterdir():
+        machines.sh("n1", f"install -D -m 600 /dev/stdin /etc/kubevip/pki/{file.name}", file.read_text())
+    assert "ok: config.yaml" in machines.sh("n1", "kubevip check; kubevip plan")
 
 
 def test_plan_prints_the_commands_for_ufw(machines):
@@ -112,7 +117,8 @@ def test_manual_opens_firewalld_and_starts_the_unit(machines):
         machines.start(node, f"{KUBEVIP} run --config {node}.yaml {state}", f"{node}.log")
     machines.sh("n1", "cat >/etc/nginx/sites-enabled/default", "server { listen 6444; return 200 n1; }")
     machines.sh("n1", "systemctl enable --now nginx")
-    machines.sh("n1", *documented("6. Start kubevip", page="wheels"))
+    machines.sh("n1", *documented("3. Install the systemd unit"))
+    machines.sh("n1", "systemctl enable --now kubevip")
     machines.move_to("n1")
     assert_all_is_well(machines)
     eventually(lambda: systemd_says(machines) == f"holds web ({VIP})", "the line of systemctl status")
@@ -274,7 +280,7 @@ def test_daemon_and_ping_work_without_root(machines):
 
 
 def test_uninstalling_leaves_nothing(machines):
-    machines.sh("n1", *documented("Uninstall", page="wheels"))
+    machines.sh("n1", *documented("Uninstall"))
     assert "kubevip" not in machines.sh("n1", "nft list tables; ps -e -o args=")
     eventually(lambda: machines.holders() in (["n2"], ["n3"]), "another holder")
     machines.wait_until_served()

@@ -1,4 +1,4 @@
-"""The Debian package on fresh machines: with a list of members as in bare-metal.md, upgrades, and removal."""
+"""The Debian package on fresh machines: with a list of members, upgrades, and removal."""
 
 import re
 import subprocess
@@ -6,7 +6,7 @@ import subprocess
 import pytest
 from tests.checkout import ROOT
 from tests.machines.fleet import BALANCER, LATER, NODES, with_slow_timing
-from tests.machines.machines import VIP, CommandError, documented, eventually
+from tests.machines.machines import LISTED, VIP, CommandError, documented, eventually
 
 from kubevip import __version__
 
@@ -22,6 +22,15 @@ def install(fleet, node, package):
     )
 
 
+def set_up_by_the_manual(fleet, package):
+    for node in NODES:
+        install(fleet, node, package)
+    (fleet.folder / "config.yaml").write_text(with_slow_timing(LISTED))
+    (keys,) = documented("2. Create the certificates", page="list-of-members")
+    (start,) = documented("3. Start kubevip", page="list-of-members")
+    fleet.at_desk(f"rm -rf keys; PATH=$PATH:.venv/bin\n{keys}\n{start}")
+
+
 def builds(fleet, node):
     return [it.partition("-")[0] for it in fleet.sh(node, "ls /usr/lib/kubevip").split() if it[0].isdigit()]
 
@@ -31,9 +40,7 @@ def test_lintian_accepts_the_package(package):
 
 
 def test_manual_gives_three_machines_an_address_with_keys(fleet, package):
-    fleet.offer(package)
-    commands = "\n".join(documented("Use a list of members"))
-    fleet.at_desk(with_slow_timing(commands))
+    set_up_by_the_manual(fleet, package)
     fleet.wait_for_three_members()
     for node in NODES:
         assert fleet.status(node)["fence"] == "nft"
@@ -123,8 +130,7 @@ def test_removal_leaves_no_address_and_no_table(fleet):
 
 
 def test_package_replaces_the_released_one_under_a_client(fleet, released_package, package):
-    fleet.offer(released_package)
-    fleet.at_desk("rm -rf keys\n" + with_slow_timing("\n".join(documented("Use a list of members"))))
+    set_up_by_the_manual(fleet, released_package)
     fleet.wait_for_three_members()
     for node in NODES:
         fleet.sh(node, "cat >>/etc/kubevip/config.yaml", BALANCER)

@@ -6,17 +6,15 @@ import shutil
 import pytest
 from tests.checkout import ROOT
 from tests.machines.fleet import BALANCER, LATER, NODES, with_slow_timing
-from tests.machines.machines import CommandError, documented
+from tests.machines.machines import LISTED, CommandError
 
 from kubevip import __version__
 
 pytestmark = pytest.mark.packaging
 
-PLAY = re.search(r"^\$ (ansible-playbook .*)", (ROOT / "docs/how-to/install/bare-metal.md").read_text(), re.MULTILINE)[1]
-CONFIG = (
-    with_slow_timing(documented("3. Write the configuration", "yaml", "wheels")[0]).partition("loadBalancers:")[0]
-    + BALANCER
-)
+GUIDE = (ROOT / "docs/how-to/install/bare-metal.md").read_text()
+PLAY = re.search(r"^\$ (ansible-playbook .*)", GUIDE, re.MULTILINE)[1]
+CONFIG = with_slow_timing(LISTED) + BALANCER
 
 
 def play(fleet, options=""):

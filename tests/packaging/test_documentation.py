@@ -169,7 +169,8 @@ def test_plugin_in_the_documentation_works(tmp_path: Path) -> None:
     ]
     for path, code in written:
         (tmp_path / path).write_text(code)
-    (tmp_path / "test_it.py").write_text(blocks("docs/how-to/extend/plugins.md", "python")[-1])
+    (test,) = (block for block in blocks("docs/how-to/extend/plugins.md", "python") if "check_plugin" in block)
+    (tmp_path / "test_it.py").write_text(test)
     (tmp_path / "run_it.py").write_text(
         """
 import sys
@@ -218,16 +219,11 @@ WITH_REDIS = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("redis-serve
 
 @pytest.mark.process
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize(
-    ("page", "module"),
-    [
-        ("source", "kubevip_inventory"),
-        ("announcer", "kubevip_floating"),
-        pytest.param("election", "kubevip_redis", marks=WITH_REDIS),
-    ],
-)
-def test_whole_plugin_of_a_guide_passes_its_test(page: str, module: str, tmp_path: Path) -> None:
-    plugin, test = blocks(f"docs/how-to/extend/{page}.md", "python")
+@pytest.mark.parametrize("name", ["inventory", "floating", pytest.param("redis", marks=WITH_REDIS)])
+def test_example_plugin_passes_its_test(name: str, tmp_path: Path) -> None:
+    module = f"kubevip_{name}"
+    plugin = text_of(f"examples/plugins/{module}.py")
+    test = text_of(f"examples/plugins/test_{name}.py")
     assert "kubevip._" not in plugin + test
     (tmp_path / f"{module}.py").write_text(plugin)
     checked = (
@@ -240,11 +236,10 @@ def test_whole_plugin_of_a_guide_passes_its_test(page: str, module: str, tmp_pat
 
 
 @pytest.mark.anyio
-async def test_source_of_the_guide_feeds_a_running_core(tmp_path: Path) -> None:
-    page, plugin = "docs/how-to/extend/plugins.md", tmp_path / "plugin.py"
-    plugin.write_text(blocks(page, "python")[0])
-    (tmp_path / "sites.json").write_text(blocks(page, "json")[0])
-    desired, _ = read_configuration(blocks(page, "yaml")[0].replace("/etc", str(tmp_path)).encode(), "c.yaml", {})
+async def test_example_source_feeds_a_running_core(tmp_path: Path) -> None:
+    plugin = ROOT / "examples/plugins/kubevip_inventory.py"
+    config = text_of("examples/plugins/inventory.yaml").replace("/etc", str(plugin.parent))
+    desired, _ = read_configuration(config.encode(), "c.yaml", {})
     record = Recorder()
 
     def fake(name: str, service: object) -> Provider[Any, Any]:

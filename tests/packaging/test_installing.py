@@ -148,8 +148,10 @@ def test_plugin_installs_without_the_root_distribution(dist: Path, offline, tmp_
 @pytest.mark.long
 @pytest.mark.netns
 def test_guide_installs_from_its_archive_and_takes_no_strangers_wheel(dist: Path, offline, tmp_path: Path) -> None:
-    """The commands of wheels.md, beside an index that has a later build of one of kubevip's names."""
-    commands = re.findall(r"^[$#] (tar .*|dist/install /opt/kubevip/0.5.0 .*)$", GUIDE.read_text(), re.MULTILINE)
+    """The manual's commands, beside an index that has a later build of one of kubevip's names."""
+    commands = re.findall(
+        r"^[$#] (tar .* kubevip.tar.*|dist/install /opt/kubevip/0.5.0 .*)$", GUIDE.read_text(), re.MULTILINE
+    )
     assert len(commands) == 3
     builder, machine, index = (tmp_path / name for name in ("builder", "a machine", "index"))
     shutil.copytree(dist, builder / "dist")

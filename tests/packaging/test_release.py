@@ -232,23 +232,6 @@ def test_release_refuses_a_version_without_notes(tmp_path: Path) -> None:
     assert f"CHANGELOG.md lists no changes for {VERSION}" in done.stderr
 
 
-def test_list_of_members_takes_few_commands(tmp_path: Path) -> None:
-    """bash counts them, with each turn of a loop; here none of the programs exists, and none runs another."""
-    page = (ROOT / "docs/how-to/install/bare-metal.md").read_text()
-    section = page.partition("\n## Use a list of members\n")[2].partition("\n## ")[0]
-    block = "".join(re.findall(r"```console\n(.*?)```", section, re.DOTALL))
-    script = "\n".join(re.findall(r"^[$>] (.*)", block, re.MULTILINE)).replace(".venv/bin/", "")
-    assert not re.search(r"&&|\||\$\(|;(?! do)", script.replace("cat >kubevip.deb &&", ""))  # ssh brings the package
-    (tmp_path / "dist").mkdir()
-    for file in ("config.yaml", "dist/kubevip_1.deb"):
-        (tmp_path / file).touch()
-    counting = 'PATH=/nowhere; command_not_found_handle() { echo "$1" >>ran; }\n'
-    run("bash", "-ec", counting + script, cwd=tmp_path)
-    ran = (tmp_path / "ran").read_text().split()
-    assert "ssh" in ran
-    assert len(ran) <= 11
-
-
 def test_compose_file_of_the_manual_is_the_example() -> None:
     example = yaml.safe_load((ROOT / "examples/compose.yaml").read_text())
     shown = re.search(r"```yaml\n(.*?)```", (ROOT / "docs/how-to/install/bare-metal.md").read_text(), re.DOTALL)[1]

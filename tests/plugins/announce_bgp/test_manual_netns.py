@@ -1,4 +1,4 @@
-"""The routers' configurations in bgp.md and routing-daemon.md of docs/how-to/serve work."""
+"""The routers' configurations in docs/how-to/serve/bgp.md work."""
 
 import re
 from pathlib import Path
@@ -10,7 +10,7 @@ from tests.plugins.announce_bgp.routers import Bird, Frr, Neighbor, open_router
 pytestmark = [pytest.mark.netns, pytest.mark.slow, pytest.mark.long]
 
 GUIDES = Path(__file__).parents[3] / "docs/how-to/serve"
-TEXT = (GUIDES / "bgp.md").read_text() + (GUIDES / "routing-daemon.md").read_text()
+TEXT = (GUIDES / "bgp.md").read_text().replace("192.168.0.0/24", "10.0.1.0/24")
 BLOCKS = re.findall(r"^```\w*\n(.*?)^```$", TEXT, re.M | re.S)
 BIRD_BEGINS = "router id 10.0.0.9;\nprotocol device {}\n"
 
