@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 from datetime import UTC, datetime
+from ipaddress import ip_address
 from pathlib import Path
 
 import pytest
@@ -18,6 +19,8 @@ from cryptography.hazmat.primitives.serialization import (
 from cryptography.x509.oid import ExtendedKeyUsageOID
 from tests.users import needs_other_users
 
+from kubevip_election_raft._config import RaftConfig
+from kubevip_election_raft._membership.own_keys import explain_missing_certificates
 from kubevip_election_raft._tls.authority import new_authority
 from kubevip_election_raft._tls.channel import PlainChannel, TlsChannel
 from kubevip_election_raft._tls.keyring import Keyring
@@ -42,11 +45,29 @@ def test_keys_of_another_tool_are_as_good(tmp_path: Path) -> None:
     assert loaded.names == ("n1", "n1.example")
 
 
+@pytest.mark.parametrize("is_from_init", [True, False])
+@pytest.mark.parametrize("files", ["*", "tls.*", "tls.key", "tls.crt", "ca.crt"])
+@pytest.mark.parametrize("fault", ["missing", "empty", "foreign"])
+def test_remedy_for_bad_keys_fits_the_cluster(keys: Path, fault: str, files: str, is_from_init: bool) -> None:
+    foreign = make_own(keys / "foreign", "n9")
+    for file in (keys / "n1").glob(files):
+        file.write_bytes((foreign / file.name).read_bytes() if fault == "foreign" else b"")
+        if fault == "missing":
+            file.unlink()
+    with pytest.raises(KeysError) as caught:
+        load_keys(keys / "n1", "n1")
+
+    role_file = keys / "role" if is_from_init else None
+    config = RaftConfig(join=ip_address("192.0.2.1"), pki=keys / "n1", role_file=role_file)
+    remedy = explain_missing_certificates(config, "n1", caught.value)
+    assert ("kubevip join" in remedy, " copy " in remedy) == (is_from_init, not is_from_init)
+
+
 def test_error_tells_missing_keys_from_a_missing_file(tmp_path: Path, keys: Path) -> None:
     with pytest.raises(NoKeysError, match=r"there are no keys \(ca\.crt, tls\.crt, tls\.key\)"):
         load_keys(tmp_path / "nowhere", "n1")
     (keys / "n1" / "tls.key").unlink()
-    with pytest.raises(KeysError, match=r"n1/tls\.key: the file is missing; copy the whole directory") as caught:
+    with pytest.raises(KeysError, match=r"n1/tls\.key: the file is missing") as caught:
         load_keys(keys / "n1", "n1")
     assert not isinstance(caught.value, NoKeysError)
 
@@ -76,7 +97,7 @@ def test_files_of_another_user_are_refused(keys: Path) -> None:
 
 
 def test_keys_of_another_member_are_refused_by_name(keys: Path) -> None:
-    with pytest.raises(KeysError, match=r"tls\.crt: it is the certificate of n2, and this is n1; copy the keys"):
+    with pytest.raises(KeysError, match=r"tls\.crt: it is the certificate of n2, and this is n1"):
         load_keys(keys / "n2", "n1")
 
 

@@ -288,6 +288,14 @@ def test_member_that_lost_its_disk_says_how_to_replace_it() -> None:
     )
 
 
+def test_stranger_from_init_is_told_to_join() -> None:
+    node = newcomer("n4", listed("n1", "n2", "n3", "n4"))
+    node.meet(process("n1"), Introduction(members=born("n1", "n2"), members_index=4), 0.01)
+    advice = describe_wait(node, endpoint("n4"), is_from_init=True)
+    assert "kubevip join" in advice
+    assert "kubevip raft" not in advice
+
+
 def test_stranger_says_how_to_add_it() -> None:
     node = newcomer("n4", listed("n1", "n2", "n3", "n4"))
     node.meet(process("n1"), Introduction(members=born("n1", "n2"), members_index=4), 0.01)

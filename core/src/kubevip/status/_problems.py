@@ -125,7 +125,7 @@ def _of_member(member: MemberRow, election: ElectionRow, own_digest: str) -> Ite
         yield ProblemDetail(ProblemKind.MEMBER_UNREACHABLE, (name,), message, consequence, remedy)
     elif digest and own_digest and digest != own_digest:
         message = f"{who} has different members, groups, virtual IPs or load balancers in its configuration ({digest})"
-        remedy = "give all members the same configuration; kubevip reloads it automatically"
+        remedy = "give all members the same configuration, with `kubevip apply` if the cluster uses that command"
         yield ProblemDetail(ProblemKind.MEMBER_DIFFERS, (name,), message, consequence, remedy)
 
 

@@ -179,9 +179,10 @@ class LeaderRequests:
         )
         if record is None:
             members = ", ".join(node.members)
-            raise ElectionError(
-                f"{name!r} is not a member (members: {members}): kubevip raft add {name} --address ADDRESS"
-            )
+            refusal = f"{name!r} is not a member (members: {members})"
+            if node.roster.max_voters:  # the leader admits the machines that ask
+                raise ElectionError(f"{refusal}: let it join as a new machine")
+            raise ElectionError(f"{refusal}: kubevip raft add {name} --address ADDRESS")
         await self.change(record, is_removal=True, may_be_so=True)
         try:
             await self.change(evolve(record, disk_id=0), is_removal=False)

@@ -102,7 +102,7 @@ def _recover(args: argparse.Namespace, client: Client) -> int:
         print(f"{cluster}: continues with {', '.join(kept)}; removed: {', '.join(given_up) or 'nobody'}.")
         print("Power off the removed members: while they run and reach each other, two nodes may hold one address.")
         if all(record.is_witness for record in members_of(new)):
-            print("Only witnesses are kept, so the addresses stay down until you add a member with `kubevip raft add`.")
+            print("Only witnesses are kept, so the addresses stay down until you add a member that can hold them.")
         if not args.yes and _answer(own) != own:
             raise ElectionError("not confirmed; nothing was changed")
         aside = reset_state(storage, reset)

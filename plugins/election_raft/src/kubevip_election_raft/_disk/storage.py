@@ -345,8 +345,8 @@ class Storage:
     def _damaged(self) -> StorageError:
         return StorageError(
             f"{self.path} is damaged (its checksum does not match). It held this member's vote, which must not be "
-            "guessed, and a backup has an older one: move the file away, start this member without it, and on another "
-            f"member run `kubevip raft replace {self.member or 'NAME'}`"
+            "guessed, and a backup has an older one: move the file away, and start this member without it. "
+            "`kubevip status` then says how it joins again"
         )
 
 

@@ -23,7 +23,7 @@ from kubevip.errors import Awaited, ElectionError, Permanent, how_to_install
 from kubevip_election_raft._config import RaftConfig
 from kubevip_election_raft._membership.discovery import Discovery
 from kubevip_election_raft._tls.keyring import Keyring
-from kubevip_election_raft._tls.keys import CERTIFICATE_FILE, MADE_BY, KeysError, NoKeysError
+from kubevip_election_raft._tls.keys import CERTIFICATE_FILE, MADE_BY, KeysError, NoKeysError, WrongKeysError
 
 logger = logging.getLogger("kubevip.raft")
 
@@ -116,6 +116,12 @@ def find_keys(config: RaftConfig, host: Host, discovery: Discovery | None) -> Ow
 
 def explain_missing_certificates(config: RaftConfig, name: str, error: KeysError) -> str:
     """Return why the member has no usable certificates, and how to fix that."""
+    if config.is_from_init and isinstance(error, NoKeysError | WrongKeysError):
+        return (
+            f"{error}; restore the keys from a backup of {name}, or run `kubevip leave --force` and then `kubevip join`"
+        )
+    if isinstance(error, WrongKeysError):
+        return f"{error}; copy the whole directory that was made for {name}"
     if not isinstance(error, NoKeysError):
         return str(error)
     nested = config.pki_directory / name

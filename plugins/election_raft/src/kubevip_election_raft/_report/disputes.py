@@ -10,7 +10,7 @@ from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.addresses import NO_ADDRESSES, AddressMap
 
 
-def describe_disputes(node: Node) -> str:
+def describe_disputes(node: Node, *, is_from_init: bool = False) -> str:
     """Report how the groups of this member differ from those of other members; "" if they do not."""
     own = node.leases.holder.addresses
     disputed = NO_ADDRESSES.union(*own.decided.by_group.values())
@@ -29,9 +29,10 @@ def describe_disputes(node: Node) -> str:
     if len(places) == 1:
         places.append("in another group on another member")
     more = f" (and {len(disputed) - 1} more)" if len(disputed) > 1 else ""
+    how = " with `kubevip apply`" if is_from_init else ""
     return (
         f"the members have an address in different groups{more}: {address} is {', and '.join(places)}. "
-        f"The holder of {chosen} serves it. Give all members the same configuration"
+        f"The holder of {chosen} serves it. Give all members the same configuration{how}"
     )
 
 

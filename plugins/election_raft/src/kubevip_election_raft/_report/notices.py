@@ -84,11 +84,16 @@ class Notices:
         self._logged = notices
 
 
-def describe_wait(node: Node, own: Endpoint) -> str:
+def describe_wait(node: Node, own: Endpoint, *, is_from_init: bool = False) -> str:
     """Name the operator's action that this member, which listens at `own`, waits for; "" if there is none."""
     name = node.process.name
     add = f"kubevip raft add {name} --address {own.address}"
     match node.roster.membership:
+        case Membership.STRANGER | Membership.REMOVED if is_from_init:
+            return (
+                f"waiting to be admitted. If {name} was removed from the cluster, run `kubevip join` here with a new "
+                "token, or `kubevip leave --force` to stay out"
+            )
         case Membership.STRANGER:
             return f"waiting to be added. Run on a member: {add}"
         case Membership.REPLACED if node.lost_disks.cost_quorum:

@@ -68,7 +68,8 @@ class ClusterReporter:
         groups = self._gossip.find_groups_without_spare(status.list_unreachable(node, transport, now))
         if groups is not None:
             described["groups_without_spare"] = groups
-        return described | status.describe_waiting(node, transport, self._endpoints, now)
+        waiting = status.describe_waiting(node, transport, self._endpoints, now, is_from_init=self._is_from_init)
+        return described | waiting
 
     def explain_missing_holder(self) -> str:
         """Return why no holder is known. In Kubernetes this becomes an Event, so it names the remedy too."""
@@ -116,7 +117,7 @@ class ClusterReporter:
         node = self._node
         if self._finds_itself:  # before the advice to recover, which is the last resort
             warnings.append(status.describe_move(node, self._endpoints[node.process.name]))
-        warnings += [self.advise(), describe_disputes(node)]
+        warnings += [self.advise(), describe_disputes(node, is_from_init=self._is_from_init)]
         if self._finds_itself and not self._is_in_kubernetes:
             warnings.append(status.describe_lost_voters(node, self._transport, now, is_from_init=self._is_from_init))
         warnings += status.list_warnings(node, self._transport, now, finds_itself=self._finds_itself)

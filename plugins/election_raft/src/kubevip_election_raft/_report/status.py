@@ -71,14 +71,14 @@ def describe_members(
 
 
 def describe_waiting(
-    node: Node, transport: Transport, endpoints: Mapping[str, Endpoint], now: float
+    node: Node, transport: Transport, endpoints: Mapping[str, Endpoint], now: float, *, is_from_init: bool = False
 ) -> dict[str, object]:
     """Return the fields that say what this member waits for; nothing if it does not wait.
 
     `waiting` says that the member waits to be added or replaced, or was removed. Without a quorum, it names the voters
     that do not answer, and why. `missing` has those voters as data, and how many of them a quorum needs.
     """
-    advice = describe_wait(node, endpoints[node.process.name])
+    advice = describe_wait(node, endpoints[node.process.name], is_from_init=is_from_init)
     if advice:
         return {"waiting": advice}
 

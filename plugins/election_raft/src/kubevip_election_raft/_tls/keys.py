@@ -54,6 +54,10 @@ class KeysError(ElectionError):
     """The key files cannot be used by a member; the message names the file and the remedy."""
 
 
+class WrongKeysError(KeysError):
+    """The member needs other key files. The caller adds where to get them, which depends on the kind of cluster."""
+
+
 class NoKeysError(KeysError):
     """There are no keys."""
 
@@ -104,9 +108,7 @@ def load_keys(directory: Path, name: str | None, *, also_trusted: str = "", uid:
     if len(missing) == len(FILES):
         raise NoKeysError(f"{directory}: there are no keys ({', '.join(FILES)})")
     if missing:
-        raise KeysError(
-            f"{directory / missing[0]}: the file is missing; copy the whole directory that was made for this member"
-        )
+        raise WrongKeysError(f"{directory / missing[0]}: the file is missing")
     try:
         for file in FILES:
             _validate_file(directory / file, os.geteuid() if uid is None else uid)
@@ -124,10 +126,7 @@ def load_keys(directory: Path, name: str | None, *, also_trusted: str = "", uid:
         client.load_verify_locations(cadata=also_trusted)
     if name is not None and name not in (own.peer_names or ()):
         names = ", ".join(own.peer_names or ()) or "nobody"
-        raise KeysError(
-            f"{directory / CERTIFICATE_FILE}: it is the certificate of {names}, and this is {name}; copy the keys that "
-            f"were made for {name}"
-        )
+        raise WrongKeysError(f"{directory / CERTIFICATE_FILE}: it is the certificate of {names}, and this is {name}")
     return Keys(
         directory=directory,
         names=own.peer_names or (),
@@ -195,16 +194,13 @@ def _context(directory: Path, *, is_server: bool) -> ssl.SSLContext:
     try:
         context.load_verify_locations(cadata=(directory / CA_FILE).read_text("ascii"))
     except (ssl.SSLError, ValueError):  # ValueError: not ASCII, or empty
-        raise KeysError(f"{directory / CA_FILE}: there is no certificate of a CA in it that can be read") from None
+        raise WrongKeysError(f"{directory / CA_FILE}: there is no certificate of a CA in it that can be read") from None
     try:
         context.load_cert_chain(directory / CERTIFICATE_FILE, directory / KEY_FILE, password=_refuse_to_ask)
     except ssl.SSLError as error:
         if error.reason == "KEY_VALUES_MISMATCH":
-            raise KeysError(
-                f"{directory}: {KEY_FILE} does not belong to {CERTIFICATE_FILE}; copy the whole directory again "
-                "that was made for this member"
-            ) from None
-        raise KeysError(f"{directory}: {CERTIFICATE_FILE} or {KEY_FILE} cannot be read as PEM") from None
+            raise WrongKeysError(f"{directory}: {KEY_FILE} does not belong to {CERTIFICATE_FILE}") from None
+        raise WrongKeysError(f"{directory}: {CERTIFICATE_FILE} or {KEY_FILE} cannot be read as PEM") from None
     return context
 
 
@@ -224,15 +220,14 @@ def _introduce(directory: Path, server: ssl.SSLContext, client: ssl.SSLContext) 
             serving.shake(asking.outgoing())
             data = serving.outgoing()
     except ChannelError as error:
-        raise KeysError(
+        raise WrongKeysError(
             f"{directory / CERTIFICATE_FILE}: no peer would accept it: {_OWN_PROBLEMS.get(type(error), error)}"
         ) from None
     return asking
 
 
 _OWN_PROBLEMS: dict[type[ChannelError], str] = {
-    WrongCaError: f"no CA in {CA_FILE} has signed it for both client and server authentication; copy the whole "
-    "directory again that was made for this member",
+    WrongCaError: f"no CA in {CA_FILE} has signed it for both client and server authentication",
     ExpiredError: "it has expired; renew it, for example with `kubevip raft keys renew`",
 }
 
