@@ -117,6 +117,21 @@ def test_clients_wait_for_the_first_check_and_no_edit_repeats_it() -> None:
     assert play(act) == [True, {"a": 10}, {"a": 10}]
 
 
+def test_listener_reports_its_backends_in_each_tenure() -> None:
+    async def act(at, proxy):
+        reports, seen = [], []
+        async with proxy.stand_by(listener("udp", 4, at.backend("a")), reports.append) as standby:
+            for term in (1, 2):
+                reports.clear()
+                standby.listen(make_tenure(term=term))
+                standby.relay()
+                seen += [len(report.backends) for report in reports[-1:]]
+                await standby.close()
+        return seen
+
+    assert play(act) == [1, 1]
+
+
 def test_takeover_needs_no_check_and_no_transaction() -> None:
     async def act(at, proxy):
         reports, seen = [], []

@@ -136,6 +136,7 @@ class KernelListener(ABC):
     def relay(self) -> None:
         """Log that balancing has begun. The core calls this when the virtual IP has been assigned."""
         self._follow_role()
+        self._health.repeat()  # the core forgets the last report when a tenure begins
         log.info("balancing listener=%r on=%s backends=%d", self._listener.name, self._on, len(self._listener.backends))
 
     @abstractmethod

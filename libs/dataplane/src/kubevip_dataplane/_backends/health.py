@@ -168,6 +168,11 @@ class HealthTeller:
         self._report(health)
         return health
 
+    def repeat(self) -> None:
+        """Pass the last report on again, although it has not changed."""
+        if self._reported is not None:
+            self._report(self._reported)
+
     # Each of the next three methods returns the keys of the backends whose rows are out of date.
 
     def _set_backends(self, backends: Sequence[Backend]) -> set[str]:
