@@ -27,7 +27,7 @@ WITH_REAL_DAEMONS = {
     "control_plane": "integration/test_control_plane.py::test_address_stays_with_a_healthy_api_server",
     "election_etcd": "integration/test_fitness.py::test_group_moves_for_a_fault_of_one_node_not_of_all[fail_check]",
     "election_k8s": "integration/test_api_faults.py::test_silent_api_costs_the_address_but_no_two_nodes_hold_it",
-    "election_raft": "integration/test_how_to.py::test_tutorial_for_three_nodes_works",
+    "election_raft": "integration/test_how_to.py::test_reader_makes_a_cluster_and_serves_https",
     "election_vrrp": "integration/test_pair.py::test_kubevip_elects_together_with_keepalived",
     "exec": f"{ALONE}[exec]",
     "firewall": f"{ALONE}[firewall]",

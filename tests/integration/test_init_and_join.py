@@ -9,7 +9,7 @@ from contextlib import contextmanager
 import pytest
 from tests.integration.how_to.machines import open_machines
 from tests.integration.test_balancing_examples import serve
-from tests.integration.test_how_to import cluster_of_the_tutorial
+from tests.integration.test_how_to import open_listed_cluster
 from tests.plugins.proxy_http.authority import Authority
 from tests.waiting import wait_until
 
@@ -327,7 +327,7 @@ def test_pair_shares_its_file_and_fails_over():
 @pytest.mark.long
 def test_listed_members_answer_for_each_other():
     def body():
-        with cluster_of_the_tutorial() as machines:
+        with open_listed_cluster() as machines:
             assert "cannot ask 'n1'" in refuse(machines, "n2", "kubevip drain n1")
             for name in ("n1", "n2", "n3"):
                 machines.check(name, f"echo 'observers: {{cluster: {{}}, web: {{}}}}' >> {CONFIG}; kubevip reload")

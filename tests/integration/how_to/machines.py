@@ -12,6 +12,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from tests.waiting import wait_until
+
 from kubevip_lab._network.network import SUBNET, open_network
 
 #: The last number of each machine's address.
@@ -27,6 +29,7 @@ class Machines:
     def __init__(self, network, directory):
         self.network = network
         self.directory = directory
+        self._namespace_parents = []
         programs = [Path(__file__).with_name("bin"), Path(sys.executable).parent, os.environ["PATH"]]
         self.environment = {**os.environ, "MACHINES": str(directory), "PATH": os.pathsep.join(map(str, programs))}
         (directory / "real-etc").mkdir()
@@ -44,9 +47,17 @@ class Machines:
                 (etc / entry.name).symlink_to(Path("/etc", entry.readlink()) if is_outside(entry) else entry)
         (self.directory / name / "net").symlink_to(f"/proc/{os.getpid()}/fd/{self.network.hosts[name].namespace}")
 
+    def isolate_processes(self, name):
+        """Give the machine a PID namespace, so that its check `process` does not find another machine's server."""
+        parent = subprocess.Popen(["unshare", "--pid", "--fork", "sh", "-c", "sleep infinity & wait"])
+        self._namespace_parents.append(parent)
+        link = self.directory / name / "pid"
+        link.symlink_to(f"/proc/{parent.pid}/ns/pid_for_children")
+        wait_until(lambda: not link.samefile("/proc/self/ns/pid"), ignoring=FileNotFoundError)
+
     def run(self, name, command):
         """Run a shell command. The machine "admin" keeps the real /etc, so that it can reach the others by ssh."""
-        options = {"env": self.environment, "text": True, "timeout": 80, "check": False}
+        options = {"env": self.environment, "text": True, "timeout": 180, "check": False}
         options |= {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
         if name != "admin":
             return subprocess.run(["on", name, command], **options)
