@@ -18,7 +18,7 @@ PROMISE = 0.18
 def described(monkeypatch: pytest.MonkeyPatch) -> Any:
     """Return the status of node n1 at 100 s, in a group whose members were heard at `heard`."""
     monkeypatch.setattr(status, "describe_others", lambda node, now: ())
-    monkeypatch.setattr(status, "describe_wait", lambda node, endpoint: None)
+    monkeypatch.setattr(status, "describe_wait", lambda node, endpoint, is_from_init: None)
     monkeypatch.setattr(status, "describe_configuration", lambda node: "")
     monkeypatch.setattr(status, "describe_lease_failures", lambda node: ())
     monkeypatch.setattr(status, "count_of", lambda epoch: 0)
