@@ -37,6 +37,7 @@ def write_limit(machines, limit):
     check = re.search(r"`(healthCheck: \{type: load, limit:) \d+\}`", README)[1]
     (machines.directory / "n1/etc/kubevip/config.yaml").write_text(
         "apiVersion: kubevip/v1\n"
+        "elections: {single: {}}\n"
         f"groups: {{web: {{whenUnfit: withdraw, {check} {limit}}}}}}}\n"
         f"virtualIPs: [{{name: web, address: {VIP}}}]\n"
     )
