@@ -253,6 +253,16 @@ def test_holder_counts_its_own_longer_promise_only_after_the_save() -> None:
     assert group.lease("n1") == pytest.approx(group.now + 2.0 / CLOCK_RATIO)
 
 
+def test_outage_for_a_longer_promise_begins_with_the_request() -> None:
+    group = Group(3)
+    group.elect()
+    holder = group["n1"]
+    saving = holder.offer(holder.roster.offers.offers, group.now, promise_seconds=2.0)
+    holder.receive_messages(group["n2"].process, [answer(holder.leases.holder.round)], group.now)
+    holder.saved(saving, group.now)
+    assert {holding.failover.silent_since for holding in holder.state.holdings.values()} == {group.now}
+
+
 def holder_of_three(*, is_committed: bool = True) -> Holder:
     holder = Holder(A1, Timing(promise_seconds=P))
     holder.set_voters("abc", 0, 0.0)

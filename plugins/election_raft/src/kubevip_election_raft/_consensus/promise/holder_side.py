@@ -243,8 +243,7 @@ class Holder:
         """End all holdings now, and discard all promises, because the addresses may have been up unsupervised."""
         for claim_set in self._claim_sets.list_all():
             claim_set.forget_earlier_promises()
-            if claim_set.state is ClaimState.HELD:
-                claim_set.state = ClaimState.EXPIRED
+            self._advance_state(claim_set, until=now, now=now)
         self._replies.forget_rounds()
         self._claim_sets.separate_all()
         self._update_holdings(now)
