@@ -6,7 +6,6 @@ import pytest
 import yaml
 from attrs import evolve
 from tests.plugins.cluster.loopback import SITE, VIP
-from tests.plugins.cluster.test_apply import refuse
 from tests.plugins.cluster.test_init_and_join_commands import MEMBER, make_status, site  # noqa: F401 -- a fixture
 
 from kubevip import Finding
@@ -142,13 +141,14 @@ def test_file_on_a_lan_is_joined_at_its_virtual_ip(lan, tmp_path):
     assert (lan.init(address=tmp_path / "site.yaml"), f"kubevip join {VIP} " in lan.output) == (0, True)
 
 
-def test_apply_keeps_the_announcer_unless_forced(machines, tmp_path):
+def test_apply_warns_when_it_drops_the_announcer(machines, tmp_path, capsys):
     (tmp_path / "token").write_text("dummy")
     machines[0].apply(with_announcer(tmp_path / "token"))
     machines[1].apply(SITE)
     assert list(machines[2].store.load_current().files.values()) == [b"dummy"]
-    refuse(machines, PLAIN)
-    machines[0].apply(PLAIN, "--force")
+    assert "(announce)" not in capsys.readouterr().out
+    machines[0].apply(PLAIN)
+    assert "(announce)" in capsys.readouterr().out
     assert machines[2].store.load_current().files == {}
 
 

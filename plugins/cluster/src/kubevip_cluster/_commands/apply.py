@@ -88,6 +88,8 @@ async def apply(members: Members, request: Request, client: Client) -> None:
         proposal = await _propose(members, request, sessions, current)
         if proposal.kept:
             print(f"Keeping the cluster's {', '.join(proposal.kept)}.", flush=True)
+        if proposal.unrouted:
+            print(f"Warning: this file ends the failover of {list_some(proposal.unrouted)} in the cloud (announce).")
         if request.is_forced:
             _print_losses(proposal)
         else:

@@ -12,7 +12,6 @@ from attrs import evolve, frozen
 from kubevip import Kind
 from kubevip.cli import survey
 from kubevip.errors import ConfigError
-from kubevip.status import list_some
 from kubevip_cluster._commands.sessions import UnchangedError
 from kubevip_cluster._commands.token import find_observer
 from kubevip_cluster._setup.installation import CA_KEY_NAME, ROLE_NAME
@@ -42,6 +41,7 @@ class Proposal:
     kept: Sequence[str] = ()
     check_seconds: float = 0.0
     losses: Sequence[sections.Loss] = ()
+    unrouted: Sequence[str] = ()
 
 
 def read_file(options: Options) -> Survey:
@@ -90,8 +90,6 @@ def propose(found: Survey, members: Members, current: Document, *, is_forced: bo
         raise
 
     losses = list_losses(new, current, found) if is_set_up else list(sections.list_channel_losses(new, current))
-    if is_set_up:
-        losses += _list_routing_losses(found, current)
     needs_force = bool(losses)
     if kept and can_stand_alone:
         losses += sections.list_channel_losses(original, current)
@@ -100,15 +98,18 @@ def propose(found: Survey, members: Members, current: Document, *, is_forced: bo
     if needs_force and not is_forced:
         effects = "".join(f"\n    {loss.effect} ({loss.key})" for loss in losses)
         remedy = "Leave these sections out of the file that you apply" if is_set_up else "Keep these keys as they are"
-        if all(loss.key == "announce" for loss in losses):
-            remedy = "Keep `announcers`, and the key `announce` of each virtual IP"
         raise UnchangedError(
             f"{file} would end, on all members:{effects}\nNothing was changed. {remedy}. If you mean it, add --force."
         )
     is_edited = new.root.get("groups").write_flow() != current.root.get("groups").write_flow()
     check_seconds = _find_check_seconds(found) if is_edited else 0.0
     return Proposal(
-        version=version, source_hash=sha256(content).hexdigest(), kept=kept, check_seconds=check_seconds, losses=losses
+        version=version,
+        source_hash=sha256(content).hexdigest(),
+        kept=kept,
+        check_seconds=check_seconds,
+        losses=losses,
+        unrouted=_list_unrouted(found, current),
     )
 
 
@@ -150,15 +151,14 @@ def list_losses(new: Document, current: Document, found: Survey) -> list[section
     return [*losses, *map(sections.describe_election_loss, unused)]
 
 
-def _list_routing_losses(found: Survey, current: Document) -> list[sections.Loss]:
-    """Return a loss if an address loses its cloud's announcer. Nobody would notice that before the next failover."""
+def _list_unrouted(found: Survey, current: Document) -> list[str]:
+    """Return the addresses that lose their cloud's announcer. Nobody would notice that before the next failover."""
     unrouted = {vip.address for vip in found.resolved.vips if not vip.is_routed}
     has_announcers = any("announce" in node.children for node in current.root.walk())
     if not unrouted or not has_announcers:  # saves a survey
         return []
     before = survey_text(current.text, found.options).resolved.vips
-    lost = [str(vip.address) for vip in before if vip.is_routed and vip.address in unrouted]
-    return [sections.Loss("announce", f"the failover of {list_some(lost)} in the cloud")] if lost else []
+    return [str(vip.address) for vip in before if vip.is_routed and vip.address in unrouted]
 
 
 def _find_check_seconds(found: Survey) -> float:
