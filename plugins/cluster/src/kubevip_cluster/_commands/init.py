@@ -57,9 +57,10 @@ def run(parsed: argparse.Namespace, client: Client) -> None:
 
     found = survey(installation.options)
     if service.start(installation, client, is_wanted=not parsed.no_start):
-        # The checks ran with this shell's credentials and proxy, which the daemon may lack.
+        # The checks ran with this shell's credentials and proxy, which the daemon may lack. Once the cluster has
+        # grown, a problem of one address is no failure of `init`.
         if routed := {vip.name for vip in found.resolved.vips if vip.is_routed}:
-            service.wait_for_status(client, lambda status: Cluster(status).has_moved(routed))
+            service.wait_for_status(client, lambda it: len(Cluster(it).names) > 1 or Cluster(it).has_moved(routed))
         cluster = _wait_until_served(installation, client)
         print(cluster.describe(str(address)))
         is_alone = len(cluster.names) == 1
