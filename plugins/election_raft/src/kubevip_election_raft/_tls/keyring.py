@@ -81,7 +81,7 @@ class Keyring:
         try:
             self._keys = load_keys(self._keys.directory, self._name)
         except KeysError as error:
-            self.problem = f"new keys are not used: {error}"
+            self.problem = f"new keys are not used: {error}; `kubevip check` says how to fix that"
             logger.error("%s", self.problem)
             return False
         self.problem = ""
