@@ -174,6 +174,10 @@ STEPS = {
         check_status_page,
     ],
     "docs/how-to/operate/history.md": [interrupt_link_of_holder, "Read the history", check_health],
+    "docs/how-to/install/upgrade.md": [
+        lambda site: site.run("n1", "kubevip reload --upgrade"),  # as the package does; tests/machines installs it
+        "2. Verify the node",
+    ],
     "docs/how-to/operate/members.md": [
         lambda site: site.prepare("n4"),
         "Add a machine",
