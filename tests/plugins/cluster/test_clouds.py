@@ -11,7 +11,7 @@ from tests.plugins.cluster.test_init_and_join_commands import MEMBER, make_statu
 from kubevip import Finding
 from kubevip_announce_cloud import _examination
 from kubevip_cluster._commands import join, token
-from kubevip_cluster._setup import network
+from kubevip_cluster._setup import checks, network
 from kubevip_cluster._versions.store import Store
 from kubevip_netfilter.devices import Route
 
@@ -26,7 +26,9 @@ def with_announcer(token_file):
 
 
 @pytest.fixture
-def lan(site):  # noqa: F811
+def lan(site, monkeypatch):  # noqa: F811
+    for module in (checks, token):
+        monkeypatch.setattr(module, "find_outward_route", lambda _: Route(ip_address(OWN).packed, False, True))
     return site
 
 
@@ -38,7 +40,6 @@ def cloud(lan, tmp_path, monkeypatch):
         return lan.findings
 
     monkeypatch.setattr(_examination, "examine_driver", examine)
-    monkeypatch.setattr(token, "find_outward_route", lambda _: Route(ip_address(OWN).packed, False, True))
     lan.findings = []
     lan.subnets = {"eth0": f"{OWN}/32"}
     lan.owner = "12:34:56:78:9a:bc"
@@ -86,6 +87,11 @@ def test_init_writes_nothing_for_a_bad_file(cloud, edit):
     assert cloud.init() != 0
     assert cloud.read("n1") == {}
     assert "config.yaml" not in cloud.output
+
+
+def test_init_writes_nothing_without_a_route(cloud, monkeypatch):
+    monkeypatch.setattr(checks, "find_outward_route", lambda _: None)
+    assert (cloud.init(), cloud.read("n1")) == (1, {})
 
 
 def test_repeated_init_needs_no_original_token(cloud, tmp_path):

@@ -84,6 +84,7 @@ def _set_up(installation: Installation, address: IPAddress, file: FirstFile | No
         checks.check_free(address, interface)
     else:
         checks.check_unassigned(address)
+        checks.check_route(address)
     version = evolve(
         make_default_version(address, parsed) if file is None else file.make_version(),
         number=1,

@@ -16,6 +16,7 @@ from kubevip_cluster._setup.installation import SetupError
 from kubevip_cluster._setup.network import CLOUD_ADVICE, examine_announcers
 from kubevip_dataplane.examination import find_holder
 from kubevip_netfilter import frames
+from kubevip_netfilter.devices import find_outward_route
 from kubevip_netfilter.neighbours import open_neighbour_sockets
 
 if TYPE_CHECKING:
@@ -74,10 +75,16 @@ def check_unassigned(address: IPAddress) -> None:
         )
 
 
+def check_route(address: IPAddress) -> None:
+    """Check that a route leads to a virtual IP, because the members choose their own addresses by it."""
+    if find_outward_route(address) is None:
+        raise SetupError(f"this machine has no route to {address}: add one, such as a default route, on every machine")
+
+
 def check_announcers(found: Survey, staged: Installation, real: Installation, *, only_warns: bool) -> None:
     """Check that this machine can hold the addresses, and that a cloud would move them here. Print their warnings."""
     warnings = [
-        str(evolve(it, place=evolve(it.place, file="", line=0)))  # the staged file is not the one that the user knows
+        str(evolve(it, place=evolve(it.place, file="configuration", line=0)))  # the user does not know the staged file
         for it in found.problems
         if it.place.path[:1] in (("virtualIPs",), ("announcers",))
     ]
