@@ -66,7 +66,7 @@ def test_clients_stay_on_one_server_through_a_failover(tmp_path):
             for node in NODES:
                 pair.start(node, "kubevip", write_config(), "--node", node, "--insecure")
             pair.wait_until(lambda: ask() == "3307")
-            holder = pair.leaders("lb1")["db"]
+            holder = pair.leaders("lb1")["web"]
             session = stack.enter_context(host.start([*client, "SELECT SLEEP(600)"], output=subprocess.DEVNULL))
             stack.callback(session.kill)
             pair.wait_until(lambda: "SLEEP(600)" in pair.run("client", *client, "SHOW PROCESSLIST")[1])
