@@ -36,7 +36,9 @@ def test_each_step_is_a_section():
 
 @pytest.mark.computing
 @pytest.mark.quick
-def test_fragments_are_valid_one_after_another(tmp_path):
+def test_fragments_are_valid_one_after_another(tmp_path, monkeypatch):
+    # In an ordinary user's namespace, root does not own /bin/sh. That is no fault of a fragment.
+    monkeypatch.setattr("kubevip_observing.commands.programs._refuse_writable", lambda *_: None)
     certificate = Authority(tmp_path).issue("*.example.org")
     for name, text in {"role": "first", "web-token": "0123456789abcdef" * 2}.items():
         (tmp_path / name).touch(0o600)
