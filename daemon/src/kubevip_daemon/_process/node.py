@@ -234,6 +234,7 @@ class _Node:
         ):
             if self._is_large:
                 tg.start_soon(relax_during_large_start, self._real_time, self._started)
+            tg.start_soon(watch_state_dir, self._options.state_dir, core.reconciler)
             tg.start_soon(core.run)
             tg.start_soon(self._backend_drain.run)
             tg.start_soon(self._watch_start)
@@ -244,7 +245,6 @@ class _Node:
             tg.start_soon(watch_members, core.reconciler, core.observers)
             tg.start_soon(self._report_unread_sources)
             tg.start_soon(self._garbage.collect_periodically)
-            tg.start_soon(watch_state_dir, self._options.state_dir, core.reconciler)
             tg.start_soon(keep_last_good, self._last_good, core.sources, core.reconciler)
             if "INVOCATION_ID" in os.environ:  # systemd sets it (systemd.exec(5)); elsewhere nobody reads the line
                 tg.start_soon(update_status_line, core.store.published, self._status_from_thread, self._link.show)

@@ -33,17 +33,20 @@ RETRY_SECONDS = 30.0
 
 
 async def watch_state_dir(directory: Path, reconciler: Reconciler) -> None:
-    """Make this node the last choice of elections while it cannot write `directory`, for example on a full disk."""
+    """Make this node the last choice of elections while it cannot write `directory`, for example on a full disk.
+
+    The first check is immediate. A starting node would otherwise take groups from a holder that has the same problem.
+    """
     thread = CapacityLimiter(1)
     known = ""
     while True:
-        await sleep(POLL_SECONDS)
         problem = await to_thread.run_sync(why_unwritable, directory, abandon_on_cancel=True, limiter=thread)
         if problem != known:
             known = problem
             logger.log(logging.ERROR if problem else logging.INFO, "%s", problem or f"{directory} can be written again")
             health = Health(reason=problem, shortfall=TOTAL_LOSS, settle_seconds=2 * POLL_SECONDS)
             reconciler.report_for_all("state directory", health if problem else Health())
+        await sleep(POLL_SECONDS)
 
 
 def why_unwritable(directory: Path) -> str:
