@@ -120,6 +120,7 @@ class Cluster:
         self._started_at[machine] = machine.local(self.now)
         machine.is_syncing = False
         machine.queue.clear()
+        machine.admitted.clear()
         if not machine.disk_id:  # saved before anything else
             born = evolve(machine.disk.hard_state, disk_id=self.rng.getrandbits(40) + 1)
             machine.disk = evolve(machine.disk, hard_state=born)
@@ -296,8 +297,18 @@ class Cluster:
             self.at(self.now + self._delay(), partial(self._deliver, sender, to, message))
 
     def _deliver(self, sender: Process, to: str, message: Message) -> None:
-        if (sender.name, to) not in self._blocked:
-            self._receive(sender, self.machines[to], message)
+        machine = self.machines[to]
+        if (sender.name, to) not in self._blocked and self._admit(sender, machine):
+            self._receive(sender, machine, message)
+
+    def _admit(self, sender: Process, machine: Machine) -> bool:
+        """Refuse a sender with another disk, as the greeting does. A sender that was admitted may still deliver."""
+        if machine.node is None or sender in machine.admitted:
+            return True
+        if machine.node.roster.has_other_disk(sender):
+            return False
+        machine.admitted.add(sender)
+        return True
 
     def _receive(self, sender: Process, machine: Machine, message: Message) -> None:
         if self.trace is not None:

@@ -180,7 +180,7 @@ class WithCopies(World):
         machine.frozen_until = 0.0
         for other in self.machines.values():
             if (machine, other.name) in self._links and other.node is not None and not is_power_cut:
-                other.node.runs.record_close(process)
+                self._close(process, other)
             self._hang_up(machine, other)
 
     def _options_of(self, machine):
@@ -231,6 +231,19 @@ class WithCopies(World):
 
     def _refuses(self, machine, other):
         return machine.node.runs.find_refusal(other.node.process, machine.local(self.now))
+
+    def _close(self, sender, machine):
+        """Let a machine read the end of a connection. A frozen one first reads the messages that came before it."""
+
+        def close(node, now):
+            node.runs.record_close(sender)
+            self._ping_all(machine)
+            return node.disconnected(sender.name, now)
+
+        if machine.queue:
+            self.do(machine, close)
+        else:
+            machine.node.runs.record_close(sender)
 
     def _hang_up(self, machine, other):
         ends = [

@@ -47,6 +47,20 @@ def test_simulator_finds_a_missing_rule(monkeypatch, episode, owner, rule, broke
         play()
 
 
+@pytest.mark.computing
+def test_frozen_member_notices_that_a_peer_has_ended():
+    world = WithCopies(0)
+    world.play_faults()
+    holder = next(it for it in world.machines.values() if world.holds(it, "g1"))
+    frozen = world._list_others(holder)[0]
+    ended = holder.node.process
+    world._freeze(frozen, 1.0)
+    world.play(world.now + 0.9)
+    world.crash(holder)
+    world.play(world.now + 0.2)
+    assert ended not in frozen.node.runs.list_running_voters(frozen.local(world.now))
+
+
 def find_reason(group, node, peer):
     introduction = group[peer].runs.introduce_to(node.process.name, group.now)
     reset = find_reset(OwnState.of_node(node), Evidence(sender=group[peer].process, introduction=introduction))

@@ -33,13 +33,14 @@ REJOIN_SECONDS = SILENCE_SECONDS + 2.5
 class Site(World):
     """A cluster on a good network, which only the test disturbs."""
 
-    def __init__(self, members=3, *, has_certificates=True):
+    def __init__(self, members=3, *, has_certificates=True, late=()):
         weather = Weather(members=members, loss=0.0, duplication=0.0, slow=0.0, skew=0.0, groups=1, disk=(0.001,))
         super().__init__(0, weather=weather)
         self.has_certificates = has_certificates
         self.has_good_network = True
         for machine in self.machines.values():
-            self.start(machine)
+            if machine.name not in late:
+                self.start(machine)
         self.wait(1.0)
 
     def __getitem__(self, name):
@@ -215,6 +216,22 @@ def test_survivor_joins_a_cluster_that_formed_without_it():
     leader = site["n2"].state.leader
     site.wait(2 * SILENCE_SECONDS)
     assert site["n1"].state.leader == leader
+    Liveness(site).try_each_member()
+
+
+def test_survivor_follows_no_new_disk_of_a_late_member():
+    """The first list of voters has no disk id for n2, so only the greeting keeps the new n2 from leading n1."""
+    site = Site(late=["n2"])
+    site.start(site.machines["n2"])
+    Liveness(site).try_each_member()
+    before = site.machines["n1"].disk_id
+    site.crash(site.machines["n1"])
+    site.reinstall("n2", "n3")
+    site.wait(2.0)
+    site.lead("n2")
+    site.start(site.machines["n1"])
+    site.wait(2 * SILENCE_SECONDS)
+    assert site.machines["n1"].disk_id != before
     Liveness(site).try_each_member()
 
 

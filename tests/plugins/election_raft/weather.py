@@ -11,7 +11,7 @@ from typing import Any
 from attrs import define, evolve, field, frozen
 
 from kubevip_election_raft._consensus.node import Node
-from kubevip_election_raft._consensus.values.entries import Saved
+from kubevip_election_raft._consensus.values.entries import Process, Saved
 from kubevip_election_raft._consensus.values.epoch import members_of
 from kubevip_election_raft._consensus.values.ready import Holding, Ready
 from kubevip_election_raft._consensus.values.timing import Timing
@@ -104,6 +104,7 @@ class Machine:
     is_syncing: bool = False
     stalls_until: float = 0.0  # its disk
     queue: deque[Callable[[Node, float], Ready]] = field(factory=deque)
+    admitted: set[Process] = field(factory=set[Process])  # the senders that its process has accepted
     tick_at: float = math.inf
     holds_until: dict[str, float] = field(
         factory=dict[str, float]
