@@ -1,6 +1,7 @@
 """Reinstalled machines: with certificates they join again by themselves, but only on proof."""
 
 from functools import partial
+from itertools import permutations
 
 import pytest
 from attrs import evolve
@@ -233,6 +234,52 @@ def test_survivor_follows_no_new_disk_of_a_late_member():
     site.wait(2 * SILENCE_SECONDS)
     assert site.machines["n1"].disk_id != before
     Liveness(site).try_each_member()
+
+
+def return_to_other_cluster(leader, *, has_certificates):
+    """Let n2, which n1 has never heard, bootstrap a cluster with the reinstalled n3. Then start n1 again."""
+    site = Site(late=["n2"], has_certificates=has_certificates)
+    site.crash(site.machines["n1"])
+    site.reinstall("n2", "n3")
+    site.wait(2.0)
+    site.lead(leader)
+    site.start(site.machines["n1"])
+    for one, other in permutations(site.machines.values(), 2):  # on a connection, no message overtakes the greeting
+        site._meet(other, one.node.process, site._introduction(one, other))
+    return site
+
+
+@pytest.mark.parametrize("leader", ["n2", "n3"])
+def test_survivor_joins_an_unheard_founder_without_its_log(leader):
+    site = return_to_other_cluster(leader, has_certificates=True)
+    before = {name: machine.disk_id for name, machine in site.machines.items()}
+    site.wait(2 * SILENCE_SECONDS)
+    assert [name for name, machine in site.machines.items() if machine.disk_id != before[name]] == ["n1"]
+    Liveness(site).try_each_member()
+
+
+def test_survivor_refuses_an_unheard_founder_if_insecure():
+    site = return_to_other_cluster("n2", has_certificates=False)
+    site.wait(2 * SILENCE_SECONDS)
+    assert site["n1"].state.leader is None
+    assert site["n1"].lost_disks.list_in_other_cluster() == ["n2", "n3"]
+    assert site["n2"].lost_disks.list_in_other_cluster() == ["n1"]
+    site.reinstall("n1")
+    Liveness(site).try_each_member()
+
+
+def test_survivor_follows_a_member_that_joined_meanwhile():
+    site = Site(5, late=["n2"])
+    before = site.machines["n1"].disk_id
+    site.crash(site.machines["n1"])
+    site.start(site.machines["n2"])
+    site.wait(2.0)
+    site.reinstall("n3")
+    site.wait(REJOIN_SECONDS)
+    site.lead("n2")
+    site.start(site.machines["n1"])
+    Liveness(site).try_each_member()
+    assert site.machines["n1"].disk_id == before
 
 
 def test_survivor_keeps_its_state_while_a_member_is_absent():

@@ -103,7 +103,8 @@ class LostDisks:
         if received is None or received.process.disk_id == record.disk_id:
             return False
         if not record.disk_id:  # it was never heard, and only a leader can record its disk
-            return not received.introduction.has_state and now >= received.first_at + self.silence_seconds
+            is_outside = not received.introduction.has_state or roster.has_joined_other_cluster(received.process)
+            return is_outside and now >= received.first_at + self.silence_seconds
         if received.introduction.names(received.process) and not roster.is_of_other_cluster(received.introduction):
             return False  # it was replaced while this member was away
         return self._is_former_member_gone(received, 0.0)
@@ -116,7 +117,9 @@ class LostDisks:
         others: dict[str, ReceivedIntroduction] = {}
         for record in roster.records if cluster is None else cluster.members:
             received = roster.introductions.find(record.name) if record.name in roster.peers else None
-            if received is not None and record.disk_id not in (0, received.process.disk_id):
+            if received is None:
+                continue
+            if record.disk_id not in (0, received.process.disk_id) or roster.has_joined_other_cluster(received.process):
                 others[record.name] = received
         return others
 

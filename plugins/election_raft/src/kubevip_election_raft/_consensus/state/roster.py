@@ -213,8 +213,22 @@ class Roster:
     def has_other_disk(self, sender: Process) -> bool:
         """Return whether `sender` has the name of a voter, but not that voter's disk."""
         if all(it.name != sender.name or it.disk_id in (0, sender.disk_id) for it in self.records):
-            return False
+            return self.has_joined_other_cluster(sender)
         return all((it.name, it.disk_id) != sender.member for it in self._possible_voters)
+
+    def has_joined_other_cluster(self, sender: Process) -> bool:
+        """Return whether `sender`, a voter whose disk was never recorded here, votes in another cluster.
+
+        Any disk is accepted for such a voter, so only its introduction shows that the two logs have nothing in common.
+        """
+        if self._disk_ids.get(sender.name) != 0 or sender.name not in self.members or self.max_voters:
+            return False
+        if self.membership is not Membership.MEMBER:
+            return False  # a member that still reads the log may know only disks that were replaced since
+        received = self.introductions.find(sender.name)
+        if received is None or not received.introduction.names(sender):
+            return False
+        return self._lists_other_disk(received.introduction) and self.is_of_other_cluster(received.introduction)
 
     def is_of_other_cluster(self, introduction: Introduction) -> bool:
         """Return whether the sender's state shares no disk id with this cluster.
@@ -309,9 +323,11 @@ class Roster:
 
     def _contradicts_disks(self, received: ReceivedIntroduction) -> bool:
         """Return whether the sender, or a voter in its list, has another disk than this member knows."""
-        listed = [it for it in received.introduction.members if it.disk_id]
-        is_other = any(self._disk_ids.get(it.name, 0) not in (0, it.disk_id) for it in listed)
-        return is_other or self.has_other_disk(received.process)
+        return self._lists_other_disk(received.introduction) or self.has_other_disk(received.process)
+
+    def _lists_other_disk(self, introduction: Introduction) -> bool:
+        listed = [it for it in introduction.members if it.disk_id]
+        return any(self._disk_ids.get(it.name, 0) not in (0, it.disk_id) for it in listed)
 
     def _is_later(self, received: ReceivedIntroduction) -> bool:
         return received.introduction.has_state and received.introduction.members_index > self._log.members()[0]
