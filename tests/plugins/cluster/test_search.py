@@ -83,3 +83,13 @@ async def test_restored_member_asks_at_the_addresses_in_its_backup(member):
         await until((config.pki / "addresses").exists)
     async with open_member(*member("n1", elections=[RAFT])):
         assert (await search(*member("n2")))[0].keys() == {"n1", "n3"}
+
+
+@pytest.mark.parametrize("name", ["keys/n2/addresses", "n2/cluster/peers.json"])
+async def test_member_saves_the_addresses_after_a_failed_save(member, tmp_path, caplog, name):
+    file = tmp_path / name
+    file.mkdir(parents=True)
+    async with open_member(*member("n2", elections=[RAFT])):
+        await until(lambda: any(record.levelname == "WARNING" for record in caplog.records))
+        file.rmdir()
+        await until(file.is_file)

@@ -55,6 +55,7 @@ class Peers:
         self._config = config
         self._host = host
         self._recorded = recorded
+        self._has_save_failed = False
         self._listed = {member.name: str(member.address) for member in config.members}
         self._elections: Sequence[ElectionRow] = ()
         self.virtual_ips: Sequence[str] = ()  # the first few, as of the last `refresh`
@@ -174,13 +175,17 @@ class Peers:
         return dict(sorted(answers.items()))
 
     async def _record(self, recorded: Mapping[str, str]) -> None:
-        if recorded == self._recorded:
+        if recorded == self._recorded and not self._has_save_failed:
             return
         self._recorded = recorded
         try:
             await to_thread.run_sync(partial(save_peers, self._host.state_dir, recorded), limiter=self._thread)
         except OSError as error:
-            logger.warning("cannot save the members: %s: %s", error.filename, error.strerror)
+            if not self._has_save_failed:
+                logger.warning("cannot save the members: %s: %s", error.filename, error.strerror)
+            self._has_save_failed = True
+        else:
+            self._has_save_failed = False
 
 
 def load_peers(state_dir: Path) -> Mapping[str, str]:

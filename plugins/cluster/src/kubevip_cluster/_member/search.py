@@ -7,7 +7,8 @@ The answers are only hints, and make nobody a member. The election `raft` gets t
 there for its cluster. In a pair the call itself is enough, because a member records its callers, and calls them back.
 
 In a cloud, a virtual IP may not lead to the members' ports. So their addresses are also saved next to the certificates,
-where a backup has them.
+where a backup has them. The record of `Peers` stays out of backups, because in a pair it decides who is a member, and
+an old copy would bring back a machine that has left.
 """
 
 from __future__ import annotations
@@ -47,6 +48,7 @@ class Search:
         self._node = host.node_name
         self._peers = peers
         self._saved: set[str] = set()  # by this process, so that a member that starts alone keeps the file
+        self._has_save_failed = False
         self._found = host.shared(f"members of {config.pki}")
         self._restore = host.shared(f"restore of {config.pki}")
 
@@ -63,11 +65,15 @@ class Search:
         addresses = {endpoint.address for endpoint in self._peers.endpoints.values()}
         if addresses == self._saved or self._peers.is_raft_closed:
             return
-        self._saved = addresses
         try:
             await to_thread.run_sync(save_addresses, self._config.pki, addresses)
         except OSError as error:
-            logger.warning("cannot save the members' addresses in %s: %s", self._config.pki, error.strerror)
+            if not self._has_save_failed:
+                logger.warning("cannot save the members' addresses in %s: %s", self._config.pki, error.strerror)
+            self._has_save_failed = True
+        else:
+            self._saved = addresses
+            self._has_save_failed = False
 
     async def ask_all(self) -> None:
         """Ask at the members, at the saved addresses, at those in the previous answers, and at some virtual IPs."""
