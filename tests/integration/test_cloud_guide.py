@@ -154,6 +154,7 @@ def test_hetzner_section_leads_to_a_failover():
     with open_cloud() as cloud:
         cloud.open_hetzner()
         assert cloud.start_cluster("n2", "n3") == "10.0.0.2"
+        assert cloud.machines.check("n1", "cat /etc/kubevip/role") == "member\n"
         cloud.fail_over(PUBLIC, ALIAS)
 
 

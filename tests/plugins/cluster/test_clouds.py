@@ -174,11 +174,10 @@ def test_apply_moves_an_address_from_bgp_to_arp(machines):
     assert machines[1].version == 3
 
 
-def test_no_backup_has_the_permission_to_bootstrap(cloud):
-    assert cloud.init() == 0
-    assert cloud.read("n1")["etc/role"] == b"member\n"
-    (cloud.directory / "n1/state/cluster/bootstrap").unlink()
-    assert (cloud.init(), "state/cluster/bootstrap" in cloud.read("n1")) == (0, False)
+def test_repeated_init_permits_no_second_bootstrap(cloud):
+    assert (cloud.init(), cloud.read("n1")["etc/role"]) == (0, b"new\n")
+    cloud.write("n1/etc/role", "member\n")
+    assert (cloud.init(), cloud.read("n1")["etc/role"]) == (0, b"member\n")
 
 
 def test_repeated_join_tells_the_daemon_where_to_ask(cloud):

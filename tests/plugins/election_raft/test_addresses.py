@@ -171,14 +171,12 @@ async def test_member_bootstraps_only_once_for_each_order(members, tmp_path):
 
 
 @pytest.mark.anyio
-async def test_permission_from_init_counts_once(members, tmp_path):
-    (tmp_path / "n1/cluster").mkdir(parents=True)
-    (tmp_path / "n1/cluster/bootstrap").touch()
+async def test_new_machine_bootstraps_after_an_early_stop(members, tmp_path):
+    (tmp_path / "keys/n1/role").write_text("new\n")
+    async with members.open("n1"):
+        pass
     async with members.open("n1") as n1:
         await wait_for_leader(n1)
-    (tmp_path / "n1/raft/state").unlink()
-    with pytest.raises(search.NoClusterError):
-        await AsyncExitStack().enter_async_context(members.open("n1"))
 
 
 @pytest.mark.anyio

@@ -12,6 +12,8 @@ PROVIDER = "cluster"
 DEFAULT_PORT = Port(10010)
 #: The default of the election `raft`, which is in another plugin.
 DEFAULT_RAFT_PORT = Port(10000)
+#: The file with the machine's role. `init` and `join` write it next to the configuration and the directory `pki`.
+ROLE_NAME = "role"
 #: The command that replaces the cluster's key on all members.
 RENEW_COMMAND = "kubevip raft keys renew --ca"
 

@@ -135,7 +135,8 @@ class RaftConfig:
     role_file: Path | None = field(default=None, validator=_check_path)
     """The absolute path of a file with this machine's role, so that all machines can have the same configuration. The
     file has one word. `first` has the effect of the key `first`, `witness` makes a new member vote but never hold a
-    virtual IP, and `member` does neither. A missing file counts as `member`. This key needs `join`.
+    virtual IP, and `member` does neither. A missing file counts as `member`. In a cloud, `kubevip init` writes `new`,
+    which counts as `first`. This key needs `join`.
     """
     manifest: Path | None = field(default=None, validator=_check_path)
     """The absolute path of the static Pod's own manifest. If this file exists when kubevip starts and is gone when

@@ -31,7 +31,7 @@ from kubevip_cluster._commands.sessions import (
     read_statuses,
     refuse,
 )
-from kubevip_cluster._setup.installation import ROLE_NAME
+from kubevip_cluster._config import ROLE_NAME
 from kubevip_cluster._versions import effects
 from kubevip_cluster._versions.changes import list_changes
 from kubevip_cluster._versions.document import Document, decode_text

@@ -91,12 +91,8 @@ def _set_up(installation: Installation, address: IPAddress, file: FirstFile | No
         time=time.time(),  # noqa: TID251 -- other machines compare it
         author=f"`kubevip init` on {installation.node}",
     )
-    # The role "first" bootstraps whenever the machine has no state and nobody answers. In a cloud the virtual IP may
-    # never answer, so a backup with that role would start a second cluster.
-    is_routed = file is not None and file.vip.is_routed
-    with installation.stage(version, "member" if is_routed else "first", None) as staged:
-        if is_routed:
-            staged.allow_one_bootstrap()
+    bootstraps_once = file is not None and file.vip.is_routed and not parsed.pair  # see `_member/role.py`
+    with installation.stage(version, "new" if bootstraps_once else "first", None) as staged:
         found = checks.check_configuration(staged, installation, "choose other ports with --port and --raft-port")
         if file is not None:
             checks.check_announcers(found, staged, installation, only_warns=parsed.no_start)

@@ -21,9 +21,9 @@ from kubevip_cluster._channel.connection import ChannelError
 from kubevip_cluster._channel.tls import load_member_context
 from kubevip_cluster._commands.members import list_members
 from kubevip_cluster._commands.sessions import find_running, list_names, merge_errors, read_statuses
-from kubevip_cluster._config import RENEW_COMMAND
+from kubevip_cluster._config import RENEW_COMMAND, ROLE_NAME
 from kubevip_cluster._setup import service
-from kubevip_cluster._setup.installation import CA_KEY_NAME, PKI_NAME, ROLE_NAME, Installation, SetupError
+from kubevip_cluster._setup.installation import CA_KEY_NAME, PKI_NAME, Installation, SetupError
 from kubevip_cluster._setup.resilience import FEWEST_VOTERS, Cluster
 from kubevip_cluster._versions.effects import find_stranded
 

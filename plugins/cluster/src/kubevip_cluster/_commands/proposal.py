@@ -14,7 +14,8 @@ from kubevip.cli import survey
 from kubevip.errors import ConfigError
 from kubevip_cluster._commands.sessions import UnchangedError
 from kubevip_cluster._commands.token import find_observer
-from kubevip_cluster._setup.installation import CA_KEY_NAME, ROLE_NAME
+from kubevip_cluster._config import ROLE_NAME
+from kubevip_cluster._setup.installation import CA_KEY_NAME
 from kubevip_cluster._versions import sections
 from kubevip_cluster._versions.collection import collect
 from kubevip_cluster._versions.document import Document, decode_text, encode_text

@@ -14,11 +14,13 @@ from kubevip_cluster._channel.connection import ChannelError, explain
 from kubevip_cluster._channel.listeners import Listeners
 from kubevip_cluster._channel.server import Server
 from kubevip_cluster._channel.tls import load_member_context
+from kubevip_cluster._config import ROLE_NAME
 from kubevip_cluster._member.admission import Admission
 from kubevip_cluster._member.daemon import Daemon
 from kubevip_cluster._member.peers import Peers, load_peers
 from kubevip_cluster._member.removals import Removals, explain_removal
 from kubevip_cluster._member.renewals import Renewals
+from kubevip_cluster._member.role import replace_new_role
 from kubevip_cluster._member.rotation import Rotation
 from kubevip_cluster._member.search import Search
 from kubevip_cluster._member.updates import Updates
@@ -58,6 +60,7 @@ async def open_member(config: ClusterConfig, host: Host) -> AsyncGenerator[Membe
             tasks.start_soon(Server(config.pki, context, peers.identify, member.answer).run, listeners)
             if config.ca_key is not None:
                 tasks.start_soon(member.search.run)
+                tasks.start_soon(replace_new_role, config.pki.parent / ROLE_NAME, host)
             if config.accept_apply or config.ca_key is not None:
                 tasks.start_soon(peers.repeat, member.compare, COMPARE_SECONDS)
             yield member

@@ -17,6 +17,7 @@ from kubevip import save_file
 from kubevip.cli import Options, options_from, read_machine
 from kubevip.errors import KubevipError
 from kubevip_cluster._channel.tls import CA_FILE, CERTIFICATE_FILE
+from kubevip_cluster._config import ROLE_NAME
 from kubevip_cluster._versions.store import STATE_NAME, Store
 from kubevip_cluster._versions.version import COPIES
 from kubevip_keeper.x509 import read_certificates
@@ -29,7 +30,6 @@ if TYPE_CHECKING:
 
 PKI_NAME = "pki"
 CA_KEY_NAME = "cluster.key"
-ROLE_NAME = "role"
 
 #: The entries of the state directory that tie a machine to one cluster.
 _CLUSTER_STATE = ("raft", STATE_NAME, "last-good-*.yaml", "drained", "drained-backends.json")
@@ -78,7 +78,7 @@ class Installation:
         return self.config_file.exists() and (self.directory / ROLE_NAME).exists()
 
     def read_role(self) -> str:
-        """Return "first", "member" or "witness"."""
+        """Return "first", "new", "member" or "witness"."""
         return (self.directory / ROLE_NAME).read_text(errors="replace").strip()
 
     def read_ca_certificate(self) -> str:
@@ -151,10 +151,6 @@ class Installation:
             save_file(state / path.name, path.read_bytes())
         Store(self.config_file, self.options.state_dir).install(version)
         self._marker.unlink()
-
-    def allow_one_bootstrap(self) -> None:
-        """Let the election `raft` bootstrap the cluster, whatever the role. It removes the file when it does."""
-        save_file(self.options.state_dir / STATE_NAME / "bootstrap", b"")
 
     def give_to(self, user: str) -> None:
         """Make `user` the owner of the files, for a daemon that does not run as root."""

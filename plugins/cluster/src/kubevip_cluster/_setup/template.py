@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from kubevip_cluster._setup.installation import CA_KEY_NAME, PKI_NAME, ROLE_NAME
+from kubevip_cluster._config import ROLE_NAME
+from kubevip_cluster._setup.installation import CA_KEY_NAME, PKI_NAME
 from kubevip_cluster._versions.version import HOME
 
 if TYPE_CHECKING:

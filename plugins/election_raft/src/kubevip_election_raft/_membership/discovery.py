@@ -121,6 +121,8 @@ def read_role(config: RaftConfig) -> str:
         return "member"
     except OSError as error:
         raise ElectionError(f"{config.role_file}: {error.strerror}") from error
+    if role == "new":  # the observer `cluster` replaces this word after the bootstrap
+        return "first"
     if role not in ROLES:
         raise ElectionError(f"{config.role_file}: expected one of {', '.join(ROLES)}, got {role[:40]!r}")
     return role

@@ -8,16 +8,11 @@ The key `join` names one virtual IP, which may be down, or no longer configured.
 | `restore of PKI`   | `{"is_ordered": true}` after the operator has run `kubevip init --restore` here.  |
 
 An address is only a place to ask. Whoever answers there still has to prove its name.
-
-In a cloud, `kubevip init` gives no machine the role `first`. It leaves the file `cluster/bootstrap` in the state
-directory instead, which counts as that role once, and which no backup of the configuration has.
 """
 
 from __future__ import annotations
 
 from ipaddress import ip_address
-
-from anyio import Path
 
 from kubevip import Host
 from kubevip_election_raft._config import RaftConfig
@@ -33,7 +28,6 @@ class Hints:
         self._configured = discovery.endpoints(config.port)
         self._members = host.shared(f"members of {config.pki_directory}")
         self._restore = host.shared(f"restore of {config.pki_directory}")
-        self.bootstrap_file = Path(host.state_dir, "cluster", "bootstrap")
 
     def list_endpoints(self) -> list[Endpoint]:
         """Return where to ask for the cluster: at the configured addresses, and at those of the other members."""

@@ -126,8 +126,7 @@ async def begin(
     if known:
         others = tuple(record for record in known if record.name != own.name)
         return StartState(identity=identity, own=own, saved=saved, listed=(*others, own))
-    is_new = config.is_from_init and await hints.bootstrap_file.exists()
-    is_first = is_new or is_restore or discovery.is_first
+    is_first = is_restore or discovery.is_first
     found = await search_cluster(
         hints.list_endpoints,
         identity,
@@ -139,8 +138,6 @@ async def begin(
         needs_silence=config.is_from_init and discovery.is_first and not is_restore,
         remedy=_RESTORE if config.is_from_init else "",
     )
-    if is_new:
-        await hints.bootstrap_file.unlink(missing_ok=True)
     is_restore |= hints.take_restore_order()  # the first machine may have been searching already
     if is_restore and not found.answered_by:  # a survivor's log has nothing in common with the new one
         found = evolve(found, epoch=draw_next_epoch(identity.epoch, rng))
