@@ -102,6 +102,8 @@ async def test_doctor_names_the_local_route_of_a_guest_agent():
     (fault,) = await find_faults(PROBE, {}, VIP, held, status={})
     assert VIP in fault
     assert await find_faults(PROBE, {}, VIP) == []  # before the first start
+    of_services = [{"address": address} for address in ("dhcp", held, VIP)]
+    assert await find_faults(PROBE, {}, status={"vips": of_services}) == [fault]
 
 
 @pytest.mark.process

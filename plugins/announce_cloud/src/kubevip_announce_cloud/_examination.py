@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from functools import partial
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
@@ -53,15 +54,19 @@ async def find_local_routes(outlook: Outlook) -> Sequence[Finding]:
         return []
     _, listed = await in_background(read_devices)
     assigned = {entry.address for entry in listed}
+    addresses = [vip.address for vip in outlook.vips]
+    for row in read_status(outlook.status).vips:  # only the daemon knows the addresses of Services
+        with suppress(ValueError):  # it still waits for DHCP
+            addresses.append(ip_address(row.address))
+    routed = [address for address in dict.fromkeys(addresses) if address not in assigned and is_local(address)]
     return [
         Finding(
-            fact=f"{vip.address} has a local route, such as Google's guest agent adds for a load balancer",
+            fact=f"{address} has a local route, such as Google's guest agent adds for a load balancer",
             consequence="programs on this node cannot reach the address while another node holds it",
             remedy="let them use the nodes' own addresses; or, if nothing else needs the agent's routes, set "
             "`ip_forwarding = false` under [NetworkInterfaces] in /etc/default/instance_configs.cfg, and reboot",
         )
-        for vip in outlook.vips[:MAX_EXAMINED]
-        if vip.address not in assigned and is_local(vip.address)
+        for address in routed[:MAX_EXAMINED]
     ]
 
 
