@@ -15,8 +15,10 @@ import time
 from contextlib import ExitStack, contextmanager, suppress
 from ipaddress import ip_address
 from itertools import pairwise
+from pathlib import Path
 
 from tests.integration.pair import KUBEVIP
+from tests.ipv6 import wait_for_local_routes
 from tests.plugins.announce_cloud.aws import REGION, Moto
 from tests.plugins.announce_cloud.hetzner import FakeHetzner
 from tests.plugins.announce_cloud.isolation import TOKEN, run, served
@@ -40,25 +42,41 @@ POLLS = {"standbyPoll": "1s"}
 class Site:
     """`point(node)` moves the address behind the holder's back. `writes()` counts the nodes' writes."""
 
-    def __init__(self, kind, folder, network, stack):
+    def __init__(self, kind, folder, network, stack, version):
         self.folder, self.network, self._stack = folder, network, stack
         self.vip = "10.0.0.100" if kind == "alias" else "203.0.113.5"
+        if version == 6:
+            self.vip = "2001:db8:1::5"
+        self._is_ipv6 = version == 6
+        self.program = lambda node: KUBEVIP
         self.answers = []  # (time, node)
         self.daemons = {}
         self.fitness = 100  # of a healthy node
         run(f"ip address add {ROUTER}/16 dev switch")
         for name, address in {**NODES, "arp": "10.77.0.2"}.items():
             with network.add_host(name, ip_address(address)).entered():
-                run(f"ip address add {self.vip}/32 dev e0" if name == "arp" else f"ip route add default via {ROUTER}")
-        run(f"ip route add {self.vip} via 10.77.0.3")  # nowhere
+                run(f"ip address add {self.vip} dev e0" if name == "arp" else f"ip route add default via {ROUTER}")
+        if self._is_ipv6:
+            self._add_ipv6()
+        self._route(None)
         self.section = getattr(self, f"_open_{kind}")()
         threading.Thread(target=self._ask, args=(self._open_servers(),), daemon=True).start()
+
+    def _add_ipv6(self):
+        Path("/proc/sys/net/ipv6/conf/switch/disable_ipv6").write_text("0")
+        run(f"ip address add fd77::{ROUTER}/64 dev switch nodad")
+        wait_for_local_routes()
+        for name, address in NODES.items():
+            with self.network.hosts[name].entered():
+                run(f"ip address add fd77::{address}/64 dev e0 nodad")
+                run(f"ip -6 route add default via fd77::{ROUTER}")
+                wait_for_local_routes()
 
     # The providers
 
     def _open_floating(self):
         fake, section = self._open_hetzner()
-        floating = fake.add_floating_ip(self.vip)
+        floating = fake.add_floating_ip("2001:db8:1::/64" if self._is_ipv6 else self.vip)
         self.floating = floating
         self.point = lambda node: fake.point(floating, NUMBERS[node])
         return section
@@ -147,7 +165,8 @@ class Site:
         return url
 
     def _route(self, node, anchor=None):
-        run(f"ip route replace {self.vip} via {NODES.get(node, '10.77.0.3')}")
+        prefix = "fd77::" if self._is_ipv6 else ""
+        run(f"ip route replace {self.vip} via {prefix}{NODES.get(node, '10.77.0.3')}")  # no machine has 10.77.0.3
         if anchor:
             rules = f"""table ip cloud; delete table ip cloud; table ip cloud {{
                 chain outgoing {{ type filter hook postrouting priority 500
@@ -176,7 +195,7 @@ class Site:
         }
         (self.folder / "config.yaml").write_text(json.dumps(config))
         for name in NODES:
-            arguments = [*KUBEVIP, "run", *self._options(name), "--insecure"]
+            arguments = [*self.program(name), "run", *self._options(name), "--insecure"]
             self.daemons[name] = Daemon(self.network.hosts[name], arguments, self.folder / f"{name}.log")
             self._stack.callback(self.daemons[name].kill)
             self.daemons[name].start()
@@ -225,14 +244,15 @@ class Site:
     # The client
 
     def _open_servers(self):
+        family = socket.AF_INET6 if self._is_ipv6 else socket.AF_INET
         servers = {}
         for name in NODES:
             with self.network.hosts[name].entered():
-                server = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+                server = socket.socket(family, socket.SOCK_DGRAM)
             server.setsockopt(socket.IPPROTO_IP, IP_FREEBIND, 1)
             server.bind((self.vip, 7))
             servers[server] = name
-        return socket.socket(socket.AF_INET, socket.SOCK_DGRAM), servers
+        return socket.socket(family, socket.SOCK_DGRAM), servers
 
     def _ask(self, sockets):
         client, servers = sockets
@@ -258,7 +278,7 @@ class Site:
 
 
 @contextmanager
-def open_site(kind, folder):
+def open_site(kind, folder, version=4):
     """Only in the sandbox."""
     with open_network() as network, ExitStack() as stack:
-        yield Site(kind, folder, network, stack)
+        yield Site(kind, folder, network, stack, version)

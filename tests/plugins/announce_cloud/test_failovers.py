@@ -7,6 +7,7 @@ import time
 from itertools import pairwise
 
 import pytest
+from tests.integration.pair import KUBEVIP
 from tests.integration.test_kubernetes import Kubectl, service
 from tests.integration.test_upgrade import install, use
 from tests.plugins.announce_cloud.cloud_site import NODES, PROVIDER_SECONDS, open_site
@@ -95,6 +96,47 @@ def test_failover_takes_the_election_and_the_provider(kind, tmp_path):
         print(kind, "move, cut, late request:", *(f"{seconds:.2f} s" for seconds in outages))
         limits = [PROVIDER_SECONDS + 0.2, ELECTION_SECONDS + PROVIDER_SECONDS + 0.2, 3]
         assert all(outage <= limit for outage, limit in zip(outages, limits, strict=True)), outages
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("kind", ["floating", "route", "hoster"])
+@isolated
+def test_ipv6_client_is_served_after_a_failover(kind, tmp_path):
+    with open_site(kind, tmp_path, version=6) as site:
+        site.start_all()
+        move(site)
+        cut(site)
+
+
+def confine(state):
+    """Return the command of a daemon that has the capabilities of our Pods, and can write only its state."""
+    script = f"""mkdir -p -m 755 {state}
+        for point in $(findmnt -lno TARGET -t noproc); do mount -o remount,bind,ro $point || true; done
+        mount -o bind,ro /proc/sys /proc/sys
+        mount --bind {state} {state}
+        mount -o remount,bind,rw {state}
+        for directory in / /tmp /run {state}/..; do test ! -w $directory; done
+        exec setpriv --no-new-privs --inh-caps=-all --bounding-set=-all,+net_admin,+net_raw,+net_bind_service "$@"
+    """
+    return ["unshare", "--mount", "--propagation=private", "sh", "-ec", script, "sh", *KUBEVIP]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("kind", ["floating", "elastic"])
+@isolated
+def test_client_is_served_with_the_permissions_of_a_pod(kind, tmp_path):
+    with open_site(kind, tmp_path) as site:
+        if kind == "elastic":
+            (tmp_path / "keys").write_text(f"[default]\naws_access_key_id = a\naws_secret_access_key = {AWS_SECRET}\n")
+            site.section["credentialsFile"] = str(tmp_path / "keys")
+        site.program = lambda node: confine(tmp_path / node)
+        site.start_all()
+        cut(site)
+        holder, _ = site.wait_until_calm()
+        site.refuse_api(*NODES)  # so the holder needs its saved locations
+        site.restart(holder)
+        site.wait_until(lambda: any(vip.is_held for vip in site.status(holder).vips))
+        site.wait_until(site.holder, holder)
 
 
 def wait_for_reason(site, node, words):
