@@ -336,7 +336,7 @@ async def test_group_with_a_bad_address_tries_each_node_at_most_once(cloud, erro
     assert len(cloud.writes) < 20 * tenures
 
 
-@pytest.mark.parametrize(("error", "count", "writes_each"), [(RefusedError, 20, 22), (CloudError, 4, 100)])
+@pytest.mark.parametrize(("error", "count", "writes_each"), [(RefusedError, 20, 10), (CloudError, 4, 100)])
 async def test_lone_bad_addresses_spare_the_rate_limit(cloud, error, count, writes_each):
     cloud.refused = {ADDRESS + number: error for number in range(count)}
     await count_tenures(cloud, [[str(address)] for address in cloud.refused], 3600)
@@ -474,6 +474,12 @@ async def test_locations_outlive_a_restart(tmp_path):
         assert locations.get(gone).is_here
         await until_thread_is_done(lambda: load(file) == {ADDRESS: here})
         tasks.cancel_scope.cancel()
+
+
+def test_file_of_the_first_release_is_read(tmp_path):
+    (tmp_path / "file").write_text('{"here": {"2001:db8::5": null, "203.0.113.5": ["10.0.1.9", "ens5"]}}')
+    anchors = {str(address): location.anchor for address, location in load(tmp_path / "file").items()}
+    assert anchors == {"2001:db8::5": None, VIP: Anchor(IPv4Address("10.0.1.9"), "ens5")}
 
 
 @pytest.mark.parametrize("content", [b"", b"\xff", b"[]", b'{"here": {"x": null}}', b'{"here": {"::1": 5}}'])

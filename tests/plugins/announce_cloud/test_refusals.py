@@ -114,6 +114,18 @@ async def test_full_server_takes_what_fits_and_offers_the_group(tmp_path):
             assert len(fake.aliases(1)) == 5
 
 
+@isolated
+async def test_sixth_alias_takes_no_slot_after_an_interrupted_move(tmp_path):
+    with project(tmp_path) as (fake, keys):
+        fake.aliases(2).extend(ALIASES)
+        async with open_node(HETZNER, keys, tmp_path, BAD_ALIAS, *ALIASES) as node:
+            await until(lambda: len(fake.exchanges) > 2)
+            fake.aliases(2).clear()  # a third node has taken them off, and has crashed
+            await node.take()
+            await until(lambda: len(fake.aliases(1)), 5)
+            assert sorted(fake.aliases(1)) == ALIASES
+
+
 @outside_user_namespace
 @isolated
 async def test_second_address_does_not_take_the_only_anchor(tmp_path):

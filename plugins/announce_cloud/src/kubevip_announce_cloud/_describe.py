@@ -23,16 +23,15 @@ if TYPE_CHECKING:
 def describe_driver(config: DriverConfig, outlook: Outlook) -> Description:
     """Say whom the holder asks to move its addresses, and find the problems that need no request."""
     if isinstance(config, HetznerConfig):
-        problems = (*outlook.try_file("tokenFile", config.token_file, read_token), *_check_tls(config.endpoint))
-        description = Description(lines=(f"assigns the addresses by {config.endpoint}",), problems=problems)
+        description = Description(lines=(f"assigns the addresses by {config.endpoint}",))
+        problems = [*outlook.try_file("tokenFile", config.token_file, read_token), *_check_tls(config.endpoint)]
     elif isinstance(config, AwsConfig):
-        description = Description(
-            lines=(f"moves the addresses by {config.url}",), problems=(*_of_aws(config, outlook),)
-        )
+        description = Description(lines=(f"moves the addresses by {config.url}",))
+        problems = list(_of_aws(config, outlook))
     else:
         description = validation.describe(config, outlook)
-        description = evolve(description, problems=(*description.problems, *_of_hoster(config, outlook)))
-    return evolve(description, problems=(*description.problems, *_find_unassigned(outlook)))
+        problems = [*description.problems, *_of_hoster(config, outlook)]
+    return evolve(description, problems=(*problems, *_find_unassigned(outlook)))
 
 
 def describe_probe(config: ProbeConfig, outlook: Outlook) -> Description:

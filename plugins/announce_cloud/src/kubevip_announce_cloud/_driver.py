@@ -41,8 +41,8 @@ class Location:
     """Whether the cloud sends all packets for the address to this node."""
     is_partly_here: bool = False
     """Whether it sends some of them, as when only some route tables name this node."""
-    fits_elsewhere: bool = False
-    """Whether another machine has the address, so that a `RefusedError` may concern only this node."""
+    has_worked: bool = False
+    """Whether any read has shown the address at a machine, so that a `RefusedError` may concern only this node."""
     problem: str = ""
     """Why a move to this node would not make the address work, and the remedy."""
     is_node_at_fault: bool = False
@@ -65,20 +65,12 @@ class Intervals(NamedTuple):
 class Driver(Protocol):
     """Reads where addresses point, and points an address at this node."""
 
-    @property
-    def reads_all_at_once(self) -> bool:
-        """Whether a read of many addresses costs as much as a read of one."""
-        ...
-
-    @property
-    def intervals(self) -> Intervals:
-        """The intervals that keep the cluster within the provider's rate limit."""
-        ...
-
-    @property
-    def max_seconds(self) -> float:
-        """The longest time that a read and a move normally take together."""
-        ...
+    reads_all_at_once: bool
+    """Whether a read of many addresses costs as much as a read of one."""
+    intervals: Intervals
+    """The intervals that keep the cluster within the provider's rate limit."""
+    max_seconds: float
+    """The longest time that a read and a move normally take together."""
 
     async def read(self, addresses: Collection[IPAddress]) -> Mapping[IPAddress, Answer]:
         """Return the location of each address, or the error that concerns this address.
@@ -101,7 +93,7 @@ class Driver(Protocol):
     async def examine(self, addresses: Collection[IPAddress]) -> Sequence[Finding]:
         """Say who this node is to the provider, and test the permission to move addresses that were just read.
 
-        :raises CloudError: if the provider gives no answer.
+        :raises CloudError: if the provider gives no answer, or permits no move at all.
         """
         ...
 

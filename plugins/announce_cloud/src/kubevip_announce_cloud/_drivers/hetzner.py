@@ -7,12 +7,12 @@ from contextlib import asynccontextmanager, suppress
 from ipaddress import IPv6Network, ip_address, ip_network
 from typing import TYPE_CHECKING
 
-from anyio import Lock
+from anyio import Lock, sleep
 from attrs import define, field
 
 from kubevip import Finding, in_turns
 from kubevip_announce_cloud._driver import CloudError, Intervals, Location, RefusedError, require_tenure
-from kubevip_announce_cloud._drivers.hetzner_api import ACTION_SECONDS, PER_PAGE, TOKEN_REMEDIES, HetznerApi
+from kubevip_announce_cloud._drivers.hetzner_api import ACTION_SECONDS, PER_PAGE, HetznerApi
 from kubevip_announce_cloud._drivers.http import REQUEST_SECONDS, ApiError, expecting_replies_of, open_client
 from kubevip_announce_cloud._drivers.machine import read_links
 
@@ -27,6 +27,9 @@ if TYPE_CHECKING:
 
     #: Aliases that move together, each with its `still_holds`.
     _Moves = Mapping[str, Callable[[], bool]]
+
+#: A server has room for only a few aliases. A new one waits this long, so that those with clients get the lock first.
+_NEW_ALIAS_SECONDS = 0.2
 
 _UNKNOWN = (
     "the project has no such Floating IP, and no private network of this server contains the address: create the "
@@ -67,6 +70,7 @@ class HetznerDriver:
         self._server_count = 0
         self._networks: dict[int, IPv4Network | IPv6Network] = {}  # the ranges of this server's networks, by ID
         self._floating_ips: dict[IPAddress, _FloatingIp] = {}  # by their first address
+        self._have_worked: set[IPAddress] = set()  # the addresses in use that any read has shown at a server
         self._alias_moves: dict[IPAddress, Callable[[], bool]] = {}  # the aliases that wait, each with `still_holds`
         self._alias_lock = Lock()
 
@@ -84,17 +88,20 @@ class HetznerDriver:
                 requests += _count_pages(servers)
 
             locations: dict[IPAddress, Location] = {}
-            holders = set[int | None]()
+            holders: set[int] = set()
             aliases = self._find_aliases(servers)
+            self._have_worked.intersection_update(addresses)
             async for address in in_turns(addresses):
                 floating = self._floating_ip_of(address)
                 holder = aliases.get(address) if floating is None else floating.server
-                holders.add(holder)
+                if holder is not None:
+                    holders.add(holder)
+                    self._have_worked.add(address)
                 locations[address] = self._locate(address, holder)
 
         # The rate limit is the project's. Any of its servers may be a standby node.
         self.intervals = Intervals(
-            holder=self._config.poll * max(requests, 1) * max(len(holders - {None}), 1),
+            holder=self._config.poll * max(requests, 1) * max(len(holders), 1),
             standby=self._config.standby_poll * max(requests, 1) * max(self._server_count - 1, 1),
         )
         return locations
@@ -119,17 +126,10 @@ class HetznerDriver:
 
     async def examine(self, addresses: Collection[IPAddress]) -> Sequence[Finding]:
         """Test the token with an update of this server that changes nothing, because a read needs no permission."""
-        findings = [Finding(fact=f"this machine is server {self._own_id} of the project")]
-        try:
-            with expecting_replies_of("Hetzner"):
-                await self._api.request("PUT", f"/servers/{self._own_id}", {})
-        except ApiError as error:
-            if error.code not in TOKEN_REMEDIES:
-                raise
-            fact = f"the token may not write: {error.code}"
-            consequence = "a failover to this node would move no address"
-            return [*findings, Finding(fact=fact, consequence=consequence, remedy=TOKEN_REMEDIES[error.code])]
-        return [*findings, Finding(fact="the token may write")]
+        with expecting_replies_of("Hetzner"):
+            await self._api.request("PUT", f"/servers/{self._own_id}", {})
+        identity = Finding(fact=f"this machine is server {self._own_id} of the project")
+        return [identity, Finding(fact="the token may write")]
 
     # Reading
 
@@ -183,9 +183,8 @@ class HetznerDriver:
         floating = self._floating_ip_of(address)
         if floating is None and self._network_of(address) is None:
             return Location(problem=_UNKNOWN, is_node_at_fault=holder is not None)
-        is_here = holder == self._own_id
         problem = _BLOCKED if floating is not None and floating.is_blocked else ""
-        return Location(is_here=is_here, fits_elsewhere=holder is not None and not is_here, problem=problem)
+        return Location(is_here=holder == self._own_id, has_worked=address in self._have_worked, problem=problem)
 
     # Writing
 
@@ -208,36 +207,29 @@ class HetznerDriver:
             raise CloudError(_UNKNOWN)
         self._alias_moves[address] = still_holds
         try:
+            if address not in self._have_worked:
+                await sleep(_NEW_ALIAS_SECONDS)
             async with self._alias_lock:
-                if await self._take_from_holder(address, network):
-                    return
-            # Hetzner may refuse an alias that no server has, so it goes alone. It also goes to the end of the lock's
-            # queue, because a server has room for only a few aliases, and those that have clients come first.
-            async with self._alias_lock:
-                await self._add_aliases(network, {str(address): still_holds})
+                await self._take_alias(str(address), network, still_holds)
         finally:
             if self._alias_moves.get(address) is still_holds:
                 del self._alias_moves[address]
 
-    async def _take_from_holder(self, address: IPAddress, network: int) -> bool:
-        """Move an alias together with the other waiting aliases of its server. Return whether it is surely here."""
+    async def _take_alias(self, alias: str, network: int, still_holds: Callable[[], bool]) -> None:
+        """Move an alias together with the other waiting aliases of its server, or else alone."""
         servers = await self._api.list_all("servers")
-        holder = next((server for server in servers if str(address) in _aliases_of(server, network)), None)
-        if holder is None:
-            return False
-        if holder["id"] == self._own_id:
-            return True
-        aliases = _aliases_of(holder, network)
-        moves = {str(alias): holds for alias, holds in self._alias_moves.items() if str(alias) in aliases and holds()}
-        require_tenure(lambda: str(address) in moves)
-        await self._set_aliases(int(holder["id"]), network, [alias for alias in aliases if alias not in moves], moves)
-        with suppress(CloudError):
-            await self._add_aliases(network, moves)
-            return True
-        for alias, holds in moves.items():
-            with suppress(CloudError):  # the alias's own task tries again, and reports the error
-                await self._add_aliases(network, {alias: holds})
-        return False
+        holder = next((server for server in servers if alias in _aliases_of(server, network)), None)
+        if holder is not None:
+            if holder["id"] == self._own_id:
+                return
+            aliases = _aliases_of(holder, network)
+            moves = {str(it): holds for it, holds in self._alias_moves.items() if str(it) in aliases and holds()}
+            require_tenure(lambda: alias in moves)
+            await self._set_aliases(int(holder["id"]), network, [it for it in aliases if it not in moves], moves)
+            with suppress(CloudError):  # Hetzner may refuse only one of them, so the task of each then tries alone
+                await self._add_aliases(network, moves)
+                return
+        await self._add_aliases(network, {alias: still_holds})
 
     async def _add_aliases(self, network: int, moves: _Moves) -> None:
         # Another node may have taken one of this server's aliases meanwhile, so any earlier list is too old.

@@ -37,8 +37,6 @@ async def read_default_sources() -> set[IPv4Address]:
 
 def read_networks_reached_from(address: IPv4Address, interface: str) -> list[IPv4Network]:
     """Return the networks to which this machine connects from an address of an interface. Blocks."""
-    if not is_local(address):
-        return []
     return [network for network, source in read_route_sources(interface) if source == address]
 
 

@@ -102,9 +102,8 @@ def _make_chains(table: str, anchors: Mapping[Anchor, IPAddress], internal: Sequ
     outgoing = [ACCEPT_IN_A_COPY]
     for (anchor, interface), vip in anchors.items():
         chain = f"anchor_{anchor}"
-        routed = read_networks_reached_from(anchor, interface)
-        own_networks = list(collapse_addresses([*routed, *internal])) if is_local(anchor) else []
-        chains += nft.add_chain(nft.IP, table, chain, _translate_incoming(anchor, vip, own_networks))
+        own = [*read_networks_reached_from(anchor, interface), *internal] if is_local(anchor) else []
+        chains += nft.add_chain(nft.IP, table, chain, _translate_incoming(anchor, vip, list(collapse_addresses(own))))
         # Clients on this machine, such as Pods, do not pass the cloud, and mean the address that they name.
         name = interface.encode().ljust(_INTERFACE_NAME_BYTES, b"\0")
         arrives = nft.meta_is(_META_IIFNAME, name) + nft.load(nft.NETWORK, _DESTINATION, 4) + nft.equals(anchor.packed)

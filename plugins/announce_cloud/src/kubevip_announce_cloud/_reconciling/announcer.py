@@ -226,9 +226,7 @@ class CloudAnnouncer:
                 answers = await self._driver.read(addresses)
             except CloudError as error:
                 answers = dict.fromkeys(addresses, error)
-        held = [entry for entry in self._addresses.values() if entry.state.is_held]
-        working = {entry.tenure for entry in held if entry.state.location.is_here}
-        waiting_count = sum(not entry.state.location.is_here for entry in held)
+        working = {it.tenure for it in self._addresses.values() if it.state.is_held and it.state.location.is_here}
         async for entry in in_turns(entries):
             if entry.request is not read:
                 continue
@@ -242,7 +240,7 @@ class CloudAnnouncer:
             elif entry.state.note_read(self._refuse_taken_anchor(entry, answer), current_time()):
                 entry.request = CancelScope()
                 entry.is_moving = True
-                tasks.start_soon(self._move, entry, entry.request, waiting_count)
+                tasks.start_soon(self._move, entry, entry.request)
             self._publish(entry)
         self._reads.remove(read)
         self._changed.set()
@@ -261,7 +259,7 @@ class CloudAnnouncer:
         problem = f"this node's anchor serves {owner}: remove the announcer from one of the addresses"
         return Location(problem=problem, is_node_at_fault=True)
 
-    async def _move(self, entry: _Address, move: CancelScope, waiting_count: int) -> None:
+    async def _move(self, entry: _Address, move: CancelScope) -> None:
         def still_holds() -> bool:
             return entry.request is move and entry.tenure is not None and entry.tenure.remaining_seconds > 0
 
@@ -279,7 +277,8 @@ class CloudAnnouncer:
             level = logging.DEBUG if len(self._addresses) > _FEW else logging.INFO
             logger.log(level, "the cloud has moved address=%s here in %.1f s", entry.address, current_time() - began)
         elif still_holds():
-            entry.state.note_move_error(failure, current_time(), waiting_count)
+            other_failures = sum(it.state.is_failing for it in self._addresses.values() if it is not entry)
+            entry.state.note_move_error(failure, current_time(), other_failures)
         else:  # an expired lease says nothing about this node's access to the API
             self._end_tenure(entry)
         self._leave_check(entry)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import logging
+from functools import partial
 from ipaddress import IPv4Address, ip_address
 from typing import TYPE_CHECKING
 
@@ -60,9 +61,8 @@ class Locations:
         version = 0
         while True:
             version = await self._version.wait_for_change(version)
-            known = dict(self._known)
             try:
-                await in_background(lambda: _save(file, known))  # noqa: B023 -- it is awaited within this iteration
+                await in_background(partial(_save, file, dict(self._known)))
             except OSError as error:
                 logger.warning("%s: %s; a restart without the API may choose the wrong holder", file, error.strerror)
             await sleep(_SAVE_PAUSE_SECONDS)

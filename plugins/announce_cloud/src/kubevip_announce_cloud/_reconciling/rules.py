@@ -29,6 +29,9 @@ PATIENCE_SECONDS = 5.0
 #: If a holder still has the group after its moves have failed for so long, no node is fitter. This is shorter than
 #: `FIRST_PENALTY_SECONDS`, so that the group does not return to the nodes that have tried.
 OFFER_SECONDS = 15.0
+#: If more than `FEW_FAILURES` moves fail on a node, each further one adds this to the pause after a refusal.
+REFUSAL_SECONDS = 60.0
+FEW_FAILURES = 5
 
 #: A holder corrects an address this often within `CONTEST_SECONDS` without a pause.
 FREE_CORRECTIONS = 3
@@ -64,7 +67,6 @@ class _Holding:
 
     is_confirmed: bool = False  # by a move or by a read
     was_read_here: bool = False
-    fits_elsewhere: bool = False
     is_refused: bool = False  # whether the last failed move has raised `RefusedError`
     failing_since: float | None = None  # when the moves began to fail
     corrections: list[float] = field(factory=list[float])  # when the holder has moved the address back
@@ -79,7 +81,6 @@ class _Holding:
         if have_reads_caught_up or (self.corrections and now - self.corrections[-1] >= CONTEST_SECONDS):
             self.corrections.clear()
         self.was_read_here |= location.is_here
-        self.fits_elsewhere |= location.fits_elsewhere
 
     def count_correction(self, now: float) -> float:
         """Count a correction, and return the seconds until the next one is allowed."""
@@ -159,10 +160,10 @@ class AddressState:
         self._answered_at = now
         self._failures += 1
 
-    def note_move_error(self, error: CloudError, now: float, waiting_count: int) -> None:
+    def note_move_error(self, error: CloudError, now: float, other_failures: int) -> None:
         """Record a failed move. The next read shows whether it has taken effect all the same.
 
-        :param waiting_count: how many addresses wait for a move to this node. In the long run, they share one rate.
+        :param other_failures: how many other addresses this node cannot move. In the long run, all share one rate.
         """
         holding = self._holding
         if holding.failing_since is None:
@@ -172,10 +173,12 @@ class AddressState:
         self._answered_at = now
         failing_seconds = now - holding.failing_since
         pause = failing_seconds + self.quick_seconds / 3  # doubles with each retry
-        if not holding.is_refused:  # the fault may end at any time
+        if holding.is_refused:
+            pause = max(pause, REFUSAL_SECONDS * (other_failures + 1 - FEW_FAILURES))
+        else:  # the fault may end at any time
             pause = max(min(pause, 10 * self.quick_seconds), failing_seconds / 4)
         pause = max(pause, self._penalty_seconds / 4)  # earlier tenures have failed too
-        self._wait_until = now + min(pause, MAX_PAUSE_SECONDS * max(waiting_count, 1))
+        self._wait_until = now + min(pause, MAX_PAUSE_SECONDS * (other_failures + 1))
 
     def next_read_at(self, intervals: Intervals, now: float) -> float:
         """Return when the next read is due."""
@@ -190,8 +193,15 @@ class AddressState:
             interval = _double(4 * self.quick_seconds, self._failures - 1, interval)
         elif may_leave and self._answered_at < self._quick_until:
             interval = min(interval, self.quick_seconds)
-        due_at = self._answered_at + interval
-        return min(due_at, self._wait_until) if self._wait_until > self._answered_at else due_at
+        times = [self._answered_at + interval, self._wait_until]
+        if self._holding.failing_since is not None:  # the offer has to end in time, however long the pause is
+            times.append(self._holding.failing_since + OFFER_SECONDS)
+        return min(time for time in times if time > self._answered_at)
+
+    @property
+    def is_failing(self) -> bool:
+        """Whether this node holds the address, and its last move has failed."""
+        return self._holding.failing_since is not None
 
     @property
     def _can_serve(self) -> bool:
@@ -226,9 +236,9 @@ class AddressState:
         holding = self._holding
         if holding.failing_since is None or self._answered_at is None:
             return False
-        if self._answered_at - holding.failing_since >= OFFER_SECONDS:
+        if self._answered_at >= holding.failing_since + OFFER_SECONDS:
             return self.does_group_work or holding.is_refused
-        return self.does_group_work and holding.is_refused and not holding.fits_elsewhere
+        return self.does_group_work and holding.is_refused and not self.location.has_worked
 
     def _note_here(self, now: float) -> None:
         if self.is_held and not self._holding.is_confirmed:
