@@ -558,6 +558,30 @@ async def test_frames_stay_within_the_budget(open_switch, nodes, vlans):
         assert max(node.count_peak() for node in (*running, last)) <= 10
 
 
+@pytest.mark.parametrize("count", long_except([2, 3, 5, 9], 2))
+@pytest.mark.parametrize("vlans", long_except([1, 2, 4], 2))
+async def test_restart_of_standbys_stays_within_the_budget(open_switch, count, vlans):
+    async with open_switch() as switch:
+        holder, *standbys = nodes = [Node(switch, number + 1, [VIP], range(vlans)) for number in range(count)]
+        for node in nodes:
+            node.vips |= {vip_in(port.vlan) + number: port for port in node.ports for number in range(12)}
+            for port in node.ports[1::2]:  # the nodes have another order in these VLANs
+                port.mac = port.mac[:5] + bytes([100 - port.mac[5]])
+            switch.tasks.start_soon(node.run, ())
+        await sleep(1)
+        switch.hold(holder, holder.vips)
+        await sleep(5 * vlans)
+        since = current_time()
+        for node in standbys:
+            node.stop()
+            switch.tasks.start_soon(node.run, ())
+        for number in range(12):  # the holder answers the standbys' conflict probes, at a low `rate`
+            await sleep(1)
+            switch.hold(holder, [vip_in(vlan) + number for vlan in range(vlans)])
+        await sleep(5 * vlans)
+        assert max(node.count_peak(since) for node in nodes) <= 5
+
+
 @pytest.mark.parametrize("seed", [1, 2])
 async def test_one_way_faults_stay_within_the_budget(open_switch, seed):
     async with open_switch() as switch:

@@ -9,6 +9,9 @@ Each slot calls `find_need`, `make_frames` and `record`. The link gets one frame
 3. Requests to the neighbours that the link check chooses. A peer is asked for a virtual IP that it holds, so at rest
    one request serves both checks.
 
+After a restart, the holders announce their addresses to this node (`conflict_probe.py`). So the link listens until no
+further address is announced. Meanwhile it takes no spare frame, and greets in its turn.
+
 Only one node asks a holder in each turn, because the holder's replies are limited too. Yet every node has to report a
 silent holder within seconds, and the next holder has to know when the outage began. So a node that has missed two
 replies names the holder and the time in a greeting. Each peer then sends the third request itself.
@@ -27,7 +30,7 @@ from kubevip_announce_arp._address.watch.schedule import Need
 from kubevip_announce_arp._arp.marks import HELLO, HERE
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Callable, Iterator, Mapping, Sequence
 
     from kubevip import IPAddress
     from kubevip_announce_arp._address.watch.holder_check import HolderCheck, Observed
@@ -37,6 +40,7 @@ if TYPE_CHECKING:
     from kubevip_netfilter.neighbours import Received
 
 _GREETING_TURNS = 8
+_LISTENING_SLOTS = 4
 _MAX_ASKERS = 2  # the nodes that may ask for an address by broadcast in the same second
 _MAX_NEWS_SECONDS = 60.0  # a greeting names no holder that has been silent for longer
 _URGENT_NEEDS = {State.SUSPECT: Need.CONFIRM_LINK, State.FAILING: Need.RETRY_LINK}
@@ -56,12 +60,24 @@ class Link:
         self.requests = Requests(b"", ())
         self._got_reply = False  # from any machine, in the last slot with requests
         self._may_ask = may_ask
+        self._listening_slots = 0  # that are left
         self._due_greeting: bytes | None = HELLO
         self._greeted_as: tuple[Requests, Turn] | None = None
         self._turns_since_greeting = 0
         self._missed: Observed | None = None  # for the next greeting
         self._asked: list[Neighbour] = []  # in this slot, for the link check
         self._asked_for: list[Observed] = []  # in this slot, for the holder check
+
+    def restore(self, peers: Mapping[bytes, IPAddress | None]) -> None:
+        """Begin with the peers from before this node's start, and listen for their announcements."""
+        self.check.restore(peers)
+        self._listening_slots = _LISTENING_SLOTS if peers else 0
+
+    def note_announcement(self, observed: Observed, holder: bytes, at: float) -> None:
+        """Note that another member has announced an address."""
+        if self._listening_slots and observed.state is Answer.UNKNOWN:
+            self._listening_slots = _LISTENING_SLOTS
+        self.holders.note_answer(observed, holder, at, is_member=True)
 
     def find_need(self, slot: int) -> Need:
         """Return which extra frames the link could use."""
@@ -70,10 +86,13 @@ class Link:
         unanswered = self._find_unanswered(slot)
         if unanswered and unanswered.state in SUSPECTED:
             return Need.CONFIRM_ADDRESS
+        if self._listening_slots:
+            return Need.NOTHING
         return Need.SPARE_FRAME if unanswered or self._due_greeting else Need.NOTHING
 
     def make_frames(self, slot: int, turn: Turn, extras: int, now: float) -> list[bytes]:
         """Return the frames of a slot: at most `extras`, and one more in the link's turn."""
+        self._listening_slots = max(self._listening_slots - 1, 0)
         self._asked = []
         self._asked_for = []
         is_turn = turn.count_slots_since(slot) == 0
@@ -90,7 +109,7 @@ class Link:
 
         frames: list[bytes] = []
         # Nodes that start together greet before they ask. Otherwise they would all ask the first that has greeted.
-        has_room = extras or (is_turn and self.check.state is State.SEARCHING)
+        has_room = extras or self.check.state is State.SEARCHING or (self._listening_slots and self._got_reply)
         if has_room and self._due_greeting and (has_changed or self.check.state not in _URGENT_NEEDS):
             frames.append(self._greet(self._due_greeting, turn, now))
         takes_turn = unanswered and unanswered.state in SUSPECTED and not self._needs_reply(unanswered)

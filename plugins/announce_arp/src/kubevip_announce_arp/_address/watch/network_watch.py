@@ -118,7 +118,7 @@ class NetworkWatch:
         """Note that another member has announced an address."""
         watched = self._watched.get(address)
         if watched is not None:
-            watched.link.holders.note_answer(watched.observed, hardware_address, current_time(), is_member=True)
+            watched.link.note_announcement(watched.observed, hardware_address, current_time())
 
     def note_other_announcement(self, address: IPAddress, hardware_address: bytes) -> None:
         """Note that a machine has announced an address, but not as a member of its group's election."""
@@ -160,7 +160,7 @@ class NetworkWatch:
 
     async def _watch_link(self, link: Link) -> None:
         """Check an interface whenever it exists, until cancelled."""
-        link.check.restore(await self._record.read(link.name))
+        link.restore(await self._record.read(link.name))
         filter_ipv6 = partial(attach, program=replies_filter())
         while True:
             device = self._devices.device_named(link.name)
