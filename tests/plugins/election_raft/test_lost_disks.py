@@ -16,7 +16,7 @@ from kubevip_election_raft._consensus.values.ready import Failover
 from kubevip_election_raft._consensus.values.timing import DEFAULT
 from kubevip_election_raft._report.cluster_records import ClusterRecords
 from kubevip_election_raft._report.notices import describe_others
-from kubevip_election_raft._report.remedies import describe_lost_quorum
+from kubevip_election_raft._report.remedies import describe_lost_quorum, describe_other_disks
 from kubevip_election_raft._wire.death_notices import SecretHashes, hash_secret
 from kubevip_election_raft._wire.goodbye import MAGIC, SECRET_BYTES
 
@@ -266,6 +266,15 @@ def test_survivor_refuses_an_unheard_founder_if_insecure():
     assert site["n2"].lost_disks.list_in_other_cluster() == ["n1"]
     site.reinstall("n1")
     Liveness(site).try_each_member()
+
+
+def test_only_a_cluster_with_a_quorum_advises_a_reset():
+    site = return_to_other_cluster("n2", has_certificates=False)
+    site.wait(SILENCE_SECONDS)
+    assert list(describe_other_disks(site["n2"], site.now))
+    site.crash(site.machines["n3"])
+    site.wait(SILENCE_SECONDS)
+    assert not list(describe_other_disks(site["n2"], site.now))
 
 
 def test_survivor_follows_a_member_that_joined_meanwhile():
