@@ -110,37 +110,6 @@ async def test_backup_waits_its_skew_when_it_knows_no_members(tmp_path) -> None:
         assert cause.stood_at - cause.silent_since == pytest.approx(TAKEOVER - 0.3)
 
 
-@pytest.mark.parametrize(
-    ("keys", "is_alone"),
-    [
-        ({"members": [{"name": "n1"}]}, True),
-        ({"members": [{"name": "n1"}], "peers": ["10.0.0.2"]}, False),
-        ({"members": [{"name": "n2"}]}, False),
-        ({"members": MEMBERS}, False),
-        ({}, False),
-    ],
-)
-async def test_node_is_alone_only_as_the_only_member(tmp_path, keys, is_alone) -> None:
-    async with open_segment(tmp_path) as segment:
-        node = segment.start("n1", config_of(id=51, **keys))
-        await sleep(2)
-        assert node.election.is_alone("web") == is_alone
-
-
-@pytest.mark.parametrize("still_runs", [False, True])
-async def test_removed_member_counts_if_it_still_advertises(tmp_path, still_runs) -> None:
-    async with open_segment(tmp_path) as segment:
-        first, second = await start_pair(segment)
-        if not still_runs:
-            first.scope.cancel()
-        await sleep(1)
-        assert second.election.reconfigure(evolve(PAIR, members=PAIR.members[1:]))
-        await sleep(1)
-        first.scope.cancel()
-        await sleep(2)
-        assert second.election.is_alone("web") != still_runs
-
-
 async def test_holder_leaves_its_goodbye_as_a_will(tmp_path) -> None:
     async with open_segment(tmp_path) as segment:
         first, second = await start_pair(segment)

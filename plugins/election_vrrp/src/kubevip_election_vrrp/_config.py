@@ -120,8 +120,7 @@ class VrrpConfig:
     """
     members: tuple[MemberConfig, ...] = ()
     """The machines that take part, so that one configuration file can give each its own priority. There may be more
-    than two. The list is optional. A node that is the only member does not check its links, unless it has `peers` or
-    has heard another machine's advertisement.
+    than two. The list is optional.
     """
     priority: int = 100
     """The VRRP priority of every machine that has no priority in `members`, from 1 to 255."""

@@ -135,9 +135,6 @@ class Vrrp:
         self._config = config
         for candidate in self._candidates.values():
             candidate.config = config
-            if config.members != old.members:
-                for port in candidate.ports:
-                    port.has_heard_peer = False
             candidate.wake()
         return True
 
@@ -211,18 +208,6 @@ class Vrrp:
         return {
             group: it.router.valid_until for group, it in self._candidates.items() if it.router.state is State.HOLDER
         }
-
-    def is_alone(self, group: str) -> bool:
-        """Return whether the configuration names only this node; see `kubevip.abc.SupportsMembers`.
-
-        VRRP also elects with machines that `members` omits, so a single advertisement overrules that list.
-        """
-        config = self._config
-        candidate = self._candidates.get(group)
-        if candidate is None or config.members != (config.member(self._host.node_name),):
-            return False
-        has_peers = any(router.peers for router in config.routers_of(group))
-        return not has_peers and not any(port.has_heard_peer for port in candidate.ports)
 
     def why_nobody_leads(self, group: str) -> str:
         """Say why this node knows no holder; see `kubevip.abc.SupportsReasons`."""

@@ -81,7 +81,6 @@ class Port:
         self.advertisement = make_advertisement(router, config, (), password.saved)
         self._peer_omits_mark = False  # see `_password.py`
         self._password = password
-        self.has_heard_peer = False  # since the last edit of `members`
         self.ignored = Counter[str]()
         self.listens_until = -math.inf
         """Until this time the switch port may still block, because the link has just returned."""
@@ -263,7 +262,6 @@ class Port:
                     continue
             self.listens_until = -math.inf  # the switch port forwards
             self._forwarding_scope.cancel()
-            self.has_heard_peer = True
             yield packet.source, advertisement
 
     @property
