@@ -271,10 +271,10 @@ def test_survivor_refuses_an_unheard_founder_if_insecure():
 def test_only_a_cluster_with_a_quorum_advises_a_reset():
     site = return_to_other_cluster("n2", has_certificates=False)
     site.wait(SILENCE_SECONDS)
-    assert list(describe_other_disks(site["n2"], site.now))
+    assert "raft/state" in next(describe_other_disks(site["n2"], site.now))
     site.crash(site.machines["n3"])
     site.wait(SILENCE_SECONDS)
-    assert not list(describe_other_disks(site["n2"], site.now))
+    assert "raft/state" not in next(describe_other_disks(site["n2"], site.now))
 
 
 def test_survivor_follows_a_member_that_joined_meanwhile():

@@ -20,8 +20,9 @@ def describe_other_disks(node: Node, now: float) -> Iterator[str]:
         yield f"a second machine uses the name {name}, and is refused. Stop kubevip there, or give it another name"
     for name in () if lost_disks.cost_quorum else lost_disks.list_reinstalled():
         if name in lost_disks.list_in_other_cluster():
-            if node.state.leader is not None:  # without a quorum, the other cluster may be the one to keep
-                yield f"{name} has the state of another cluster. {_describe_reset(name)}"
+            # Without a quorum, the other cluster may be the one to keep.
+            remedy = _describe_reset(name) if node.state.leader else "Start all members before you delete any state"
+            yield f"{name} has the state of another cluster. {remedy}"
         elif lost_disks.has_certificates:
             yield f"{name} lost its disk, or is new hardware. It joins again by itself, if the others have a quorum"
         else:
