@@ -15,7 +15,7 @@ from kubevip.testing import Wire, check_announcer
 from kubevip_announce_cloud._driver import Anchor, CloudError, Intervals, Location, RefusedError, require_tenure
 from kubevip_announce_cloud._reconciling.announcer import CloudAnnouncer
 from kubevip_announce_cloud._reconciling.locations import UNUSED_SECONDS, Locations, load
-from kubevip_announce_cloud._reconciling.rules import CONTESTED, PATIENCE_SECONDS
+from kubevip_announce_cloud._reconciling.rules import CONTESTED, MAX_PAUSE_SECONDS, PATIENCE_SECONDS
 
 pytestmark = pytest.mark.anyio
 
@@ -41,6 +41,7 @@ class Cloud:
         self.slow = set()  # the addresses whose moves take a minute
         self.refused = {}  # the error for each address that no node can move
         self.unreadable = set()
+        self.have_worked = set()
         self.anchor = None
         self.problem = ""
 
@@ -64,7 +65,7 @@ class Driver:
         await sleep(READ_SECONDS)
         if self._node in cloud.without_api:
             raise CloudError("no API")
-        found = {address: evolve(location, anchor=cloud.anchor) for address, location in found.items()}
+        found = {it: evolve(found[it], anchor=cloud.anchor, has_worked=it in cloud.have_worked) for it in found}
         return found | dict.fromkeys(cloud.unreadable, CloudError("unreadable"))
 
     async def move_here(self, address, still_holds):
@@ -342,6 +343,45 @@ async def test_lone_bad_addresses_spare_the_rate_limit(cloud, error, count, writ
     await count_tenures(cloud, [[str(address)] for address in cloud.refused], 3600)
     assert len(cloud.writes) < count * writes_each
     assert len(cloud.reads) < 700  # 480 at rest
+
+
+@asynccontextmanager
+async def holding_refused(cloud, count):
+    """Run a node that holds refused addresses, and yield it with its tenure. Then VIP is refused once, too."""
+    others = [str(ADDRESS + 1 + number) for number in range(count)]
+    cloud.refused = {ip_address(it): RefusedError for it in (VIP, *others)}
+    async with running(cloud, "n1", (VIP, *others)) as n1:
+        await n1.take(*others)
+        tenure = n1.tenure
+        await sleep(1)
+        await n1.take(VIP)
+        await sleep(1)
+        del cloud.refused[ADDRESS]
+        yield n1, tenure
+
+
+async def test_pause_shrinks_when_other_bad_addresses_go(cloud):
+    async with holding_refused(cloud, 20) as (n1, tenure):
+        await n1.announcer.silence_all([tenure])
+        await sleep(MAX_PAUSE_SECONDS + 30)
+        assert cloud.holders == {ADDRESS: "n1"}
+
+
+async def test_good_address_does_not_wait_for_bad_ones(cloud):
+    cloud.have_worked = {ADDRESS}
+    async with holding_refused(cloud, 20):
+        await sleep(PATIENCE_SECONDS)
+        assert cloud.holders == {ADDRESS: "n1"}
+
+
+async def test_group_stays_when_its_holder_loses_an_address(cloud):
+    cloud.have_worked = {ADDRESS}
+    async with create_task_group() as tasks:
+        tasks.start_soon(count_tenures, cloud, [(VIP, OTHER)], 120)
+        await sleep(30)
+        del cloud.holders[ADDRESS]
+        cloud.refused = {ADDRESS: RefusedError}
+    assert set(cloud.writers()) == {"n1"}
 
 
 async def test_unreadable_address_costs_holder_and_standby_the_same(cloud):

@@ -227,6 +227,7 @@ class CloudAnnouncer:
             except CloudError as error:
                 answers = dict.fromkeys(addresses, error)
         working = {it.tenure for it in self._addresses.values() if it.state.is_held and it.state.location.is_here}
+        failures = sum(it.state.is_failing for it in self._addresses.values())
         async for entry in in_turns(entries):
             if entry.request is not read:
                 continue
@@ -234,6 +235,7 @@ class CloudAnnouncer:
             if read.cancelled_caught:
                 continue
             entry.state.does_group_work = entry.tenure in working
+            entry.state.limit_pause(failures, current_time())
             answer = answers[entry.address]
             if isinstance(answer, CloudError):
                 entry.state.note_read_error(str(answer), current_time())

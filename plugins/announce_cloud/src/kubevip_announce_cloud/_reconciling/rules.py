@@ -163,7 +163,7 @@ class AddressState:
     def note_move_error(self, error: CloudError, now: float, other_failures: int) -> None:
         """Record a failed move. The next read shows whether it has taken effect all the same.
 
-        :param other_failures: how many other addresses this node cannot move. In the long run, all share one rate.
+        :param other_failures: how many other addresses this node cannot move.
         """
         holding = self._holding
         if holding.failing_since is None:
@@ -173,12 +173,17 @@ class AddressState:
         self._answered_at = now
         failing_seconds = now - holding.failing_since
         pause = failing_seconds + self.quick_seconds / 3  # doubles with each retry
-        if holding.is_refused:
-            pause = max(pause, REFUSAL_SECONDS * (other_failures + 1 - FEW_FAILURES))
-        else:  # the fault may end at any time
+        if not holding.is_refused:  # the fault may end at any time
             pause = max(min(pause, 10 * self.quick_seconds), failing_seconds / 4)
+        elif not self.location.has_worked:  # an address with clients does not wait for the bad ones
+            pause = max(pause, REFUSAL_SECONDS * (other_failures + 1 - FEW_FAILURES))
         pause = max(pause, self._penalty_seconds / 4)  # earlier tenures have failed too
-        self._wait_until = now + min(pause, MAX_PAUSE_SECONDS * (other_failures + 1))
+        self._wait_until = now + pause
+
+    def limit_pause(self, failures: int, now: float) -> None:
+        """Limit the pause after a failed move, so that the node's `failures` failing addresses share one rate."""
+        if self.is_failing:
+            self._wait_until = min(self._wait_until, now + MAX_PAUSE_SECONDS * failures)
 
     def next_read_at(self, intervals: Intervals, now: float) -> float:
         """Return when the next read is due."""
@@ -238,7 +243,8 @@ class AddressState:
             return False
         if self._answered_at >= holding.failing_since + OFFER_SECONDS:
             return self.does_group_work or holding.is_refused
-        return self.does_group_work and holding.is_refused and not self.location.has_worked
+        may_fit_elsewhere = self.location.has_worked and not holding.was_read_here
+        return self.does_group_work and holding.is_refused and not may_fit_elsewhere
 
     def _note_here(self, now: float) -> None:
         if self.is_held and not self._holding.is_confirmed:
