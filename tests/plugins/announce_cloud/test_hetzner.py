@@ -208,8 +208,7 @@ async def test_doctor_finds_each_fault_and_moves_nothing(tmp_path):
         (missing,) = await find_faults(HETZNER, keys, "203.0.113.6")
         assert missing.startswith("203.0.113.6: the project has no such Floating IP")
         fake.tokens[TOKEN] = "read"
-        (read_only,) = await find_faults(HETZNER, keys)
-        assert "token_readonly" in read_only
+        assert await find_faults(HETZNER, keys) == ["the token may not write: token_readonly"]
         del fake.servers[1]
         (stranger,) = await find_faults(HETZNER, keys, VIP)
         assert stranger.startswith("no server of the token's project is this machine")

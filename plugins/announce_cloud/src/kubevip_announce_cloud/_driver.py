@@ -93,7 +93,7 @@ class Driver(Protocol):
     async def examine(self, addresses: Collection[IPAddress]) -> Sequence[Finding]:
         """Say who this node is to the provider, and test the permission to move addresses that were just read.
 
-        :raises CloudError: if the provider gives no answer, or permits no move at all.
+        :raises CloudError: if the provider gives no answer.
         """
         ...
 

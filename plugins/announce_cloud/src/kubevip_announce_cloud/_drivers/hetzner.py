@@ -12,7 +12,7 @@ from attrs import define, field
 
 from kubevip import Finding, in_turns
 from kubevip_announce_cloud._driver import CloudError, Intervals, Location, RefusedError, require_tenure
-from kubevip_announce_cloud._drivers.hetzner_api import ACTION_SECONDS, PER_PAGE, HetznerApi
+from kubevip_announce_cloud._drivers.hetzner_api import ACTION_SECONDS, PER_PAGE, TOKEN_REMEDIES, HetznerApi
 from kubevip_announce_cloud._drivers.http import REQUEST_SECONDS, ApiError, expecting_replies_of, open_client
 from kubevip_announce_cloud._drivers.machine import read_links
 
@@ -126,10 +126,17 @@ class HetznerDriver:
 
     async def examine(self, addresses: Collection[IPAddress]) -> Sequence[Finding]:
         """Test the token with an update of this server that changes nothing, because a read needs no permission."""
-        with expecting_replies_of("Hetzner"):
-            await self._api.request("PUT", f"/servers/{self._own_id}", {})
-        identity = Finding(fact=f"this machine is server {self._own_id} of the project")
-        return [identity, Finding(fact="the token may write")]
+        findings = [Finding(fact=f"this machine is server {self._own_id} of the project")]
+        try:
+            with expecting_replies_of("Hetzner"):
+                await self._api.request("PUT", f"/servers/{self._own_id}", {})
+        except ApiError as error:
+            if error.code not in TOKEN_REMEDIES:
+                raise
+            fact = f"the token may not write: {error.code}"
+            consequence = "a failover to this node would move no address"
+            return [*findings, Finding(fact=fact, consequence=consequence, remedy=TOKEN_REMEDIES[error.code])]
+        return [*findings, Finding(fact="the token may write")]
 
     # Reading
 

@@ -25,12 +25,13 @@ ACTION_SECONDS = 20.0
 #: The time between two polls of running actions, for all of them together.
 _POLL_SECONDS = 0.1
 
-_REMEDIES = {
+#: The codes that mean that the token is not good enough, each with its remedy.
+TOKEN_REMEDIES = {
     "unauthorized": "put a valid token into `tokenFile`",
     "forbidden": "put a token with the permission Read & Write into `tokenFile`",
     "token_readonly": "put a token with the permission Read & Write into `tokenFile`",
-    "rate_limit_exceeded": "find the program that uses up the project's requests",
 }
+_REMEDIES = {**TOKEN_REMEDIES, "rate_limit_exceeded": "find the program that uses up the project's requests"}
 
 
 class HetznerApi:
