@@ -245,6 +245,21 @@ async def test_failed_move_lowers_the_fitness_ever_longer(cloud):
     assert unfit_seconds == pytest.approx([30, 60, 120], abs=2)
 
 
+async def test_node_retries_at_once_long_after_failed_tenures(cloud):
+    cloud.read_only = {"n1"}
+    async with running(cloud, "n1") as n1:
+        for _ in range(6):
+            await n1.take()
+            await sleep(PATIENCE_SECONDS)
+            await n1.give_up()
+        await sleep(1800)
+        await n1.take()
+        await sleep(2 * READ_SECONDS)  # the first move fails
+        cloud.read_only = set()
+        await sleep(2)
+        assert cloud.holders == {ADDRESS: "n1"}
+
+
 async def test_missing_address_does_not_move_its_group(cloud):
     cloud.problem = "no such address"
     async with running(cloud, "n1") as n1:

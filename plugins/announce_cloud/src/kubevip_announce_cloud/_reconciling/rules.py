@@ -137,6 +137,8 @@ class AddressState:
         self._failures = 0
         if self.is_held:
             self._holding.note_read(location, now)
+        elif now >= self._wait_until + MAX_PENALTY_SECONDS:  # an old fault must not slow down the next failover
+            self._penalty_seconds = 0.0
         if location.is_here:
             self._note_here(now)
             return False
