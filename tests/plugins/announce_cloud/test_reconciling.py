@@ -399,6 +399,16 @@ async def test_group_stays_when_its_holder_loses_an_address(cloud):
     assert set(cloud.writers()) == {"n1"}
 
 
+async def test_full_holder_keeps_offering_a_lone_address(cloud):
+    """The only running node has no room for an alias, and the other node needs minutes to reboot."""
+    cloud.have_worked = {ADDRESS}
+    cloud.refused = {ADDRESS: RefusedError}
+    async with running(cloud, "n1") as n1:
+        await n1.take()
+        await sleep(600)
+        assert n1.health().shortfall == 1
+
+
 async def test_unreadable_address_costs_holder_and_standby_the_same(cloud):
     cloud.unreadable = {ADDRESS}
     async with running(cloud, "n1", (VIP, OTHER)) as n1, running(cloud, "n2", (VIP, OTHER)) as n2:

@@ -243,10 +243,11 @@ class AddressState:
         holding = self._holding
         if holding.failing_since is None or self._answered_at is None:
             return False
-        if self._answered_at >= holding.failing_since + OFFER_SECONDS:
-            return self.does_group_work or holding.is_refused
-        may_fit_elsewhere = self.location.has_worked and not holding.was_read_here
-        return self.does_group_work and holding.is_refused and not may_fit_elsewhere
+        has_offered = self._answered_at >= holding.failing_since + OFFER_SECONDS
+        may_fit_elsewhere = not holding.is_refused or (self.location.has_worked and not holding.was_read_here)
+        if self.does_group_work:  # a failover would interrupt clients
+            return has_offered or not may_fit_elsewhere
+        return has_offered and not may_fit_elsewhere
 
     def _note_here(self, now: float) -> None:
         if self.is_held and not self._holding.is_confirmed:
