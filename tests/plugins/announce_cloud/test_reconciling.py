@@ -352,7 +352,7 @@ async def test_group_with_a_bad_address_tries_each_node_at_most_once(cloud, erro
     assert len(cloud.writes) < 20 * tenures
 
 
-@pytest.mark.parametrize(("error", "count", "writes_each"), [(RefusedError, 20, 10), (CloudError, 4, 100)])
+@pytest.mark.parametrize(("error", "count", "writes_each"), [(RefusedError, 20, 10), (CloudError, 4, 110)])
 async def test_lone_bad_addresses_spare_the_rate_limit(cloud, error, count, writes_each):
     cloud.refused = {ADDRESS + number: error for number in range(count)}
     await count_tenures(cloud, [[str(address)] for address in cloud.refused], 3600)
@@ -431,6 +431,17 @@ async def test_move_follows_soon_after_a_passing_fault(cloud):
         await sleep(80)
         cloud.refused = {}
         await until(n1.is_healthy, seconds=22)
+
+
+@pytest.mark.parametrize(("error", "within_seconds"), [(CloudError, 60), (RefusedError, MAX_PAUSE_SECONDS)])
+async def test_moves_follow_soon_after_a_long_fault(cloud, error, within_seconds):
+    cloud.refused = {ADDRESS + number: error for number in range(3)}
+    async with running(cloud, "n1", [str(address) for address in cloud.refused]) as n1:
+        await n1.take()
+        await sleep(3000)
+        cloud.refused = {}
+        await sleep(within_seconds + 2)
+        assert len(cloud.holders) == 3
 
 
 async def test_held_address_gets_the_only_anchor(cloud):

@@ -227,7 +227,7 @@ class CloudAnnouncer:
             except CloudError as error:
                 answers = dict.fromkeys(addresses, error)
         working = {it.tenure for it in self._addresses.values() if it.state.is_held and it.state.location.is_here}
-        failures = sum(it.state.is_failing for it in self._addresses.values())
+        failing_count = sum(it.state.is_failing for it in self._addresses.values())
         async for entry in in_turns(entries):
             if entry.request is not read:
                 continue
@@ -235,11 +235,10 @@ class CloudAnnouncer:
             if read.cancelled_caught:
                 continue
             entry.state.does_group_work = entry.tenure in working
-            entry.state.limit_pause(failures, current_time())
             answer = answers[entry.address]
             if isinstance(answer, CloudError):
                 entry.state.note_read_error(str(answer), current_time())
-            elif entry.state.note_read(self._refuse_taken_anchor(entry, answer), current_time()):
+            elif entry.state.note_read(self._refuse_taken_anchor(entry, answer), current_time(), failing_count):
                 entry.request = CancelScope()
                 entry.is_moving = True
                 tasks.start_soon(self._move, entry, entry.request)
@@ -279,8 +278,7 @@ class CloudAnnouncer:
             level = logging.DEBUG if len(self._addresses) > _FEW else logging.INFO
             logger.log(level, "the cloud has moved address=%s here in %.1f s", entry.address, current_time() - began)
         elif still_holds():
-            other_failures = sum(it.state.is_failing for it in self._addresses.values() if it is not entry)
-            entry.state.note_move_error(failure, current_time(), other_failures)
+            entry.state.note_move_error(failure, current_time())
         else:  # an expired lease says nothing about this node's access to the API
             self._end_tenure(entry)
         self._leave_check(entry)

@@ -29,6 +29,8 @@ PATIENCE_SECONDS = 5.0
 #: If a holder still has the group after its moves have failed for so long, no node is fitter. This is shorter than
 #: `FIRST_PENALTY_SECONDS`, so that the group does not return to the nodes that have tried.
 OFFER_SECONDS = 15.0
+#: The longest pause after a move that has failed without a refusal, unless `poll` is longer.
+MAX_RETRY_SECONDS = 60.0
 #: If more than `FEW_FAILURES` moves fail on a node, each further one adds this to the pause after a refusal.
 REFUSAL_SECONDS = 60.0
 FEW_FAILURES = 5
@@ -129,8 +131,11 @@ class AddressState:
         self._quick_until = now + QUICK_PERIOD_SECONDS
         self._wait_until = now + self._penalty_seconds
 
-    def note_read(self, location: Location, now: float) -> bool:
-        """Record the cloud's answer, and return whether to move the address here."""
+    def note_read(self, location: Location, now: float, failing_count: int) -> bool:
+        """Record the cloud's answer, and return whether to move the address here.
+
+        :param failing_count: how many addresses this node cannot move.
+        """
         self.location = location
         self._answered_at = now
         self._read_error = ""
@@ -144,7 +149,7 @@ class AddressState:
             return False
         if location.problem or (not self.is_held and now >= self._wait_until):
             self._move_error = ""
-        if not self.is_held or location.problem or now < self._wait_until:
+        if not self.is_held or location.problem or now < self._wait_until + self._shared_pause(failing_count):
             return False
         if self._holding.is_confirmed and not self._move_error:  # else the move is the first one, or a retry
             self._wait_until = now + self._holding.count_correction(now)
@@ -162,11 +167,8 @@ class AddressState:
         self._answered_at = now
         self._failures += 1
 
-    def note_move_error(self, error: CloudError, now: float, other_failures: int) -> None:
-        """Record a failed move. The next read shows whether it has taken effect all the same.
-
-        :param other_failures: how many other addresses this node cannot move.
-        """
+    def note_move_error(self, error: CloudError, now: float) -> None:
+        """Record a failed move. The next read shows whether it has taken effect all the same."""
         holding = self._holding
         if holding.failing_since is None:
             holding.failing_since = now
@@ -175,17 +177,11 @@ class AddressState:
         self._answered_at = now
         failing_seconds = now - holding.failing_since
         pause = failing_seconds + self.quick_seconds / 3  # doubles with each retry
-        if not holding.is_refused:  # the fault may end at any time
-            pause = max(min(pause, 10 * self.quick_seconds), failing_seconds / 4)
-        elif not self.location.has_worked:  # an address with clients does not wait for the bad ones
-            pause = max(pause, REFUSAL_SECONDS * (other_failures + 1 - FEW_FAILURES))
         pause = max(pause, self._penalty_seconds / 4)  # earlier tenures have failed too
-        self._wait_until = now + pause
-
-    def limit_pause(self, failures: int, now: float) -> None:
-        """Limit the pause after a failed move, so that the node's `failures` failing addresses share one rate."""
-        if self.is_failing:
-            self._wait_until = min(self._wait_until, now + MAX_PAUSE_SECONDS * failures)
+        limit = MAX_PAUSE_SECONDS
+        if not holding.is_refused:  # the fault may end at any time
+            limit = min(max(failing_seconds, self._penalty_seconds) / 4, MAX_RETRY_SECONDS)
+        self._wait_until = now + min(pause, max(limit, 10 * self.quick_seconds))
 
     def next_read_at(self, intervals: Intervals, now: float) -> float:
         """Return when the next read is due."""
@@ -248,6 +244,12 @@ class AddressState:
         if self.does_group_work:  # a failover would interrupt clients
             return has_offered or not may_fit_elsewhere
         return has_offered and not may_fit_elsewhere
+
+    def _shared_pause(self, failing_count: int) -> float:
+        """Return the further pause by which refused addresses share one rate. One that had clients does not wait."""
+        if self.is_failing and self._holding.is_refused and not self.location.has_worked:
+            return REFUSAL_SECONDS * max(failing_count - FEW_FAILURES, 0)
+        return 0.0
 
     def _note_here(self, now: float) -> None:
         if self.is_held and not self._holding.is_confirmed:
