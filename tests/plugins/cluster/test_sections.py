@@ -55,3 +55,10 @@ def test_own_virtual_ips_get_no_groups_of_the_cluster():
 def test_file_with_both_sections_is_taken_as_it_is():
     text = INITIAL.partition("virtualIPs")[0]
     assert keep_sections(Document(text), Document(INITIAL))[0].text == text
+
+
+@pytest.mark.parametrize(("text", "is_kept"), [("", True), ("virtualIPs: []", False), ("sources: {}", False)])
+def test_addresses_from_dhcp_stay_with_the_virtual_ips(text, is_kept):
+    current = Document(INITIAL + "sources: {dhcp: {addresses: [{name: wiki, hostName: wiki}]}}\n")
+    completed, _ = keep_sections(Document(f"apiVersion: v\n{text}"), current)
+    assert ("dhcp" in yaml.safe_load(completed.text).get("sources", {})) == is_kept

@@ -16,8 +16,8 @@ if TYPE_CHECKING:
 
     from kubevip_cluster._versions.document import Document
 
-#: The virtual IPs are kept together with the sections that say who may hold them, and how.
-_ADDRESS_SECTIONS = ("virtualIPs", "groups", "announcers")
+#: The virtual IPs are kept together with the sections that add more of them, and that say who may hold them, and how.
+_ADDRESS_SECTIONS = ("virtualIPs", "sources", "groups", "announcers")
 #: The keys of an election that say which machines take part in it.
 _MEMBERSHIP_KEYS = ("join", "members", "groupFile", "roleFile", "first", "caKey", "cluster")
 
