@@ -21,3 +21,15 @@ def test_restored_member_knows_the_applied_files(tmp_path, ca_key, expected):
     assert restored.load_current().files == expected
     renewed = evolve(version, files=dict.fromkeys(SHARED, b"renewed"))
     assert len(restored.find_edits(renewed)) == len(SHARED) - len(expected)
+
+
+def test_restored_member_knows_the_status_pages_token(tmp_path):
+    cluster = f"cluster: {{pki: {HOME}/pki, caKey: {HOME}/cluster.key}}"
+    others = f"web: {{tokenFile: {HOME}/web-token}}, webhook: {{caFile: {HOME}/pki/ca.crt}}"
+    files = {"web-token": b"old", "pki/ca.crt": b"own", "cluster.key": b"own"}
+    version = Version(number=7, text=f"observers: {{{cluster}, {others}}}\n", files=files)
+    Store(tmp_path / "etc/config.yaml", tmp_path / "lost").install(version)
+
+    restored = Store(tmp_path / "etc/config.yaml", tmp_path / "state")
+    assert restored.load_current().files == {"web-token": b"old"}
+    assert restored.find_edits(evolve(version, files={"web-token": b"new"})) == []

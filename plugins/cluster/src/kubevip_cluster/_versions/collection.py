@@ -76,14 +76,15 @@ def collect_installed(document: Document, directory: Path) -> Version:
 
     A member of a cluster from `kubevip init` lacks its record only after a restore. The certificates and copies that
     its load balancers name have come from `kubevip apply`, so they belong to the version, and are no local edits.
-    So do the credentials of its announcers.
+    So do the credentials of its announcers and observers.
     """
     root = document.root
     is_restored = any(observer.get("caKey").value for observer in root.get("observers").children.values())
-    private = [*_list_paths(root.get("elections"), directory), *_list_paths(root.get("observers"), directory)]
+    settings = [*_list_settings(root.get("announcers")), *_list_settings(root.get("observers"))]
+    own_keys = [root.get("elections"), *(node for key, node in settings if key in ("pki", "caKey"))]
+    private = [path for node in own_keys for path in _list_paths(node, directory)]
     found: dict[str, Mapping[str, bytes]] = {}
     served = [path for path in _list_paths(root.get("loadBalancers"), directory) if _is_data(path, directory)]
-    settings = [entry for announcer in root.get("announcers").children.values() for entry in announcer.children.items()]
     credentials = [path for key, node in settings if str(key).endswith("File") for path in _list_paths(node, directory)]
     for path in (*served, *credentials) if is_restored else ():
         if not any(path.is_relative_to(own) for own in private):
@@ -92,6 +93,11 @@ def collect_installed(document: Document, directory: Path) -> Version:
                 found[name] = _read_all(path, name)
     files = {name: content for contents in found.values() for name, content in contents.items()}
     return Version(text=make_portable(document.text, directory), named=tuple(found), files=files)
+
+
+def _list_settings(section: Node) -> list[tuple[str | int, Node]]:
+    """Return the keys and values of all providers in a section."""
+    return [entry for provider in section.children.values() for entry in provider.children.items()]
 
 
 def _is_data(path: Path, directory: Path) -> bool:
