@@ -1,5 +1,6 @@
 """`init FILE`, `join` and `apply` with a cloud's announcer. The test supplies the cloud's findings and the route."""
 
+import socket
 from ipaddress import ip_address
 
 import pytest
@@ -145,6 +146,13 @@ def test_file_on_a_lan_is_joined_at_its_virtual_ip(lan, tmp_path):
     lan.write("site.yaml", PLAIN)
     assert lan.init(address=tmp_path / "missing.yaml") == 2
     assert (lan.init(address=tmp_path / "site.yaml"), f"kubevip join {VIP} " in lan.output) == (0, True)
+
+
+def test_init_names_the_file_that_wants_a_taken_port(lan, tmp_path):
+    with socket.create_server((MEMBER, 0)) as taken:
+        balancer = f"{{name: site, type: tcp, port: {taken.getsockname()[1]}, bindTo: all, backends: ['b:80']}}"
+        lan.write("site.yaml", f"{PLAIN}loadBalancers: [{balancer}]")
+        assert (lan.init(address=tmp_path / "site.yaml"), "site.yaml" in lan.output) == (1, True)
 
 
 def test_apply_warns_when_it_drops_the_announcer(machines, tmp_path, capsys):

@@ -92,8 +92,11 @@ def _set_up(installation: Installation, address: IPAddress, file: FirstFile | No
         author=f"`kubevip init` on {installation.node}",
     )
     bootstraps_once = file is not None and file.vip.is_routed and not parsed.pair  # see `_member/role.py`
+    port_remedy = "choose other ports with --port and --raft-port"
+    if file is not None:
+        port_remedy += f", or in {parsed.address}"
     with installation.stage(version, "new" if bootstraps_once else "first", None) as staged:
-        found = checks.check_configuration(staged, installation, "choose other ports with --port and --raft-port")
+        found = checks.check_configuration(staged, installation, port_remedy)
         if file is not None:
             checks.check_announcers(found, staged, installation, only_warns=parsed.no_start)
         if interface:
