@@ -118,8 +118,9 @@ def explain_missing_certificates(config: RaftConfig, name: str, error: KeysError
     """Return why the member has no usable certificates, and how to fix that."""
     if config.is_from_init and isinstance(error, NoKeysError | WrongKeysError):
         return (
-            f"{error}; if only the host name has changed, run `kubevip init {config.join}` again. Otherwise restore "
-            "the keys from this machine's backup, or run `kubevip leave --force` and then `kubevip join`"
+            f"{error}; if only the host name has changed, run `kubevip init` again with one of the virtual IPs. "
+            "Otherwise restore the keys from this machine's backup, or run `kubevip leave --force` and then "
+            "`kubevip join`"
         )
     if isinstance(error, WrongKeysError):
         return f"{error}; copy the whole directory that was made for {name}"
