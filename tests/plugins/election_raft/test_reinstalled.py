@@ -122,6 +122,23 @@ async def test_members_with_certificates_need_no_command(tmp_path, lost):
     assert (tmp_path / "n1" / "n1" / "raft" / "state.old").exists() == (len(lost) == 2)
 
 
+async def test_replace_refuses_the_state_of_another_cluster(tmp_path):
+    async with cluster(tmp_path, insecure=True) as (machines, tg):
+        await machines["n1"].stop()
+        for name in ("n2", "n3"):
+            await machines[name].reinstall()
+        for name in ("n2", "n3"):
+            await tg.start(machines[name].run)
+        await until(lambda: machines["n2"].status().get("leader"))
+        await tg.start(machines["n1"].run)
+        await until(lambda: "n1 has the state of another cluster" in str(machines["n2"].status()["warnings"]))
+        with pytest.raises(ElectionError, match="n1 has the state of another cluster"):
+            await machines["n2"].election.request("replace", {"name": "n1"})
+        await machines["n1"].reinstall()
+        await tg.start(machines["n1"].run)
+        await until(lambda: is_whole(machines))
+
+
 async def test_status_and_replace_name_recover_without_quorum(tmp_path, monkeypatch):
     monkeypatch.setattr(_leader_requests, "CHANGE_SECONDS", 0.3)
     async with cluster(tmp_path, insecure=True) as (machines, tg):

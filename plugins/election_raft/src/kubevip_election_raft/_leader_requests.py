@@ -183,6 +183,10 @@ class LeaderRequests:
             if node.roster.max_voters:  # the leader admits the machines that ask
                 raise ElectionError(f"{refusal}: let it join as a new machine")
             raise ElectionError(f"{refusal}: kubevip raft add {name} --address ADDRESS")
+        received = node.roster.introductions.find(name)
+        if received is not None and node.roster.has_joined_other_cluster(received.process):
+            # Once its disk is recorded, it would follow the leader with the log of the other cluster.
+            raise ElectionError(f"{name} has the state of another cluster; `kubevip status` says what to do")
         await self.change(record, is_removal=True, may_be_so=True)
         try:
             await self.change(evolve(record, disk_id=0), is_removal=False)
