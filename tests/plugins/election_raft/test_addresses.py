@@ -18,7 +18,9 @@ from kubevip_election_raft._consensus.state.roster import Roster
 from kubevip_election_raft._consensus.values.entries import MemberRecord, Process, Snapshot
 from kubevip_election_raft._consensus.values.initial_cluster import InitialCluster
 from kubevip_election_raft._consensus.values.messages import Introduction
+from kubevip_election_raft._disk.storage import Storage
 from kubevip_election_raft._membership import address_watch, own_address, search
+from kubevip_election_raft._membership.start_state import find_saved_address
 from kubevip_election_raft._tls.key_store import KeyStore
 from kubevip_election_raft.plugin import RAFT
 from kubevip_netfilter.devices import VIRTUAL_IP_METRIC, AddressEvent, Route
@@ -197,8 +199,9 @@ async def test_member_returns_to_an_address_that_comes_late(members, monkeypatch
     monkeypatch.setattr(address_watch, "has_address", lambda _: True)
     async with members.open("n1", restore=True) as n1:
         await wait_for_leader(n1)
-        async with members.open("n2", knows=["n1"]) as n2:
-            await until(lambda: "n2" in n2._driver.node.non_voters and n2._driver.node.raft.log.last_index > 1)
+        async with members.open("n2", knows=["n1"]):
+            storage = Storage(members.hosts["n2"].state_dir / "raft", cluster="default", member="n2")
+            await until(lambda: find_saved_address(storage.load(read_only=True), "n2"))
     addresses = ["127.9.9.3/24"]
     members.hosts["n2"] = evolve(members.hosts["n2"], machine=lambda: machine(eth0=addresses))
     with pytest.RaisesGroup(address_watch.MovedError):
