@@ -402,6 +402,8 @@ async def test_outage_of_a_holder_of_few_addresses_is_exact(open_switch, delay):
 @pytest.mark.parametrize("nodes", [3, 5])
 async def test_two_holders_that_fail_together_are_noticed(open_switch, nodes, is_cut_off, seed):
     async with open_switch() as switch:
+        if is_cut_off and nodes == 3:  # without it, the third node could not tell that its own link works
+            switch.add_gateway()
         first, second, *others = await switch.start(nodes, [VIP, VIP + 1], seed=seed, vlans=2)
         first.addresses.remove(VIP + 1)
         switch.hold(second, [VIP + 1])
@@ -419,6 +421,33 @@ async def test_two_holders_that_fail_together_are_noticed(open_switch, nodes, is
         starts = [node.watch.end_outage(vip, current_time()) for node in others for vip in (VIP, VIP + 1)]
         assert starts == pytest.approx([began] * len(starts), abs=1)
         assert max(node.count_peak() for node in others) <= 10
+
+
+@pytest.mark.parametrize("seed", range(4))
+async def test_holders_soon_notice_the_loss_of_a_quorum(open_switch, seed):
+    vips = [VIP, VIP + 1, VIP + 2]
+    async with open_switch() as switch:
+        nodes = await switch.start(5, vips, seed=seed, vlans=2)
+        nodes[0].addresses.difference_update(vips)
+        for holder, vip in zip(nodes[1:4], vips, strict=True):
+            switch.hold(holder, [vip])
+        await sleep(5 + seed)
+        for node in nodes:
+            for port in node.ports:
+                port.addresses.difference_update(node.vips)
+        await sleep(8)
+        assert all(health.value.down_reason for node in nodes for health in node.healths[:3])
+        assert max(node.count_peak() for node in nodes) <= 10
+
+
+@pytest.mark.parametrize("seconds", [2, 4, 20])
+async def test_node_that_was_cut_off_dates_no_outage_itself(open_switch, seconds):
+    async with open_switch() as switch:
+        _, standby, _ = await switch.start(3)
+        switch.cut(standby)
+        await sleep(seconds)
+        presumed = current_time() - 0.2
+        assert standby.watch.end_outage(VIP, presumed) == presumed
 
 
 @pytest.mark.parametrize("seed", range(3))

@@ -78,6 +78,8 @@ class HolderCheck:
 
     def __init__(self, changed: Callable[[IPAddress], None]) -> None:
         self.observed: dict[IPAddress, Observed] = {}  # the next in turn first
+        self.replied_at = -math.inf
+        """When this node last sent a request to which any machine replied."""
         self._changed = changed
         self._silent_since: dict[bytes | None, float] = {}  # by holder: the first request that it has missed
 
@@ -140,7 +142,8 @@ class HolderCheck:
         # With many addresses, the holder has probably missed the request for another one.
         silent_since = self._silent_since.get(observed.holder, math.inf)
         missed_at = min(observed.missed_at, silent_since if silent_since > observed.answered_at else math.inf)
-        if presumed is not None and observed.answered_at <= presumed <= missed_at:
+        may_be_cut_off = self.replied_at < missed_at  # then this node's misses say nothing about the holder
+        if presumed is not None and observed.answered_at <= presumed and (presumed <= missed_at or may_be_cut_off):
             return presumed
         if missed_at < math.inf and (observed.holder or presumed is not None):
             # Holders that fail together are asked one after another, so the first miss of any of them counts.

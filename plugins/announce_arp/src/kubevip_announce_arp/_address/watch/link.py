@@ -154,13 +154,20 @@ class Link:
             if (before, observed.state) == (Answer.MISSED_TWICE, Answer.DOWN):
                 self._suspect_next(observed.holder, asked_at)
         self._got_reply = bool(replies)
+        if replies:
+            self.holders.replied_at = asked_at
 
     def _suspect_next(self, holder: bytes | None, at: float) -> None:
-        """Suspect the next address of a holder that has lost one, so that it does not wait for its turn."""
-        others = self._find(lambda it: it.holder == holder and it.state in (Answer.UNKNOWN, Answer.ANSWERED))
-        if observed := next(others, None):
+        """Suspect the next address of a holder that has lost one, so that it does not wait for its turn.
+
+        After that holder's last address comes one of another holder, because the loss of a quorum takes all down.
+        """
+        unsuspected = (Answer.UNKNOWN, Answer.ANSWERED)
+        if observed := next(self._find(lambda it: it.holder == holder and it.state in unsuspected), None):
             observed.state = Answer.MISSED_ONCE
             observed.missed_at = at
+        elif observed := next(self._find(lambda it: it.state in unsuspected), None):
+            observed.state = Answer.MISSED_ONCE  # without `missed_at`, the nodes take turns to ask
 
     def _needs_reply(self, observed: Observed) -> bool:
         """Return whether some machine has to reply before a second miss counts, because this link may be dead."""
