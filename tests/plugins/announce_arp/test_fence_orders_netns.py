@@ -75,11 +75,11 @@ def test_order_to_replaced_tables_opens_nothing(wire, shell) -> None:
 
 @pytest.mark.timed  # on a busy machine the fence may fall back to a transaction, which is correct
 def test_one_group_moves_without_a_transaction(wire, shell) -> None:
-    """Also a hundred times in a second, and at last by the will."""
+    """Also several times in a row, and at last by the will. `keys.py` says why not any number of times."""
     fence = make_fence()
     shell(ADD)
     before = generation()
-    for _ in range(100):
+    for _ in range(5):
         fence.close(["api", GATE])
         fence.lead({"api": GATE})
         assert fence.renew({GATE: time.monotonic() + 5}).opened == {GATE}

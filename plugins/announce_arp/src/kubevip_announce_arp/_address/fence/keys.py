@@ -25,7 +25,9 @@ An order that the kernel does not confirm may still arrive, and would then write
 the fence sends no further order to those tables: it replaces them by closed ones with another secret.
 
 Keys are written in place. Deleting and adding them would fill the set with dead elements, which the kernel cannot
-collect while other programs commit one transaction after the other.
+collect while other programs commit one transaction after the other. Closing a group does delete its keys. The kernel's
+hash table may refuse a key while 16 dead elements share its bucket, as after dozens of moves within a second. That
+order is not confirmed, so the tables are replaced as above.
 """
 
 from __future__ import annotations
