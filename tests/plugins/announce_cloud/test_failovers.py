@@ -6,6 +6,7 @@ import socket
 import time
 from itertools import pairwise
 
+import anyio
 import pytest
 from tests.integration.pair import KUBEVIP
 from tests.integration.test_kubernetes import Kubectl, service
@@ -17,6 +18,7 @@ from tests.stages import long_except
 from kubevip_announce_cloud._reconciling.rules import CONTESTED
 from kubevip_k8s import NAMESPACES, SERVICES
 from kubevip_lab._subjects.api_server import open_api_server
+from kubevip_observing.commands.running import run_command
 
 pytestmark = pytest.mark.slow
 
@@ -85,6 +87,13 @@ def test_client_is_served_through_each_fault(kind, tmp_path):
         assert [secret for secret in (TOKEN, AWS_SECRET, AWS_SESSION, "Traceback") if secret in shown] == []
 
 
+def time_command():
+    """Return how long this machine takes to run a command like the hoster's, without its request."""
+    began = time.monotonic()
+    anyio.run(run_command, ["sh", "-c", "curl --version"], {"PATH": os.environ["PATH"]}, 10)
+    return time.monotonic() - began
+
+
 @pytest.mark.long
 @pytest.mark.timed
 @pytest.mark.parametrize("kind", KINDS)
@@ -94,7 +103,10 @@ def test_failover_takes_the_election_and_the_provider(kind, tmp_path):
         site.start_all()
         outages = [move(site), cut(site), send_late_request(site)]
         print(kind, "move, cut, late request:", *(f"{seconds:.2f} s" for seconds in outages))
-        limits = [PROVIDER_SECONDS + 0.2, ELECTION_SECONDS + PROVIDER_SECONDS + 0.2, 3]
+        provider_seconds = PROVIDER_SECONDS
+        if kind == "hoster":  # the operator's two commands are a part of this provider
+            provider_seconds += time_command() + time_command()
+        limits = [provider_seconds + 0.2, ELECTION_SECONDS + provider_seconds + 0.2, 3]
         assert all(outage <= limit for outage, limit in zip(outages, limits, strict=True)), outages
 
 
