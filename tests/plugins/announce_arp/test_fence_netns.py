@@ -145,9 +145,9 @@ def make_fence(instance: str = "test", others: int = 0) -> Fence:
 @pytest.mark.timed
 def test_fence_reports_a_late_renewal(wire: Wire, shell: Shell) -> None:
     fence = make_fence()
-    assert fence.renew({"api": time.monotonic() + 0.08}).opened == {"api"}
-    time.sleep(0.12)  # noqa: TID251 this tests the kernel's own clock
-    renewal = fence.renew({"api": time.monotonic() + 0.5})
+    assert fence.renew({"api": time.monotonic() + 0.5}).opened == {"api"}
+    time.sleep(0.6)  # noqa: TID251 this tests the kernel's own clock
+    renewal = fence.renew({"api": time.monotonic() + 5})
     assert renewal == Renewal(opened=frozenset({"api"}), lapsed=frozenset({"api"}))
 
 
@@ -222,13 +222,13 @@ def test_kernel_renews_other_groups_when_one_ran_out(wire: Wire) -> None:
     fence = make_fence()
     fence.add([("web", socket.inet_aton("10.9.0.101"))])
     now = time.monotonic()
-    fence.renew({"api": now + 0.06, "web": now + 5})
-    time.sleep(0.1)  # noqa: TID251 this tests the kernel's own clock
+    fence.renew({"api": now + 0.5, "web": now + 5})
+    time.sleep(0.6)  # noqa: TID251 this tests the kernel's own clock
     renewal = fence.renew({"api": time.monotonic() - 1, "web": time.monotonic() + 5})
     assert renewal.opened == {"web"}
     now = time.monotonic()
-    fence.renew({"api": now + 0.06, "web": now + 5})
-    time.sleep(0.1)  # noqa: TID251 this tests the kernel's own clock
+    fence.renew({"api": now + 0.5, "web": now + 5})
+    time.sleep(0.6)  # noqa: TID251 this tests the kernel's own clock
     now = time.monotonic()
     renewal = fence.renew({"api": now + 5, "web": now + 5})
     assert renewal == Renewal(opened=frozenset({"api", "web"}), lapsed=frozenset({"api"}))

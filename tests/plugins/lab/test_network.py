@@ -3,7 +3,7 @@ from __future__ import annotations
 import socket
 import struct
 import subprocess
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
 import pytest
@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.netns
 
 ETH_P_IPV6 = 0x86DD
+TRIES = 15  # a new port may not forward yet
 
 # One datagram there, one back: what ping would do, without needing it.
 PING = """
@@ -109,13 +110,13 @@ def passes(network: Network, source: str, target: str) -> bool:
         sender = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0)
         sender.bind(("e0", kind))
     with receiver, sender:
-        receiver.settimeout(0.3)
+        receiver.settimeout(0.1)
         mac = bytes.fromhex(network.hosts[source].mac.replace(":", ""))
-        sender.send(b"\xff" * 6 + mac + kind.to_bytes(2, "big") + b"hello")
-        try:
-            return receiver.recv(100)[14:19] == b"hello"
-        except TimeoutError:
-            return False
+        for _ in range(TRIES):
+            sender.send(b"\xff" * 6 + mac + kind.to_bytes(2, "big") + b"hello")
+            with suppress(TimeoutError):
+                return receiver.recv(100)[14:19] == b"hello"
+        return False
 
 
 def test_spy_is_answered_when_the_link_of_its_host_is_cut() -> None:
@@ -124,7 +125,7 @@ def test_spy_is_answered_when_the_link_of_its_host_is_cut() -> None:
             network.add_spy("n1")
             network.cut("n1")
             with network.spy_socket("n1") as spy:
-                spy.settimeout(1.5)
+                spy.settimeout(0.1)
                 return [is_held(spy, network.hosts[name].address) for name in ("n1", "n2")]
 
     assert call(body) == [True, False]
@@ -133,13 +134,13 @@ def test_spy_is_answered_when_the_link_of_its_host_is_cut() -> None:
 def is_held(spy: socket.socket, address: IPv4Address) -> bool:
     mac: bytes = spy.getsockname()[4]
     header = b"\xff" * 6 + mac + struct.pack("!HHHBBH", 0x0806, 1, 0x0800, 6, 4, 1)
-    spy.send(header + mac + bytes((10, 77, 0, 200)) + bytes(6) + address.packed)
-    try:
-        while spy.recv(100)[20:22] != b"\0\2":
-            pass
-    except TimeoutError:
-        return False
-    return True
+    for _ in range(TRIES):
+        spy.send(header + mac + bytes((10, 77, 0, 200)) + bytes(6) + address.packed)
+        with suppress(TimeoutError):
+            while (frame := spy.recv(100))[20:22] != b"\0\2" or frame[28:32] != address.packed:
+                pass
+            return True
+    return False
 
 
 def test_host_forgets_addresses_it_was_built_without() -> None:

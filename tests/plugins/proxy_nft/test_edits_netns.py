@@ -161,7 +161,7 @@ def test_takeover_needs_no_check_and_no_transaction() -> None:
 @pytest.mark.timed
 def test_next_version_goes_on_with_table_checks_and_connections(tmp_path, monkeypatch) -> None:
     """It ends the old connections to a backend that it does not have, and removes a listener that it does not have."""
-    monkeypatch.setattr(kept_table, "ADOPTION_SECONDS", 1.0)
+    monkeypatch.setattr(kept_table, "ADOPTION_SECONDS", 3.0)
     host = evolve(make_host(tmp_path), machine=read_machine)
 
     async def main(at):
