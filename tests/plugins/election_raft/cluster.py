@@ -80,7 +80,6 @@ class Cluster:
         self.has_certificates = seed % 2 == 1
         self.checks_readiness = True  # also during the faults
         self.obsolete_disks: set[int] = set()  # with the log of a cluster that has lost its quorum for good
-        self._started_at: dict[Machine, float] = {}  # by its own clock
         self._gains = 0  # how often a machine got other holdings
         names = [f"n{number + 1}" for number in range(self.weather.members)]
         self.machines = {name: self._new_machine(name) for name in names}
@@ -117,7 +116,6 @@ class Cluster:
             return
         machine.run += 1
         machine.incarnation += 1
-        self._started_at[machine] = machine.local(self.now)
         machine.is_syncing = False
         machine.queue.clear()
         machine.admitted.clear()
@@ -160,8 +158,7 @@ class Cluster:
         self.at(self.now + pause, partial(self._watch_quorum, machine, run))
 
     def _consider(self, machine: Machine, evidence: Evidence) -> None:
-        seconds = machine.local(self.now) - self._started_at[machine]
-        reset = find_reset(OwnState.of_node(machine.node, running_seconds=seconds), evidence)
+        reset = find_reset(OwnState.of_node(machine.node, machine.local(self.now)), evidence)
         if reset is not None:
             self._reset(machine, reset)
 

@@ -63,7 +63,8 @@ def test_frozen_member_notices_that_a_peer_has_ended():
 
 def find_reason(group, node, peer):
     introduction = group[peer].runs.introduce_to(node.process.name, group.now)
-    reset = find_reset(OwnState.of_node(node), Evidence(sender=group[peer].process, introduction=introduction))
+    own = OwnState.of_node(node, group.now)
+    reset = find_reset(own, Evidence(sender=group[peer].process, introduction=introduction))
     return reset and reset.reason
 
 
@@ -129,6 +130,30 @@ def test_refused_copy_stays_away_from_a_member_that_knows_nothing():
     copy.meet(group["n1"].process, group["n1"].runs.introduce_to("n2", later), later)
     assert copy.runs.find_refusal(group["n3"].process, later)  # a lease may still rest on the other's promises
     assert copy.runs.find_refusal(group["n3"].process, later + RUNNING_SECONDS) == ""
+
+
+@pytest.mark.parametrize(
+    ("times", "reason"),
+    [
+        (range(60, 68), None),
+        ([*range(8), *range(60, 68)], None),
+        (range(12), Reason.COPY),
+        (range(60, 72), Reason.COPY),
+    ],
+    ids=["a frozen peer resumes", "after a quick reboot", "clone", "clone that is connected late"],
+)
+def test_only_lasting_reports_prove_a_copy(times, reason):
+    group = Group()
+    group.elect()
+    report = Evidence(sender=group["n1"].process, introduction=group["n1"].runs.introduce_to("n2", group.now))
+    group.crash("n2")
+    group.cut_off("n2")
+    group.restart("n2")
+    found = []
+    for seconds in times:
+        found.append(find_reset(OwnState.of_node(group["n2"], group.now + seconds), report))
+        group["n2"].meet(report.sender, report.introduction, group.now + seconds)
+    assert {reset.reason for reset in found if reset} == {reason} - {None}
 
 
 def test_next_process_waits_only_while_the_last_one_answers():

@@ -226,6 +226,24 @@ def test_frozen_voter_counts_no_old_response_as_contact(world):
     assert watch_holders(world, 10) == ["n2"]
 
 
+def test_voter_keeps_its_disk_when_a_frozen_partner_resumes(world):
+    machine = world.machines["n1"]
+    frozen = world.machines["n2"]
+    disk_id = machine.node.process.disk_id
+    world.without_api = set(BOTH)
+    world._freeze(frozen, 20)
+    wait(world, 2)
+    assert frozen.queue, "messages of the previous process wait in the socket"
+    world.leave_alone_with_api(frozen)
+    world.crash(machine)
+    world.start(machine)
+    wait(world, 18.5)
+    world._mend(machine)
+    wait(world, 15)
+    assert machine.node.process.disk_id == disk_id
+    assert len(holders(world)) == 1
+
+
 @pytest.mark.parametrize("starting", ["n1", "n3"])
 def test_survivor_takes_no_lease_for_a_dead_partner(world, starting):
     world.crash(world.machines["n2"])

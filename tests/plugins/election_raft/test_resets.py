@@ -42,6 +42,7 @@ OWN = OwnState(
 )
 FOUNDER = evolve(OWN, voters=voters(n1=7), is_self_organizing=True)
 ONLY_VOTER = evolve(FOUNDER, has_non_voters=True)
+BESIDE_A_RIVAL = evolve(OWN, rival_seconds=COPY_SECONDS + 1)
 SAVED = Saved(
     hard_state=HardState(term=4, vote="n2", promise_seconds=0.6, disk_id=7),
     snapshot=Snapshot(index=20, term=4, state=GroupState(members=THREE, members_index=3)),
@@ -94,7 +95,10 @@ TABLE = {
     "longer log, new term": (evolve(OWN, position=(5, 21)), seen(incarnation=49, term=4, index=21), Reason.OLD_DISK),
     "progress of this run": (evolve(OWN, position=(5, 21)), seen(term=5, index=21), None),
     "snapshot with memory": (later(OWN), seen(round=101), Reason.OLD_DISK),
-    "copy": (later(OWN), seen(incarnation=49, is_running=True), Reason.COPY),
+    "one late report": (later(OWN), seen(incarnation=49, is_running=True), None),
+    "rival has ended": (BESIDE_A_RIVAL, seen(incarnation=49), None),
+    "rival was displaced": (BESIDE_A_RIVAL, seen(is_running=True), None),
+    "copy": (BESIDE_A_RIVAL, seen(incarnation=49, is_running=True), Reason.COPY),
     "copy with memory": (later(ONLY_VOTER), seen(voters(n1=7), round=101, is_running=True), Reason.COPY),
     "only voter": (ONLY_VOTER, seen(voters(n1=7), term=5), Reason.OLD_ONLY_DISK),
     "only voter or its copy": (ONLY_VOTER, seen(voters(n1=7), incarnation=51, is_running=True), None),

@@ -109,6 +109,7 @@ class Node:
         self.lost_disks = LostDisks(self.roster, self.runs, self.voter, now, has_certificates=has_certificates)
         self.placing: Placing | None = None  # only while this member leads
         self.member_changes: MemberChanges | None = None  # only while this member leads
+        self.started_at = now
         self._awake_since = now
         self._deadline: float | None = None  # None: must be recomputed
         self._shown: SoftState | None = None  # the last value of `state`

@@ -10,7 +10,7 @@ out. The first row that applies counts:
 | In Kubernetes, a peer or the API server has a later epoch.       | NEXT_EPOCH      | no log, in that epoch     |
 | The API server lists none of the voters that the member knows.   | VOTERS_REPLACED | no log                    |
 | Too few voters have their disks, and all members are present.    | DISKS_LOST      | no log                    |
-| A peer still hears another process with this member's disk.      | COPY            | no log                    |
+| Peers keep hearing another process with this member's disk.      | COPY            | no log                    |
 | A peer has seen a later state of the only voter's disk.          | OLD_ONLY_DISK   | its log, in a new epoch   |
 | A peer has seen a later state of this member's disk.             | OLD_DISK        | no log                    |
 | The only voter has a new disk, and has bootstrapped a cluster.   | NEW_FOUNDER     | no log                    |
@@ -82,6 +82,7 @@ class OwnState:
     """The facts that a member has about itself.
 
     `voters_index` is the log entry that set the `voters`. A position is a term and the last index of the log.
+    For `rival_seconds`, see `Runs.count_rival_seconds`.
     """
 
     process: Process
@@ -93,11 +94,12 @@ class OwnState:
     position_at_start: tuple[int, int] = (0, 0)
     round: int = 0
     running_seconds: float = 0.0
+    rival_seconds: float = 0.0
     is_self_organizing: bool = False
     is_in_kubernetes: bool = False
 
     @classmethod
-    def of_node(cls, node: Node, *, running_seconds: float = 0.0, is_in_kubernetes: bool = False) -> OwnState:
+    def of_node(cls, node: Node, now: float, *, is_in_kubernetes: bool = False) -> OwnState:
         """Return the state of a running member."""
         return cls(
             process=node.process,
@@ -108,7 +110,8 @@ class OwnState:
             position=(node.raft.term, node.raft.log.last_index),
             position_at_start=node.saved_at_start,
             round=node.leases.holder.round,
-            running_seconds=running_seconds,
+            running_seconds=now - node.started_at,
+            rival_seconds=node.runs.count_rival_seconds(now),
             is_self_organizing=node.roster.max_voters > 0,
             is_in_kubernetes=is_in_kubernetes,
         )
@@ -180,7 +183,9 @@ def _judge_introduction(own: OwnState, sender: Process, introduction: Introducti
     seen = introduction.last_seen
     if seen is not None and seen.process.member == own.process.member:
         is_behind = _is_behind(own, seen)
-        if seen.is_running and (is_behind or seen.process != own.process) and own.running_seconds > COPY_SECONDS:
+        if seen.is_running and is_behind and own.running_seconds > COPY_SECONDS:
+            return Reset(Reason.COPY, sender.name)
+        if seen.is_running and seen.process != own.process and own.rival_seconds > COPY_SECONDS:
             return Reset(Reason.COPY, sender.name)
         # No other member could take the only voter back. In Kubernetes, the nodes start the next epoch together.
         is_only_voter = _is_only_voter(own.process, own.voters) and _is_only_voter(own.process, introduction.members)

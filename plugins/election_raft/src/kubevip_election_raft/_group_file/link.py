@@ -110,7 +110,7 @@ class GroupLink:
         if node is None:  # it is still searching for the cluster
             return f"epoch {count_of(content.epoch)} has started" if content.epoch > self._opened_with.epoch else ""
         # The member finds the same reset when it opens again, and carries it out then.
-        reset = find_reset(OwnState.of_node(node), Evidence(recorded=content.recorded))
+        reset = find_reset(OwnState.of_node(node, self._clock()), Evidence(recorded=content.recorded))
         return "" if reset is None else f"{reset}, so this member joins the cluster again"
 
     def report(self, *, is_running: bool) -> None:

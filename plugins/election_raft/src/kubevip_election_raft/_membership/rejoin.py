@@ -33,15 +33,13 @@ class Rejoin:
     def __init__(self, node: Node, clock: Callable[[], float], *, is_in_kubernetes: bool) -> None:
         self._node = node
         self._clock = clock
-        self._started_at = clock()
         self._is_in_kubernetes = is_in_kubernetes
         self._reset: Reset | None = None
         self._is_decided = Event()
 
     def consider(self, evidence: Evidence) -> None:
         """Stop the member if the evidence calls for a reset. Of several resets, that with the latest epoch counts."""
-        seconds = self._clock() - self._started_at
-        own = OwnState.of_node(self._node, running_seconds=seconds, is_in_kubernetes=self._is_in_kubernetes)
+        own = OwnState.of_node(self._node, self._clock(), is_in_kubernetes=self._is_in_kubernetes)
         reset = find_reset(own, evidence)
         if reset is not None and (self._reset is None or reset.epoch > self._reset.epoch):
             self._reset = reset

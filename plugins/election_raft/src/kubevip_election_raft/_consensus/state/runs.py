@@ -31,7 +31,7 @@ from kubevip_election_raft._consensus.values.entries import Process
 RUNNING_SECONDS = 3.0
 
 #: After a power cut, peers may report the previous process as running for 7 s: one peer takes 3 s to notice its
-#: silence and 1 s to say so, and the others believe that peer for 3 s. A process that is reported later is a copy.
+#: silence and 1 s to say so, and the others believe that peer for 3 s. A process that is reported for longer is a copy.
 COPY_SECONDS = 10.0
 
 
@@ -42,6 +42,9 @@ class Runs:
         self._roster = roster
         self._promises = promises
         self._stays_out_until = -math.inf  # because a peer has reported another running process of this member
+        # The first and the last of the current series of such reports.
+        self._first_report_at = -math.inf
+        self._last_report_at = -math.inf
 
     # Events
 
@@ -51,8 +54,12 @@ class Runs:
         seen = introduction.last_seen
         if seen is None or seen.process.member != own.member:
             return
+        has_rival = seen.is_running and seen.process != own
+        if has_rival:
+            self._first_report_at = now - self.count_rival_seconds(now)
+            self._last_report_at = now
         takes_part = any(peer.newest.heard_at > -math.inf for peer in self._roster.peers.values())
-        if seen.is_running and seen.process != own and not takes_part:
+        if has_rival and not takes_part:
             self._stays_out_until = now + COPY_SECONDS
         else:
             # The other process is gone, or the only member that heard it. A lease may still rest on its promises, which
@@ -99,6 +106,18 @@ class Runs:
         peer = self._roster.peers.get(sender.name)
         if peer is not None and peer.newest.process == sender:
             peer.newest.is_connected = False
+
+    # Information for `resets`
+
+    def count_rival_seconds(self, now: float) -> float:
+        """Return for how long peers have kept reporting another running process with this member's disk.
+
+        A single report proves no copy, however late it comes. A peer that was frozen reads the messages that have
+        waited for it, and takes their sender for running, although that process may have lost power long ago.
+        """
+        if now > self._last_report_at + COPY_SECONDS:
+            return 0.0
+        return now - self._first_report_at
 
     # Information for the peers
 
