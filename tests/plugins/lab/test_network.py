@@ -1,9 +1,11 @@
 from __future__ import annotations
 
+import select
 import socket
 import struct
 import subprocess
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
+from itertools import permutations
 from typing import TYPE_CHECKING
 
 import pytest
@@ -21,20 +23,7 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.netns
 
 ETH_P_IPV6 = 0x86DD
-TRIES = 15  # a new port may not forward yet
-
-# One datagram there, one back: what ping would do, without needing it.
-PING = """
-import socket, sys
-with socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_ICMP) as raw:
-    raw.settimeout(0.5)
-    try:
-        raw.sendto(b"\\x08\\0\\xf7\\xff\\0\\0\\0\\0", (sys.argv[1], 0))
-        while raw.recv(100)[20]:
-            pass
-    except OSError:
-        raise SystemExit(1)
-"""
+TRIES = 40  # of 0.1 s each; a restored link may not forward yet
 
 
 @contextmanager
@@ -45,16 +34,24 @@ def four_hosts() -> Iterator[Network]:
         yield network
 
 
-def reaches(network: Network, source: str, target: str) -> bool:
-    import sys
-
-    arguments = [sys.executable, "-I", "-c", PING, str(network.hosts[target].address)]
-    return network.hosts[source].start(arguments).wait() == 0
-
-
 def who_reaches_whom(network: Network) -> list[str]:
-    pairs = [(a, b) for a in network.hosts for b in network.hosts if a < b]
-    return [f"{a}-{b}" for a, b in pairs if reaches(network, a, b)]
+    """Send datagrams both ways between all hosts, for long enough that a lost ARP request is repeated."""
+    pairs = list(permutations(network.hosts, 2))
+    arrived = set()
+    with ExitStack() as stack:
+        sockets = {}
+        for name, host in network.hosts.items():
+            with host.entered():
+                sockets[name] = stack.enter_context(socket.socket(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK))
+            sockets[name].bind((str(host.address), 0))
+        for _ in range(TRIES):
+            for source, target in pairs:
+                sockets[source].sendto(f"{source}-{target}".encode(), sockets[target].getsockname())
+            while readable := select.select(sockets.values(), (), (), 0.1)[0]:
+                arrived.update(each.recv(100).decode() for each in readable)
+            if len(arrived) == len(pairs):
+                break
+    return [f"{a}-{b}" for a, b in pairs if a < b and {f"{a}-{b}", f"{b}-{a}"} <= arrived]
 
 
 EVERYBODY = ["n1-n2", "n1-n3", "n2-n3", "client-n1", "client-n2", "client-n3"]
@@ -220,7 +217,7 @@ def test_br_netfilter_cuts_off_what_follows_a_packet(uses_br_netfilter: bool, tr
                     frame = receiving.recv(200, socket.MSG_DONTWAIT)
                     return frame.startswith(macs) and frame
 
-                frame = wait_until(exchange, ignoring=BlockingIOError)  # a new port may not forward yet
+                frame = wait_until(exchange, ignoring=BlockingIOError)
                 return frame[14 + len(packet) :].hex()
 
     try:

@@ -11,6 +11,7 @@ from __future__ import annotations
 import errno
 import os
 import socket
+import time
 from contextlib import contextmanager, suppress
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, ip_address
 from pathlib import Path
@@ -46,6 +47,7 @@ _SETTINGS = {
 _ETH_P_ARP = 0x0806
 _IFA_F_NODAD = 0x02  # linux/if_addr.h: skip duplicate address detection
 _NUD_PERMANENT = 0x80  # linux/neighbour.h
+_LINK_UP_SECONDS = 30
 _BRIDGE = "switch"
 _SECOND_BRIDGE = "switch2"
 _TABLE = "lab"
@@ -91,6 +93,7 @@ class Network:
                 inside.addr("add", index=device, address=str(host.address), prefixlen=SUBNET.prefixlen)
                 inside.link("set", index=device, state="up")
                 inside.link("set", index=inside.link_lookup(ifname="lo")[0], state="up")
+            self._wait_until_up(host.name)
         self.hosts[host.name] = host
 
     def change_address(self, name: str, address: IPv4Address) -> None:
@@ -167,6 +170,19 @@ class Network:
             self._route.link("set", index=self._port(port), state="up")
             with host.netlink() as inside:
                 inside.link("set", index=inside.link_lookup(ifname=device)[0], state="up")
+            self._wait_until_up(port)
+
+    def _wait_until_up(self, port: str) -> None:
+        """Wait until a new port passes frames.
+
+        The kernel activates a link from a queue that all namespaces share (net/core/link_watch.c). While other links of
+        the machine change, that can take seconds.
+        """
+        deadline = time.monotonic() + _LINK_UP_SECONDS
+        while self._route.link("get", ifname=port)[0].get_attr("IFLA_OPERSTATE") != "UP":
+            if time.monotonic() > deadline:
+                raise KubevipError(f"the port {port} is not up after {_LINK_UP_SECONDS} s: try a less busy machine")
+            time.sleep(0.001)  # noqa: TID251 - there is no event loop here
 
     def delete_device(self, name: str, device: str = DEVICE) -> None:
         """Delete an interface of the host, and with it its addresses and routes."""
