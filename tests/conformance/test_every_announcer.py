@@ -20,6 +20,8 @@ from pathlib import Path
 import anyio
 import pytest
 from attrs import evolve
+from tests.checkout import ROOT
+from tests.links import wait_for_link
 
 from kubevip import Duration, Health, Tenure, VirtualIP
 from kubevip.abc import Announcer
@@ -149,9 +151,8 @@ async def inside(name: str) -> None:
 @pytest.mark.parametrize("name", RIGS)
 @pytest.mark.parametrize("backend", ["asyncio", "trio"])
 def test_announcer_keeps_its_duties(name: str, backend: str) -> None:
-    done = subprocess.run(
-        [sys.executable, __file__, name, backend], capture_output=True, text=True, timeout=100, check=False
-    )
+    command = [sys.executable, "-m", "tests.conformance.test_every_announcer", name, backend]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=100, check=False)
     assert done.returncode == 0, done.stderr
 
 
@@ -175,4 +176,5 @@ if __name__ == "__main__":
         raise SystemExit("a network namespace is refused")
     for line in SETUP.strip().splitlines():
         subprocess.run(line.split(), check=True)
+    wait_for_link("e1")
     anyio.run(inside, sys.argv[1], backend=sys.argv[2])

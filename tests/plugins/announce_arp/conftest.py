@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, NoReturn
 import anyio
 import pytest
 from tests.ipv6 import wait_for_local_routes
+from tests.links import wait_for_link
 from tests.waiting import LIMIT_SECONDS
 from trio._core import _thread_cache  # noqa: TID251 see run_inside
 
@@ -94,6 +95,8 @@ def run_inside(item: pytest.Function, output: int) -> NoReturn:
         _thread_cache.THREAD_CACHE = _thread_cache.ThreadCache()  # its threads stayed behind, in another namespace
         for line in SETUP.strip().splitlines():
             run(f"ip {line}")
+        wait_for_link("e0")
+        wait_for_link("e1")
         arguments = {name: item.funcargs[name] for name in item._fixtureinfo.argnames}
         wire = arguments["wire"] = Wire()
         if inspect.iscoroutinefunction(item.obj):
