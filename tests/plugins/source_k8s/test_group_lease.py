@@ -85,6 +85,16 @@ async def test_hanging_request_does_not_cost_the_lease(cluster, tmp_path, news):
         assert node.published["lease_until"] > current_time() or not node.published.get("needs_lease")
 
 
+async def test_lease_lasts_although_each_write_is_slow(cluster, tmp_path):
+    async with leased_voter(cluster, tmp_path) as node:
+        cluster.fail(Delay(seconds=1.3), when=is_write, times=1000)
+        node.report(needs_renewal=True)
+        await sleep(1.5)
+        for _ in range(100):
+            await sleep(0.1)
+            assert node.published["lease_until"] > current_time()
+
+
 async def test_slow_api_server_records_the_absence(cluster, tmp_path):
     async with leased_voter(cluster, tmp_path) as node:
         cluster.fail(Delay(seconds=2), when=is_for_secret, times=1000)

@@ -277,7 +277,10 @@ class GroupAgent:
         self._report_problem(secret, record, member, summary)
         self._publish()
         self._update_readiness(record, member or MemberReport(), summary)
-        return self._choose_pause(record, member, summary)
+        pause_seconds = self._choose_pause(record, member, summary)
+        if is_renewed:  # a slow write has used up a part of the lease
+            pause_seconds -= current_time() - sent_at
+        return max(pause_seconds, 0.0)
 
     async def _save(
         self, founding: Founding, decision: Decision, node_fields: JsonObject, *, is_writable: bool
