@@ -1,8 +1,8 @@
 """The Pods of the Kubernetes simulation. They run the real agent, the real link, and the real start of a member.
 
 That code is asynchronous, so it runs on an event loop that has the simulation's clock. The agent keeps real
-files. Only four things are replaced: worker threads, the state file, the request by which
-a machine looks for a member, and the connection to the API server, which is a `FakeCluster`.
+files. Only four things are replaced: worker threads, the state file, the requests by which a machine looks for a member
+or removes one, and the connection to the API server, which is a `FakeCluster`.
 """
 
 import asyncio  # noqa: TID251 -- the simulation runs the event loop turn by turn
@@ -21,10 +21,12 @@ from anyio import create_task_group, sleep, sleep_forever, to_thread
 from kubevip import Latest
 from kubevip._runtime import supervise
 from kubevip_election_raft._config import RaftConfig
+from kubevip_election_raft._consensus.values.entries import MemberRecord
 from kubevip_election_raft._group_file.content import AwaitedFileError
 from kubevip_election_raft._group_file.link import GroupFileChangedError, open_link
 from kubevip_election_raft._membership import search
 from kubevip_election_raft._membership.discovery import await_discovery, discovery_in
+from kubevip_election_raft._membership.removals import remove_lost
 from kubevip_election_raft._membership.start_state import begin
 from kubevip_k8s import Unreachable
 from kubevip_k8s.testing import Request
@@ -181,12 +183,23 @@ class Pod:
             )
             await self.pause(0.01)
             node = self.world.open_member(self.machine, start)
-            link.attach(node, partial(self.world.do, self.machine), lambda: self.machine.local(self.world.now))
+            link.attach(node, partial(self.world.do, self.machine), self._read_clock)
             try:
-                await sleep_forever()
+                await remove_lost(node, SimpleNamespace(request=self._request_removal), self._read_clock)
             finally:
                 if self.is_alive:
                     self.world.close_member(self.machine)
+
+    def _read_clock(self):
+        return self.machine.local(self.world.now)
+
+    async def _request_removal(self, verb, args):
+        def remove(node, now):
+            node.change_members(MemberRecord(name=args["name"]), is_removal=True, now=now)
+            return node.tick(now)
+
+        await self.pause(0.01)
+        self.world.do(self.machine, remove)
 
 
 class _Storage:

@@ -278,6 +278,16 @@ def test_guest_is_removed_when_it_stays_away() -> None:
     assert seen == {0.0: [], 1000.0: [], 2000.0: [], GONE_SECONDS: ["gone"]}
 
 
+@pytest.mark.parametrize(("running", "overdue"), [((), []), (("n3",), ["n2"]), (("n3", "n4"), [])])
+def test_partner_that_is_away_goes_early_only_for_a_new_pair(running, overdue):
+    absences = Absences()
+    found = []
+    for now in (0.0, 60.0):
+        heard_at = {"n2": -math.inf, **dict.fromkeys(running, now)}
+        found.append(absences.find_overdue_non_voters(heard_at, now, needs_partner=True))
+    assert found == [[], overdue]
+
+
 def test_removed_guest_is_one_again_when_it_comes_back() -> None:
     group = Group(max_voters=5)
     group.elect()

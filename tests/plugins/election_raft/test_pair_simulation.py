@@ -201,6 +201,35 @@ def test_pair_can_fail_over_when_the_new_pod_is_ready(world, away, survivor, is_
     assert holders(world) == [away]
 
 
+@pytest.mark.parametrize("restarts", long_except([False, True], False))
+def test_pair_can_fail_over_after_a_node_was_replaced(world, restarts):
+    world.crash(world.machines["n2"])  # its Node is not deleted
+    world.join("n3")
+    wait(world, 10)
+    if restarts:
+        stop(world, "n1")
+        world.join("n1")
+    wait(world, 65)
+    assert world.record.voters == {"n1", "n3"}
+    (voter,) = world.machines["n1"].node.members
+    world.crash(world.machines[voter])
+    wait(world, 15)
+    assert holders(world) == [*{"n1", "n3"} - {voter}]
+
+
+def test_replaced_partner_holds_nothing_and_joins_again(world):
+    world.leave_alone_with_api(world.machines["n2"])
+    world.without_api.clear()
+    world.join("n3")
+    assert watch_holders(world, 75) == ["n1"]
+    assert world.record.voters == {"n1", "n3"}
+    world.leave_alone_with_api(world.machines["n2"])
+    assert watch_holders(world, 15) == ["n1"]
+    world.heal()
+    assert watch_holders(world, 15) == ["n1"]
+    assert world.record.voters == {"n1", "n2", "n3"}
+
+
 def test_partner_without_a_lease_does_not_block_a_rollout(world):
     leave_without_api(world, "n2")
     world.without_api = {"n1"}

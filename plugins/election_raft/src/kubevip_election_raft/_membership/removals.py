@@ -2,6 +2,9 @@
 
 Every voter keeps trying to connect to an absent non-voter. So the leader removes it after an hour, or within seconds if
 Kubernetes has deleted its Node. The machine can join again later.
+
+In Kubernetes, the only voter can be replaced only by its partner in a pair: see `state/recording.py`. If a new node has
+taken the place of a crashed partner, the leader therefore removes the crashed one after a minute.
 """
 
 from __future__ import annotations
@@ -22,6 +25,9 @@ logger = logging.getLogger("kubevip.raft")
 #: A non-voter is removed after it has been absent for this long.
 GONE_SECONDS = 3600.0
 
+#: The same time, if the removal leaves a pair of running Kubernetes nodes.
+REPLACED_SECONDS = 30.0
+
 #: A non-voter counts as absent after this much silence.
 SILENCE_SECONDS = 30.0
 
@@ -35,15 +41,20 @@ class Absences:
     def __init__(self) -> None:
         self._since: dict[str, float] = {}
 
-    def find_overdue_non_voters(self, heard_at: Mapping[str, float], now: float) -> list[str]:
+    def find_overdue_non_voters(
+        self, heard_at: Mapping[str, float], now: float, *, needs_partner: bool = False
+    ) -> list[str]:
         """Return the non-voters that have been away for too long.
 
         :param heard_at: when each non-voter was last heard; minus infinity for never. That value gives no duration,
             so every absence is counted from the first call that notices it.
+        :param needs_partner: the leader is the only voter of a cluster in Kubernetes.
         """
         away = [name for name, at in heard_at.items() if now - at > SILENCE_SECONDS]
         self._since = {name: self._since.get(name, now) for name in away}
-        return [name for name, since in self._since.items() if now - since >= GONE_SECONDS]
+        leaves_pair = needs_partner and len(heard_at) - len(away) == 1
+        limit = REPLACED_SECONDS if leaves_pair else GONE_SECONDS
+        return [name for name, since in self._since.items() if now - since >= limit]
 
 
 def find_deleted(node: Node, now: float) -> list[str]:
@@ -66,7 +77,9 @@ async def remove_lost(node: Node, election: RaftElection, clock: Callable[[], fl
             continue
         now = clock()
         non_voters = {name: node.roster.peers[name].heard_at for name in node.non_voters if name in node.roster.peers}
-        reasons = dict.fromkeys(absences.find_overdue_non_voters(non_voters, now), "it stays away")
+        needs_partner = node.roster.cluster.recorded is not None and len(node.members) == 1
+        overdue = absences.find_overdue_non_voters(non_voters, now, needs_partner=needs_partner)
+        reasons = dict.fromkeys(overdue, "it stays away")
         reasons |= dict.fromkeys(find_deleted(node, now), "it was deleted from the cluster")
         for name, why in reasons.items():
             try:
