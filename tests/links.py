@@ -10,7 +10,7 @@ import subprocess
 from tests.waiting import wait_until
 
 
-def wait_for_link(name):
-    """Return when the interface `name` of this thread's namespace is operational."""
+def wait_for_link(name, *, is_up=True):
+    """Return when the interface `name` of this thread's namespace is operational, or no longer is."""
     command = ["ip", "-json", "link", "show", "dev", name]
-    wait_until(lambda: json.loads(subprocess.check_output(command))[0]["operstate"], "UP")
+    wait_until(lambda: json.loads(subprocess.check_output(command))[0]["operstate"] == "UP", is_up)

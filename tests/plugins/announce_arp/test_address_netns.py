@@ -13,6 +13,7 @@ import pytest
 from anyio import create_task_group, sleep
 from anyio.to_thread import run_sync
 from tests.event_loops import on_asyncio
+from tests.links import wait_for_link
 from tests.plugins.announce_arp.address_rig import (
     QUIET,
     VIP4,
@@ -264,6 +265,7 @@ async def test_health_ignores_a_short_flap_of_the_link(wire: Wire, shell: Shell,
     recorded = Recorded(tmp_path)
     async with leading(recorded, VIP4):
         shell("ip link set e1 down; ip link set e1 up")
+        wait_for_link("e0")
         await sleep(0.4)
         assert recorded.healths == [Health()]
 

@@ -13,6 +13,7 @@ import attrs
 import pytest
 from anyio import sleep
 from tests.event_loops import on_asyncio
+from tests.links import wait_for_link
 from tests.waiting import until
 
 from kubevip import Duration, Health, Level, VirtualIP
@@ -116,8 +117,10 @@ async def test_announcer_announces_again_when_the_link_is_back(wire: Wire, shell
             await sleep(0.05)
             taken(wire)
             shell("ip link set e1 down")
+            wait_for_link("e0", is_up=False)
             await sleep(0.1)
             shell("ip link set e1 up")
+            wait_for_link("e0")
             await sleep(0.2)
             assert taken(wire)[:2] == ["request", "reply"]
 
@@ -155,6 +158,7 @@ async def test_announcer_announces_on_a_device_that_came_back(wire: Wire, shell:
             shell("ip link add e0 type veth peer name e1; ip link set e1 up")
             again = type(wire)()
             shell("ip link set e0 up")
+            wait_for_link("e0")
             await sleep(0.3)
             assert taken(again)[:2] == ["request", "reply"]
 
@@ -167,8 +171,10 @@ async def test_announcer_announces_on_a_renamed_device(wire: Wire, shell: Shell,
             assert taken(wire) == ["advertisement a0"] * 2
             shell("ip link set e0 name lan0")
             shell("ip link set e1 down")
+            wait_for_link("lan0", is_up=False)
             await sleep(0.1)
             shell("ip link set e1 up")
+            wait_for_link("lan0")
             await sleep(0.2)
             assert taken(wire)[:1] == ["advertisement a0"]  # and it is still said that this is a router
 
