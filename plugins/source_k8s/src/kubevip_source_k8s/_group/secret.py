@@ -38,8 +38,8 @@ log = logging.getLogger("kubevip.k8s")
 
 REQUEST_SECONDS = 10.0
 
-#: The timeout while the node depends on its lease. It leaves time for a second attempt before the lease expires.
-#: A shorter one would fail every renewal while etcd's disk is busy.
+#: The timeout while the node depends on its lease. It leaves time for a quick second attempt before the lease
+#: expires. A shorter timeout would fail every renewal while etcd's disk is busy.
 URGENT_REQUEST_SECONDS = 1.4
 
 
