@@ -276,6 +276,7 @@ async def test_announcer_restores_addresses_when_the_link_is_up_again(wire: Wire
         shell("ip link set e0 down")
         await recorded.has_reported(lambda health: "is down" in health.reason)
         shell("ip link set e0 up; ip address add 2001:db8:9::1/64 dev e0 nodad")
+        wait_for_link("e1")
         shell("ip neighbour replace 2001:db8:9::2 lladdr 02:00:00:00:aa:02 dev e0")
         shell("ip neighbour replace 10.9.0.2 lladdr 02:00:00:00:aa:02 dev e0")
         await recorded.has_reported(lambda health: health.level is Level.GOOD)
