@@ -20,6 +20,7 @@ from typing import Any
 import pytest
 from tests.integration import looking
 from tests.integration.looking import eventually
+from tests.voters import wait_for_voters
 
 from kubevip.control import Client
 from kubevip_lab._network import sandbox
@@ -380,7 +381,8 @@ def test_minority_gives_the_address_up_when_it_is_cut_off(tmp_path: Path) -> Non
     """The holder is cut off from the others, though not from clients."""
 
     def body() -> dict[str, Any]:
-        with lab_of(3, tmp_path) as (lab, _):
+        with lab_of(3, tmp_path) as (lab, subject):
+            wait_for_voters(subject.state.values())
             first = eventually(lambda: holders(lab), "a holder")[0]
             others = [name for name in lab.nodes if name != first]
             lab.network.partition(first, others)

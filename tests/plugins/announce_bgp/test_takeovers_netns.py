@@ -9,6 +9,7 @@ import pytest
 from tests.plugins.announce_bgp.network import Node, cut_off, open_network
 from tests.plugins.announce_bgp.routers import NODE_AS, ROUTER_AS, Bird, Frr, Neighbor, open_router
 from tests.stages import long_except
+from tests.voters import wait_for_voters
 
 from kubevip_announce_bgp._protocol.session_state import GRACEFUL_SHUTDOWN, WORST_MED
 from kubevip_lab._network.daemon import send
@@ -102,6 +103,7 @@ def site(request, tmp_path_factory):
         router = stack.enter_context(open_router(request.param, hosts["router"], [*map(Neighbor, ADDRESSES.values())]))
         site = Site(hosts, router, tmp_path_factory.mktemp("site"), stack)
         site.wait_for(lambda: site.routed_to(SHARED) == set(ADDRESSES))
+        wait_for_voters(node.state for node in site.nodes.values())
         yield site
         for node in site.nodes.values():  # side by side
             send(node.daemon.tree()[:1], signal.SIGTERM)
