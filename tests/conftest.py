@@ -32,6 +32,7 @@ import trio.testing  # noqa: TID251 -- its clock is what virtual time on trio is
 from tests.apiserver import servers
 from tests.integration import kube_proxy
 from tests.plugins.election_etcd import servers as etcd
+from trio._core import _thread_cache  # noqa: TID251 -- see pytest_runtest_setup
 
 from kubevip.testing import VirtualTimeLoop
 
@@ -154,6 +155,11 @@ def pytest_collection_finish(session: pytest.Session) -> None:
         raise pytest.UsageError(f"a network namespace is refused: {reason}")
     with socket.socket() as any_socket:
         fcntl.ioctl(any_socket, SIOCSIFFLAGS, struct.pack("16sH22x", b"lo", IFF_UP))
+
+
+def pytest_runtest_setup() -> None:
+    """Give each test new worker threads. trio reuses idle ones, which are still in an earlier test's namespace."""
+    _thread_cache.THREAD_CACHE = _thread_cache.ThreadCache()
 
 
 @pytest.hookimpl(wrapper=True)

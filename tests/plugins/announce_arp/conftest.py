@@ -29,7 +29,6 @@ import pytest
 from tests.ipv6 import wait_for_local_routes
 from tests.links import wait_for_link
 from tests.waiting import LIMIT_SECONDS
-from trio._core import _thread_cache  # noqa: TID251 see run_inside
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -92,7 +91,6 @@ def run_inside(item: pytest.Function, output: int) -> NoReturn:
         if ctypes.CDLL(None).unshare(CLONE_NEWNET) != 0:
             raise RuntimeError("no network namespace")
         os.environ[INSIDE] = "1"
-        _thread_cache.THREAD_CACHE = _thread_cache.ThreadCache()  # its threads stayed behind, in another namespace
         for line in SETUP.strip().splitlines():
             run(f"ip {line}")
         wait_for_link("e0")
