@@ -22,10 +22,10 @@ from kubevip_election_raft._election import RaftElection
 
 logger = logging.getLogger("kubevip.raft")
 
-#: A non-voter is removed after it has been absent for this long.
+#: A non-voter is removed after it has counted as absent for this long, which follows SILENCE_SECONDS.
 GONE_SECONDS = 3600.0
 
-#: The same time, if the removal leaves a pair of running Kubernetes nodes.
+#: Replaces GONE_SECONDS if the removal leaves a pair of running Kubernetes nodes.
 REPLACED_SECONDS = 30.0
 
 #: A non-voter counts as absent after this much silence.
