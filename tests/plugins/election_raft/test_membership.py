@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+from contextlib import nullcontext
 from ipaddress import IPv4Interface, IPv6Interface, ip_address
 from itertools import count
 from pathlib import Path
@@ -25,7 +26,7 @@ from kubevip.errors import ElectionError
 from kubevip_election_raft._config import RaftConfig
 from kubevip_election_raft._consensus.values.cluster_view import ClusterView
 from kubevip_election_raft._consensus.values.entries import MemberRecord, Process
-from kubevip_election_raft._consensus.values.messages import Introduction
+from kubevip_election_raft._consensus.values.messages import Introduction, LastSeen
 from kubevip_election_raft._group_file.content import AwaitedFileError, GroupFile
 from kubevip_election_raft._membership.discovery import discovery_of
 from kubevip_election_raft._membership.lookup import FoundCluster, NoCluster, look_up
@@ -225,6 +226,22 @@ async def test_only_the_first_machine_founds_a_group(tmp_path: Path, port: int) 
     async with peer("n1", port, tmp_path, key).running():
         found = await search(is_first=True)
     assert [record.name for record in found.members] == ["n1", "n3"]  # without itself, it founds nothing
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize(
+    ("answers", "is_heard", "bootstraps"), [("n1", False, False), ("n2", True, False), ("n2", False, True)]
+)
+async def test_first_machine_does_not_bootstrap_beside_its_original(tmp_path, port, answers, is_heard, bootstraps):
+    key = shared(tmp_path)
+    clone, member = (peer(name, port, tmp_path, key) for name in ("n1", answers))
+    own = MemberRecord(name="n1")
+    seen = LastSeen(process=Process(name="n1", incarnation=1), round=0, term=0, index=0, is_running=is_heard)
+    member.introduce_to = lambda _: Introduction(members=(own,), last_seen=seen)
+    asks = (lambda: [member.endpoints[answers]], clone.identity, clone.transport._keyring, own)
+    async with member.running():
+        with nullcontext() if bootstraps else pytest.raises(NoClusterError):
+            assert (await search_cluster(*asks, is_first=True, clock=count(step=2.0).__next__)).members == (own,)
 
 
 @pytest.mark.anyio

@@ -30,6 +30,8 @@ class FoundCluster:
     members: tuple[MemberRecord, ...]
     epoch: int = 0
     answered_at: Endpoint | None = None
+    is_name_in_use: bool = False
+    """Whether a running member has the name of the machine that asked."""
 
 
 @frozen
@@ -84,6 +86,11 @@ def _cluster_of(
         return NoCluster(answer.refusal)
     if answer.introduction is None or not answer.introduction.has_state:
         return NoCluster(f"{frame.sender.name} is there, and is not a member yet")
+    seen = answer.introduction.last_seen
     return FoundCluster(
-        answered_by=frame.sender.name, members=answer.introduction.members, epoch=frame.epoch, answered_at=at
+        answered_by=frame.sender.name,
+        members=answer.introduction.members,
+        epoch=frame.epoch,
+        answered_at=at,
+        is_name_in_use=frame.sender.name == identity.process.name or (seen is not None and seen.is_running),
     )

@@ -70,7 +70,7 @@ async def search_cluster(
     :param needs_silence: a machine that refuses this one prevents the bootstrap. It may be a member of a cluster that
         has removed this machine, or has a new key.
     :param remedy: ends the message of the error.
-    :raises NoClusterError: when no member answers, and this machine may not bootstrap the cluster.
+    :raises NoClusterError: when this machine finds no cluster to join, and may not bootstrap one.
     """
     began = clock()
     wait_seconds = 0.0
@@ -89,6 +89,11 @@ async def search_cluster(
         elif others := tuple(it for it in found.members if it.name != own.name):
             logger.info("found the cluster of=%s by=%s", ",".join(it.name for it in others), found.answered_by)
             return evolve(found, members=others)  # omit this machine, so that it never bootstraps a cluster
+        elif found.is_name_in_use:
+            raise NoClusterError(
+                f"another machine runs as {own.name}, the only voter of the cluster. If this machine is a clone, stop "
+                "kubevip here, or give it another name"
+            )
         else:
             why = "this machine was the only voter, and has lost its disk"
             remedy = f". `kubevip status` on {found.answered_by} says how to recover the cluster"
