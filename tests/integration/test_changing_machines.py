@@ -152,6 +152,27 @@ def test_clone_at_another_address_takes_nothing():
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("holder", ["n1", "n2"])
+def test_clone_of_the_only_voter_takes_nothing(holder):
+    def body():
+        with open_cluster(n2="") as machines:
+            machines.run("n1", f"kubevip move web {holder}")
+            wait_until(lambda: machines.list_holders(VIP), [holder])
+            machines.check("n4", "cp -a ../n1/etc/kubevip etc; cp -a ../n1/state .")
+
+            def has_given_up():
+                assert machines.list_holders(VIP) == [holder]
+                assert str(SUBNET[73]) not in machines.check("n2", "kubevip raft list")
+                return "another machine runs as n1" in machines.run("n4", "kubevip status").stdout
+
+            for _ in range(2):  # the second start has no raft state, and the role of the first machine
+                machines.check("n4", "systemctl stop kubevip; KUBEVIP_NODE=n1 systemctl start kubevip")
+                wait_until(has_given_up)
+
+    sandbox.call(body)
+
+
+@pytest.mark.long
 def test_machines_join_again_after_a_recovery():
     def body():
         with open_cluster(n2="", n3="") as machines:

@@ -10,6 +10,7 @@ from kubevip_election_raft._consensus.resets import Evidence, OwnState, Reason, 
 from kubevip_election_raft._consensus.state.log import Log
 from kubevip_election_raft._consensus.state.runs import RUNNING_SECONDS, Runs
 from kubevip_election_raft._consensus.values.entries import Entry, MemberRecord, NoOp, Process, SetMembers, Snapshot
+from kubevip_election_raft._consensus.values.messages import Introduction
 from kubevip_election_raft.plugin import RAFT
 
 from .cluster import ViolationError
@@ -154,6 +155,51 @@ def test_only_lasting_reports_prove_a_copy(times, reason):
         found.append(find_reset(OwnState.of_node(group["n2"], group.now + seconds), report))
         group["n2"].meet(report.sender, report.introduction, group.now + seconds)
     assert {reset.reason for reset in found if reset} == {reason} - {None}
+
+
+def restart_only_voter():
+    """Return a pair whose voter n1 has a new process, and the introduction in which n2 still reports the old one."""
+    group = Group(1, max_voters=3)
+    group.elect()
+    group.invite("n2")
+    group.advance(10)
+    report = group["n2"].runs.introduce_to("n1", group.now)
+    group.cut_off("n1")
+    group.restart("n1")
+    return group, report
+
+
+@pytest.mark.parametrize("disconnected_seconds", [0, 60])
+def test_copy_of_the_only_voter_holds_nothing_while_the_original_answers(disconnected_seconds):
+    group, report = restart_only_voter()
+    partner = group["n2"]
+    group.advance(disconnected_seconds)
+    for _ in range(8):
+        group.do("n1", lambda node, now: node.meet(partner.process, report, now))
+        assert group.holders == []
+        group.advance(1)
+        assert group.holders == []
+    group.do("n1", lambda node, now: node.meet(partner.process, partner.runs.introduce_to("n1", now), now))
+    group.advance(RUNNING_SECONDS + 1)
+    assert group.holders == ["n1"]
+
+
+def test_run_that_the_member_has_ended_itself_is_no_rival():
+    group, report = restart_only_voter()
+    runs = Runs(group["n1"].roster, group["n1"].voter.promises, ended=report.last_seen.process)
+    runs.record_introduction(report, group.now)
+    assert report.last_seen.is_running
+    assert not runs.may_be_copy(group.now)
+
+
+def test_member_adopts_no_addresses_from_a_refused_copy():
+    group, _ = restart_only_voter()
+    before = group["n2"].records
+    moved = Introduction(members=(MemberRecord(name="n1", address="192.0.2.9", port=1),), members_index=99)
+    group["n2"].meet(group["n1"].process, moved, group.now)
+    assert group["n2"].records == before
+    group["n2"].meet(group["n1"].process, moved, group.now + RUNNING_SECONDS + 0.1)
+    assert group["n2"].records == moved.members
 
 
 def test_next_process_waits_only_while_the_last_one_answers():

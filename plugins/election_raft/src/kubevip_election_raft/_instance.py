@@ -69,6 +69,10 @@ LONG_SILENCE_SECONDS = 2.0
 #: repeat them.
 _last_terms: dict[Path, dict[str, int]] = {}
 
+#: By state directory, the member's last run in this process. A run that has lost its IP address cannot close its
+#: connections, so the peers report it as running, and the next run would take itself for a copy.
+_last_runs: dict[Path, Process] = {}
+
 
 @asynccontextmanager
 async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftElection]:
@@ -227,7 +231,9 @@ class _Member:
             now=self._clock.now(),
             max_voters=start.config.max_voters if start.finds_itself else 0,
             has_certificates=not start.keys.keyring.is_plain,
+            ended=_last_runs.get(start.host.state_dir),
         )
+        _last_runs[start.host.state_dir] = node.process
         if start.before is not None:
             node.resume(start.before.member, self._clock.now())
         return node

@@ -20,6 +20,7 @@ from kubevip_election_raft._consensus.promise.voter_side import AddressedRespons
 from kubevip_election_raft._consensus.state.log import Log
 from kubevip_election_raft._consensus.state.outbox import Outbox
 from kubevip_election_raft._consensus.state.roster import Roster
+from kubevip_election_raft._consensus.state.runs import Runs
 from kubevip_election_raft._consensus.state.third_vote import ThirdVote
 from kubevip_election_raft._consensus.state.voter import Voter
 from kubevip_election_raft._consensus.values.addresses import Line
@@ -73,8 +74,9 @@ class Leases:
     leads, `stood_at` is the time at which it started its election.
     """
 
-    def __init__(self, roster: Roster, log: Log, voter: Voter, outbox: Outbox, timing: Timing) -> None:
+    def __init__(self, roster: Roster, runs: Runs, log: Log, voter: Voter, outbox: Outbox, timing: Timing) -> None:
         self._roster = roster
+        self._runs = runs
         self._log = log
         self._voter = voter
         self._outbox = outbox
@@ -306,7 +308,7 @@ class Leases:
 
     def _give_promise(self, to: Process, response: PromiseResponse, seconds: float, now: float) -> None:
         """Deliver a promise of at most `seconds`. If the disk records a shorter length, wait for the next save."""
-        if not self.third_vote.may_promise(now):
+        if self._runs.may_be_copy(now) or not self.third_vote.may_promise(now):
             return
         is_safe = seconds <= self._outbox.safe_promise_seconds
         is_own = to.name == self._process.name

@@ -87,12 +87,14 @@ class Node:
         now: float,
         max_voters: int = 0,
         has_certificates: bool = False,
+        ended: Process | None = None,
     ) -> None:
         """Start as a follower that gives no vote and no promise until its earlier promises have expired.
 
         :param saved: the state that the last run of this member left on its disk.
         :param max_voters: the maximum number of voters in a self-organizing cluster; 0 if the operator chooses them.
         :param has_certificates: members prove their names, so a reinstalled machine may rejoin without an operator.
+        :param ended: the previous run of this member, if the caller has stopped that run itself.
         """
         log = Log(saved.snapshot, saved.entries)
         hard_state = evolve(saved.hard_state, disk_id=process.disk_id)
@@ -104,8 +106,8 @@ class Node:
         self.outbox = Outbox(saved.hard_state, log)  # a new disk id is saved with the first step
         self.voter = Voter(hard_state=hard_state, log=log, promise_seconds=timing.promise_seconds, now=now)
         self.raft = Raft(self.roster, log, self.voter, self.outbox, self, timing, rng)
-        self.leases = Leases(self.roster, log, self.voter, self.outbox, timing)
-        self.runs = Runs(self.roster, self.voter.promises)
+        self.runs = Runs(self.roster, self.voter.promises, ended)
+        self.leases = Leases(self.roster, self.runs, log, self.voter, self.outbox, timing)
         self.lost_disks = LostDisks(self.roster, self.runs, self.voter, now, has_certificates=has_certificates)
         self.placing: Placing | None = None  # only while this member leads
         self.member_changes: MemberChanges | None = None  # only while this member leads
@@ -286,9 +288,11 @@ class Node:
         """
         self._begin_step(now)
         self.runs.record_introduction(introduction, now)
-        self._on_introduction(
-            ReceivedIntroduction(process=process, introduction=introduction, source=source, at=now), now
-        )
+        if self.runs.may_be_copy(now):
+            self.leases.holder.end_all(now)
+        if not self.runs.is_second_process(process, now):  # a copy of the only voter lists its own address
+            received = ReceivedIntroduction(process=process, introduction=introduction, source=source, at=now)
+            self._on_introduction(received, now)
         return self._finish_step(now)
 
     def saved(self, ready: Ready, now: float) -> Ready:

@@ -10,7 +10,8 @@ member remembers the newest run of every peer, and how far that peer's disk has 
   the original, too. If two members have each accepted one copy at the same moment, the later run stays.
 
 A process that was refused for that reason refuses all peers in turn. Otherwise a peer that has just restarted, and
-knows nothing yet, would accept it.
+knows nothing yet, would accept it. The process also gives itself no promise, because the only voter of a cluster needs
+no other promise to hold a group.
 
 None of this is saved, and none of it depends on a machine's addresses or hardware.
 """
@@ -36,11 +37,15 @@ COPY_SECONDS = 10.0
 
 
 class Runs:
-    """One member's knowledge of the processes of its peers. The data is in `Peer.newest` and `Peer.running_voters`."""
+    """One member's knowledge of the processes of its peers. The data is in `Peer.newest` and `Peer.running_voters`.
 
-    def __init__(self, roster: Roster, promises: Promises) -> None:
+    :param ended: an earlier run of this member that has certainly ended, whatever the peers report.
+    """
+
+    def __init__(self, roster: Roster, promises: Promises, ended: Process | None) -> None:
         self._roster = roster
         self._promises = promises
+        self._ended = ended
         self._stays_out_until = -math.inf  # because a peer has reported another running process of this member
         # The first and the last of the current series of such reports.
         self._first_report_at = -math.inf
@@ -54,7 +59,7 @@ class Runs:
         seen = introduction.last_seen
         if seen is None or seen.process.member != own.member:
             return
-        has_rival = seen.is_running and seen.process != own
+        has_rival = seen.is_running and seen.process not in (own, self._ended)
         if has_rival:
             self._first_report_at = now - self.count_rival_seconds(now)
             self._last_report_at = now
@@ -107,7 +112,18 @@ class Runs:
         if peer is not None and peer.newest.process == sender:
             peer.newest.is_connected = False
 
-    # Information for `resets`
+    # Information for this member
+
+    def may_be_copy(self, now: float) -> bool:
+        """Return whether this process must not take part, because another one with its disk may be running."""
+        return now < self._stays_out_until
+
+    def is_second_process(self, sender: Process, now: float) -> bool:
+        """Return whether `sender` has the name and the disk of a peer whose known process still answers."""
+        peer = self._roster.peers.get(sender.name)
+        if peer is None or sender == peer.newest.process:
+            return False
+        return self._roster.is_known(sender) and self._is_running(sender.name, now)
 
     def count_rival_seconds(self, now: float) -> float:
         """Return for how long peers have kept reporting another running process with this member's disk.
@@ -145,13 +161,13 @@ class Runs:
         peer = self._roster.peers.get(name)
         if self._roster.has_other_disk(sender):
             return f"{name} has another disk than the cluster knows"
-        if now < self._stays_out_until:
+        if self.may_be_copy(now):
             return f"another process of {self._roster.process.name} still answers"
         if peer is None:
             return ""
         if self._is_over(sender, peer.newest):
             return f"{name} has an older disk than the cluster knows"
-        if sender != peer.newest.process and self._roster.is_known(sender) and self._is_running(name, now):
+        if self.is_second_process(sender, now):
             return f"another process of {name} still answers"
         return ""
 
