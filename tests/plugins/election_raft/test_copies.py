@@ -4,6 +4,7 @@ from copy import deepcopy
 from random import Random
 
 import pytest
+from attrs import evolve
 
 from kubevip_election_raft._consensus import resets
 from kubevip_election_raft._consensus.resets import Evidence, OwnState, Reason, find_reset
@@ -15,7 +16,7 @@ from kubevip_election_raft.plugin import RAFT
 
 from .cluster import ViolationError
 from .copies import EPISODES, WithCopies
-from .group import Group
+from .group import Group, fresh
 from .members import config, host
 
 
@@ -159,7 +160,8 @@ def test_only_lasting_reports_prove_a_copy(times, reason):
 
 def restart_only_voter():
     """Return a pair whose voter n1 has a new process, and the introduction in which n2 still reports the old one."""
-    group = Group(1, max_voters=3)
+    voters = Entry(term=1, index=1, command=SetMembers(members=(MemberRecord(name="n1"),)))
+    group = Group(1, max_voters=3, disks={"n1": evolve(fresh(term=1), entries=(voters,))})
     group.elect()
     group.invite("n2")
     group.advance(10)
@@ -184,16 +186,19 @@ def test_copy_of_the_only_voter_holds_nothing_while_the_original_answers(disconn
     assert group.holders == ["n1"]
 
 
-def test_run_that_the_member_has_ended_itself_is_no_rival():
+def test_member_does_not_wait_for_a_run_that_it_has_ended_itself():
     group, report = restart_only_voter()
     runs = Runs(group["n1"].roster, group["n1"].voter.promises, ended=report.last_seen.process)
     runs.record_introduction(report, group.now)
     assert report.last_seen.is_running
     assert not runs.may_be_copy(group.now)
+    # In a copy that includes the memory, the original still runs as that process. So the reports count for a reset.
+    assert runs.count_rival_seconds(group.now + 5) == pytest.approx(5)
 
 
 def test_member_adopts_no_addresses_from_a_refused_copy():
     group, _ = restart_only_voter()
+    assert not group["n2"].roster.is_new
     before = group["n2"].records
     moved = Introduction(members=(MemberRecord(name="n1", address="192.0.2.9", port=1),), members_index=99)
     group["n2"].meet(group["n1"].process, moved, group.now)

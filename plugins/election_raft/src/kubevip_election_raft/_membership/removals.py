@@ -22,7 +22,7 @@ from kubevip_election_raft._election import RaftElection
 
 logger = logging.getLogger("kubevip.raft")
 
-#: A non-voter is removed after it has counted as absent for this long, which follows SILENCE_SECONDS.
+#: A non-voter is removed after it has been absent for this long. That time starts after SILENCE_SECONDS.
 GONE_SECONDS = 3600.0
 
 #: Replaces GONE_SECONDS if the removal leaves a pair of running Kubernetes nodes.

@@ -74,7 +74,7 @@ class ClusterReporter:
     def explain_missing_holder(self) -> str:
         """Return why no holder is known. In Kubernetes this becomes an Event, so it names the remedy too."""
         if self._node.runs.may_be_copy(self._clock()):
-            return f"a member reports that another process of {self._node.process.name} still answers"
+            return f"another process of {self._node.process.name} still answers; if this machine is a clone, stop it"
         if not self._node.leases.third_vote.may_promise(self._clock()):
             return f"{self._node.process.name} is the only voter, and reaches neither another node nor the API server"
         reason = status.why_nobody_leads(self._node, self.list_silent())

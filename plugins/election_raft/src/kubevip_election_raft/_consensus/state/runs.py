@@ -10,8 +10,8 @@ member remembers the newest run of every peer, and how far that peer's disk has 
   the original, too. If two members have each accepted one copy at the same moment, the later run stays.
 
 A process that was refused for that reason refuses all peers in turn. Otherwise a peer that has just restarted, and
-knows nothing yet, would accept it. The process also gives itself no promise, because the only voter of a cluster needs
-no other promise to hold a group.
+knows nothing yet, would accept it. The process also stops promising groups to itself, because the only voter of a
+cluster could hold them with its own promise alone.
 
 None of this is saved, and none of it depends on a machine's addresses or hardware.
 """
@@ -39,7 +39,8 @@ COPY_SECONDS = 10.0
 class Runs:
     """One member's knowledge of the processes of its peers. The data is in `Peer.newest` and `Peer.running_voters`.
 
-    :param ended: an earlier run of this member that has certainly ended, whatever the peers report.
+    :param ended: a run that this member has stopped itself, and need not wait for. Lasting reports of that run still
+        prove a copy, because the machine may have been copied with its memory.
     """
 
     def __init__(self, roster: Roster, promises: Promises, ended: Process | None) -> None:
@@ -59,12 +60,12 @@ class Runs:
         seen = introduction.last_seen
         if seen is None or seen.process.member != own.member:
             return
-        has_rival = seen.is_running and seen.process not in (own, self._ended)
+        has_rival = seen.is_running and seen.process != own
         if has_rival:
             self._first_report_at = now - self.count_rival_seconds(now)
             self._last_report_at = now
         takes_part = any(peer.newest.heard_at > -math.inf for peer in self._roster.peers.values())
-        if has_rival and not takes_part:
+        if has_rival and not takes_part and seen.process != self._ended:
             self._stays_out_until = now + COPY_SECONDS
         else:
             # The other process is gone, or the only member that heard it. A lease may still rest on its promises, which
