@@ -187,12 +187,13 @@ class Cluster:
         if machine.node is None:
             return
         self._note(machine, "crashes")
+        close = partial(_read_close, machine.node.process)
         machine.node = None
         machine.tick_at = math.inf
         machine.frozen_until = 0.0
         for other in self.machines.values():  # its kernel ends its connections
             if other is not machine and (machine.name, other.name) not in self._blocked and self.rng.random() < 0.8:
-                self.at(self.now + self._delay(), partial(self.do, other, lost_connection(machine.name)))
+                self.at(self.now + self._delay(), partial(self.do, other, close))
 
     def _freeze(self, machine: Machine, seconds: float) -> None:
         if machine.node is not None:
@@ -326,7 +327,7 @@ class Cluster:
         other = self.machines[name]
         pause = self.rng.uniform(0.03, 0.12)
         is_welcome = other.node is not None and machine.name in other.node.roster.peers
-        is_welcome = is_welcome and not _refuse_disk(machine, other)
+        is_welcome = is_welcome and not _refuse_disk(machine, other) and not self._suspects_copy(machine, other)
         if not is_welcome or connected != other.run:
             connected = 0
         is_cut = bool({(machine.name, name), (name, machine.name)} & self._blocked)
@@ -339,6 +340,11 @@ class Cluster:
             self._introduce(other, machine)
             connected = other.run if is_welcome else 0
         self.at(self.now + pause, partial(self._greet, machine, run, name, connected))
+
+    def _suspects_copy(self, machine: Machine, other: Machine) -> bool:
+        """Return whether either side takes the process of `machine` for a copy, so that the greeting is repeated."""
+        is_refused = other.node.runs.is_second_process(machine.node.process, other.local(self.now))
+        return is_refused or machine.node.runs.may_be_copy(machine.local(self.now))
 
     def _introduce(self, machine: Machine, other: Machine) -> None:
         """Let one machine hear how another one introduces itself now, a little later."""
@@ -469,6 +475,11 @@ def _refuse_disk(machine: Machine, other: Machine) -> bool:
 def _tick(node: Node, now: float) -> Ready:
     is_due = now < node.deadline <= now + ROUNDING_SECONDS  # but for the rounding between real and local time
     return node.tick(node.deadline if is_due else now)
+
+
+def _read_close(sender: Process, node: Node, now: float) -> Ready:
+    node.runs.record_close(sender)
+    return node.disconnected(sender.name, now)
 
 
 def lost_connection(name: str) -> Callable[[Node, float], Ready]:
