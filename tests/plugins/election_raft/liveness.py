@@ -80,7 +80,8 @@ class Liveness:
         node = self._leader.node
         holder = next((it for it in world.machines.values() if world.holds(it, world.groups[0])), None)
         left = [it for it in world.machines.values() if it is not holder and not it.is_lost]
-        has_quorum = sum(it.name in node.members for it in left) >= node.roster.quorum
+        committed = [it.name for it in node.roster.agreed_voters]  # a newer list may be lost with the leader
+        has_quorum = all(sum(it.name in names for it in left) > len(names) / 2 for names in (node.members, committed))
         has_spare = any(not it.is_bystander and it.name in (*node.members, *node.non_voters) for it in left)
         if holder is None or not has_quorum or not has_spare:
             return
