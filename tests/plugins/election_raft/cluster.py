@@ -47,6 +47,10 @@ class ViolationError(AssertionError):
 class Cluster:
     """The machines of a group, and their network. `faults.World` adds a schedule of faults."""
 
+    #: If false, a member reads the close of a peer's previous process before it greets the next one. A process that may
+    #: be a copy gives no promise for seconds, which would hide the faults of a quick restart in a short schedule.
+    loses_closes = False
+
     def __init__(
         self,
         seed: int,
@@ -326,6 +330,9 @@ class Cluster:
             return
         other = self.machines[name]
         pause = self.rng.uniform(0.03, 0.12)
+        self._close_previous(other, machine.node.process)
+        if other.node is not None:
+            self._close_previous(machine, other.node.process)
         is_welcome = other.node is not None and machine.name in other.node.roster.peers
         is_welcome = is_welcome and not _refuse_disk(machine, other) and not self._suspects_copy(machine, other)
         if not is_welcome or connected != other.run:
@@ -341,6 +348,12 @@ class Cluster:
             connected = other.run if is_welcome else 0
         self.at(self.now + pause, partial(self._greet, machine, run, name, connected))
 
+    def _close_previous(self, machine: Machine, sender: Process) -> None:
+        """Let a machine know that the process before `sender` has ended, unless this world `loses_closes`."""
+        peer = machine.node and machine.node.roster.peers.get(sender.name)
+        if peer and peer.newest.process not in (None, sender) and not self.loses_closes:
+            machine.node.runs.record_close(peer.newest.process)
+
     def _suspects_copy(self, machine: Machine, other: Machine) -> bool:
         """Return whether either side takes the process of `machine` for a copy, so that the greeting is repeated."""
         is_refused = other.node.runs.is_second_process(machine.node.process, other.local(self.now))
@@ -355,6 +368,7 @@ class Cluster:
 
         def meet() -> None:
             if other.run == run:
+                self._close_previous(other, process)
                 self._meet(other, process, introduction)
 
         self.at(self.now + self._delay(), meet)

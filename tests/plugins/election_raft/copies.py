@@ -46,6 +46,8 @@ def draw_copies(rng: Random):
 class WithCopies(World):
     """A cluster of virtual machines."""
 
+    loses_closes = True
+
     def __init__(self, seed, *, episodes=None, trace=False):
         super().__init__(seed, weather=draw_copies(Random(seed)), trace=trace)
         self.has_certificates = True

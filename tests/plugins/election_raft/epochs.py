@@ -58,6 +58,8 @@ def draw_weather(rng):
 class InKubernetes(World):
     """A cluster whose API server keeps the record of the epoch. `run` closes it; otherwise the caller has to."""
 
+    loses_closes = True
+
     def __init__(self, seed, *, weather=None, trace=False):
         weather = weather or draw_weather(Random(seed))
         super().__init__(seed, weather=weather, prepare=lambda node: setattr(node, "delays", IMPATIENT), trace=trace)
