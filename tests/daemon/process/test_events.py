@@ -90,6 +90,8 @@ async def test_long_pause_of_the_process_is_one_event():
         return delays.pop(0)
 
     with anyio.CancelScope() as scope:
-        observers = SimpleNamespace(notify=lambda name, message: events.append(message))
+        observers = SimpleNamespace(notify=lambda *event, **fields: events.append((*event, fields)))
         await pauses.watch_pauses(SimpleNamespace(measure_delay=measure_delay), observers)
-    assert [it.partition(":")[0] for it in events] == ["kubevip did not run for about 12 s"]
+    [(kind, message, fields)] = events
+    assert (kind, fields) == ("daemon", {"why": "frozen"})
+    assert "12 s" in message

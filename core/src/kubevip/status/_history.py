@@ -13,7 +13,7 @@ class HistoryRow(NamedTuple):
     previous: str | None = None  #: the previous holder
     holder: str | None = None  #: the new holder
     cause: str | None = None  #: one of `kubevip.Cause.KINDS`
-    why: str | None = None  #: the election's own description of the cause
+    why: str | None = None  #: the election's own description of the cause; "frozen" in the record of a freeze
     outage_ms: tuple[float, ...] = ()  #: the outage's phases, as in `OutageRow.parts`; only the new holder has them
     member: str | None = None
     user: str | None = None  #: the user who gave a command

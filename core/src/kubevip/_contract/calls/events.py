@@ -41,7 +41,7 @@ class Event:
     - `backends`: a load balancer has no backend that is up, or has one again.
     - `configuration`: the node has applied or rejected a changed configuration.
     - `command`: someone has run a command that changes something.
-    - `daemon`: kubevip starts, stops, or has noticed that it was frozen.
+    - `daemon`: kubevip starts, stops, or has noticed that it was frozen. In the last case, `why` is "frozen".
     """
 
     name: str

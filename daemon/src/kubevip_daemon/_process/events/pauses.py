@@ -26,4 +26,4 @@ async def watch_pauses(pauses: Pauses, observers: Observers) -> None:
         if delay > MAX_DELAY_SECONDS:
             message = f"kubevip did not run for about {delay:.0f} s: it was frozen, or the machine was overloaded"
             logger.warning("%s", message)
-            observers.notify("daemon", message)
+            observers.notify("daemon", message, why="frozen")
