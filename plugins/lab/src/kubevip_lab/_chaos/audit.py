@@ -69,9 +69,8 @@ def find_untruth(
         if is_unseen and not (record.holder == node and _stops_at_once(records, record)):
             return f"{node} recorded `{record.message}`, but {record.holder} never answered"
 
-    # A node cannot know the length of an outage that began before its start. It also records the end of a long freeze.
-    changes = [record.time for record in records if record.kind == "daemon"]
-    starts = [at for at in changes if all(abs(at - thawed) > TOLERANCE_SECONDS for thawed in thawed_at)]
+    # A node cannot know the length of an outage that began before its start.
+    starts = [record.time for record in records if record.kind == "daemon" and not _ends_freeze(record, thawed_at)]
     own = [outage for outage in outages if outage.holder == node and outage.end >= since]
     own_moves = [record for record in moves if record.holder == node]
     for outage in own:
@@ -79,16 +78,22 @@ def find_untruth(
             continue
         found = _find_record(own_moves, outage)
         if found is not None:
-            # Groups that move together share a record, which has their longest outage.
+            # Groups that move together share a record, which has the longest outage that the node knows.
             seen = max(other.seconds for other in own if _find_record(own_moves, other) is found)
             recorded = sum(found.outage_ms) / 1000
             is_unknown = not found.outage_ms and _is_near(thawed_at, outage)  # but a stated length has to be right
-            if abs(recorded - seen) > TOLERANCE_SECONDS and not is_unknown:
+            is_right = outage.seconds - TOLERANCE_SECONDS <= recorded <= seen + TOLERANCE_SECONDS
+            if not is_right and not is_unknown:
                 return f"{node} recorded `{found.message}`, but the client saw an outage of {seen:.1f} s"
         is_durable = outage.held_until > outage.end + _WRITE_SECONDS
         if found is None and is_durable and outage.seconds > NOTICE_SECONDS and not _mentions(records, outage):
             return f"{node} has no record of an outage of {outage.seconds:.1f} s of group {outage.group}"
     return ""
+
+
+def _ends_freeze(record: HistoryRow, thawed_at: Iterable[float]) -> bool:
+    """Return whether the node has noticed a freeze that the lab caused, and not a pause of an overloaded machine."""
+    return record.why == "frozen" and any(abs(record.time - at) <= TOLERANCE_SECONDS for at in thawed_at)
 
 
 def _find_record(moves: Iterable[HistoryRow], outage: Outage) -> HistoryRow | None:
