@@ -36,7 +36,7 @@ class Greeting(NamedTuple):
 
 def read_greeting(claim: frames.Claim) -> Greeting | None:
     """Return the greeting in a frame, if it has one. Version 0.4.0 sends only the first mark."""
-    if not claim.marks or claim.marks[0] not in (HELLO, HERE):
+    if claim.is_probe or not claim.marks or claim.marks[0] not in (HELLO, HERE):  # `ask_for_vip` marks its probes
         return None
     if len(claim.marks) == 1:
         return Greeting()
