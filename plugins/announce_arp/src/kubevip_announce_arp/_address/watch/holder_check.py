@@ -92,7 +92,11 @@ class HolderCheck:
         observed.is_member = is_member
         observed.answered_at = at
         observed.missed_at = math.inf
-        self._silent_since.pop(holder, None)
+        if self._silent_since.pop(holder, None) is not None:
+            # A single miss of a holder that is still there was a lost frame, or a fault of this node's own link.
+            for other in self.observed.values():
+                if other.holder == holder and other.state is Answer.MISSED_ONCE:
+                    other.missed_at = math.inf
         if was_down:
             self._changed(observed.address)
 
