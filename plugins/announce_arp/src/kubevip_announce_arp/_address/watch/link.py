@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING
 from kubevip import Health
 from kubevip_announce_arp._address.watch.holder_check import SUSPECTED, Answer
 from kubevip_announce_arp._address.watch.link_check import LinkCheck, State
+from kubevip_announce_arp._address.watch.neighbours import GREETING_TURNS
 from kubevip_announce_arp._address.watch.requests import Greeting, Requests, read_greeting
 from kubevip_announce_arp._address.watch.schedule import Need
 from kubevip_announce_arp._arp.marks import HELLO, HERE
@@ -39,7 +40,6 @@ if TYPE_CHECKING:
     from kubevip_netfilter.frames import Claim
     from kubevip_netfilter.neighbours import Received
 
-_GREETING_TURNS = 8
 _LISTENING_SLOTS = 4
 _MAX_ASKERS = 2  # the nodes that may ask for an address by broadcast in the same second
 _MAX_NEWS_SECONDS = 60.0  # a greeting names no holder that has been silent for longer
@@ -103,7 +103,7 @@ class Link:
         has_changed = self._greeted_as != (self.requests, turn)
         unanswered = self._find_unanswered(slot)
         # A regular greeting waits one turn for an address. Otherwise it might take this node's chance to ask each time.
-        greeting_turns = _GREETING_TURNS + 1 if unanswered else _GREETING_TURNS
+        greeting_turns = GREETING_TURNS + 1 if unanswered else GREETING_TURNS
         if has_changed or self._turns_since_greeting >= greeting_turns:
             self._due_greeting = self._due_greeting or HELLO
 

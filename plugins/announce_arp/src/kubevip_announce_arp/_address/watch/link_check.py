@@ -10,7 +10,7 @@ from __future__ import annotations
 from enum import Enum, auto
 from typing import TYPE_CHECKING
 
-from kubevip_announce_arp._address.watch.neighbours import Neighbour
+from kubevip_announce_arp._address.watch.neighbours import GREETING_TURNS, Neighbour
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -70,8 +70,11 @@ class LinkCheck:
         self._retries: list[Neighbour] = []
 
     def restore(self, peers: Mapping[bytes, IPAddress | None]) -> None:
-        """Begin again with these peers, which have replied in the past."""
-        self._neighbours.peers = {mac: Neighbour(address, mac, is_restored=True) for mac, address in peers.items()}
+        """Begin again with these peers, which have replied in the past. Their greetings are due now."""
+        self._neighbours.peers = {
+            mac: Neighbour(address, mac, is_restored=True, absent_turns=GREETING_TURNS)
+            for mac, address in peers.items()
+        }
         self._neighbours.last_replier = None
         self.state = State.WORKING if peers else State.SEARCHING
 

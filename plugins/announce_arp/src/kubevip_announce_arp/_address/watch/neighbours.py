@@ -27,7 +27,8 @@ if TYPE_CHECKING:
 
 _MAX_PEERS = 1000
 _MAX_OTHERS = 3
-_MAX_ABSENT_TURNS = 40  # in which a peer greets five times
+GREETING_TURNS = 8
+_MAX_ABSENT_TURNS = 5 * GREETING_TURNS
 _RETRIES = 6  # before a machine is asked that does not decide
 
 
@@ -39,7 +40,7 @@ class Neighbour:
     mac: bytes = b""
     turn: Turn = field(factory=Turn)
     is_silent: bool = False
-    """Whether it has sent nothing since it was asked in its turn."""
+    """Whether it has sent nothing since it was asked in its turn, or its greeting is overdue."""
     is_restored: bool = False
     """Whether `address` is only known from before this node's start. It may have changed, as after a power cut."""
     absent_turns: int = 0
@@ -99,6 +100,9 @@ class Neighbours:
         """Count a turn, and forget the peers that no longer greet. The last stays, as it may return to a dead link."""
         for peer in tuple(self.peers.values()):
             peer.absent_turns += 1
+            # The kernel of a stopped peer still replies. But it asks nobody, and so would leave a gap in the ring.
+            # A peer with more links may greet later, because they share the spare frames.
+            peer.is_silent |= peer.absent_turns > GREETING_TURNS + 2 * peer.turn.period
             if peer.absent_turns > _MAX_ABSENT_TURNS and len(self.peers) > 1:
                 del self.peers[peer.mac]
 
