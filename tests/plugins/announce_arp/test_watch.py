@@ -29,6 +29,7 @@ VIP = ip_address("10.0.0.100")
 GATEWAY = ip_address("10.0.0.254")
 #: Within this time the fitness has to follow a fault, which leaves the election half a second.
 MOVE_SECONDS = 4.5
+TURN_SECONDS = 2 * schedule.SLOT_SECONDS
 CLOCK_ERROR = ContextVar("CLOCK_ERROR")
 
 
@@ -88,7 +89,8 @@ class Node(Neighbour):
         self.ports = [self, *(Neighbour(switch, number, vlan) for vlan in vlans[1:])]
         self.vips = dict.fromkeys(vips, self) | {vip_in(port.vlan): port for port in self.ports[1:]}
         self.link_local = ip_interface(f"fe80::{number}/64")
-        self.addresses.add(self.link_local.ip)
+        for port in self.ports:
+            port.addresses.add(self.link_local.ip)
         self.directory = switch.directory / str(number)
         self.directory.mkdir()
         self.is_alone = False
@@ -450,6 +452,44 @@ async def test_node_that_was_cut_off_dates_no_outage_itself(open_switch, seconds
         assert standby.watch.end_outage(VIP, presumed) == presumed
 
 
+@pytest.mark.parametrize("turns", range(2))
+async def test_own_dead_link_dates_no_later_outage(open_switch, turns):
+    async with open_switch() as switch:
+        holder, standby, _ = await switch.start(3, [VIP, VIP + 1, VIP + 2])
+        holder.addresses.remove(VIP + 2)
+        switch.hold(standby, [VIP + 2])
+        await sleep(turns * TURN_SECONDS)
+        switch.cut(standby)
+        await sleep(5)
+        switch.cut()
+        standby.addresses.remove(VIP + 2)
+        switch.hold(holder, [VIP + 2])
+        holder.addresses.difference_update(holder.vips)
+        began = current_time()
+        await sleep(4)
+        assert [standby.watch.end_outage(vip, began) for vip in holder.vips] == [began] * 3
+
+
+@pytest.mark.parametrize("turns", range(4))
+@pytest.mark.parametrize(("others_restart", "seconds"), [(False, 15), (True, 7)])
+async def test_others_ask_in_place_of_a_stopped_peer(open_switch, others_restart, seconds, turns):
+    async with open_switch() as switch:
+        holder, *standbys, stopped = await switch.start(5)
+        stopped.stop()  # its kernel still replies
+        if others_restart:
+            for node in (holder, *standbys):
+                node.stop()
+                switch.tasks.start_soon(node.run, ())
+            await sleep(0.1)
+            switch.hold(holder, [VIP])
+        await sleep(seconds + turns * TURN_SECONDS)
+        switch.cut(holder)
+        began = current_time()
+        await sleep(MOVE_SECONDS)
+        starts = [node.watch.end_outage(VIP, current_time()) for node in standbys]
+        assert starts == pytest.approx([began] * 3, abs=0.6)
+
+
 @pytest.mark.parametrize("seed", range(3))
 async def test_former_holder_soon_finds_all_addresses_down(open_switch, seed):
     async with open_switch() as switch:
@@ -624,11 +664,19 @@ async def test_one_way_faults_stay_within_the_budget(open_switch, seed):
 
 
 @pytest.mark.computing
-async def test_node_with_many_links_is_asked_less_often(open_switch):
+@pytest.mark.parametrize("has_ipv4", [False, True])
+@pytest.mark.parametrize("is_holder", [False, True])
+async def test_node_with_many_links_is_asked_less_often(open_switch, is_holder, has_ipv4):
     async with open_switch() as switch:
+        switch.has_ipv4 = has_ipv4
         (router,) = await switch.start(1, vlans=8)
         for vlan in range(8):
-            switch.tasks.start_soon(Node(switch, 10 + vlan, [vip_in(vlan)], [vlan]).run, ())
+            node = Node(switch, 10 + vlan, [vip_in(vlan)], [vlan])
+            switch.tasks.start_soon(node.run, ())
+            if not is_holder:
+                router.ports[vlan].addresses.remove(vip_in(vlan))
+                node.addresses.add(vip_in(vlan))
+                router.watch.note_announcement(vip_in(vlan), node.mac)
         await sleep(30)
         since = current_time()
         await sleep(20)
