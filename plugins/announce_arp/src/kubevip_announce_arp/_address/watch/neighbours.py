@@ -100,10 +100,12 @@ class Neighbours:
         """Count a turn, and forget the peers that no longer greet. The last stays, as it may return to a dead link."""
         for peer in tuple(self.peers.values()):
             peer.absent_turns += 1
+            if len(self.peers) == 1:
+                return
             # The kernel of a stopped peer still replies. But it asks nobody, and so would leave a gap in the ring.
             # A peer with more links may greet later, because they share the spare frames.
             peer.is_silent |= peer.absent_turns > GREETING_TURNS + 2 * peer.turn.period
-            if peer.absent_turns > _MAX_ABSENT_TURNS and len(self.peers) > 1:
+            if peer.absent_turns > _MAX_ABSENT_TURNS:
                 del self.peers[peer.mac]
 
     def choose(self, own_mac: bytes, turn: Turn, slot: int) -> list[Neighbour]:
