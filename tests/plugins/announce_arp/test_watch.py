@@ -490,6 +490,21 @@ async def test_others_ask_in_place_of_a_stopped_peer(open_switch, others_restart
         assert starts == pytest.approx([began] * 3, abs=0.6)
 
 
+@pytest.mark.parametrize("turns", range(4))
+async def test_lost_reply_of_a_standby_dates_no_outage(open_switch, turns):
+    async with open_switch() as switch:
+        holder, *standbys, lossy = await switch.start(5)
+        await sleep(turns * TURN_SECONDS)
+        switch.passes = lambda sender, receiver: sender is not lossy
+        await sleep(TURN_SECONDS)
+        switch.cut()
+        await sleep(TURN_SECONDS)
+        switch.cut(holder)
+        began = current_time()
+        await sleep(MOVE_SECONDS)
+        assert min(node.watch.end_outage(VIP, current_time()) for node in standbys) > began - 0.6
+
+
 @pytest.mark.parametrize("seed", range(3))
 async def test_former_holder_soon_finds_all_addresses_down(open_switch, seed):
     async with open_switch() as switch:
@@ -680,6 +695,9 @@ async def test_node_with_many_links_is_asked_less_often(open_switch, is_holder, 
         await sleep(30)
         since = current_time()
         await sleep(20)
+        assert router.count_peak(since) <= 5
+        router.stop()  # its kernel still replies
+        await sleep(40)
         assert router.count_peak(since) <= 5
 
 

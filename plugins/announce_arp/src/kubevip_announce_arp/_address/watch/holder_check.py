@@ -102,7 +102,8 @@ class HolderCheck:
 
     def note_miss(self, machine: bytes, at: float) -> None:
         """Note that a machine has missed a request. If it holds addresses, their outage may have begun by then."""
-        self._silent_since[machine] = min(self._silent_since.get(machine, at), at)
+        if any(observed.holder == machine for observed in self.observed.values()):
+            self._silent_since[machine] = min(self._silent_since.get(machine, at), at)
 
     def note_silence(self, holder: bytes, at: float) -> None:
         """Note that a holder has missed two requests of a peer. This node then sends the third, also out of turn."""
