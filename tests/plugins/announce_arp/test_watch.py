@@ -681,24 +681,28 @@ async def test_one_way_faults_stay_within_the_budget(open_switch, seed):
 @pytest.mark.computing
 @pytest.mark.parametrize("has_ipv4", [False, True])
 @pytest.mark.parametrize("is_holder", [False, True])
-async def test_node_with_many_links_is_asked_less_often(open_switch, is_holder, has_ipv4):
+@pytest.mark.parametrize(("count", "limit"), [(1, 5), (2, 6)])
+async def test_node_with_many_links_is_asked_less_often(open_switch, count, limit, is_holder, has_ipv4):
+    """A node with one link may ask a slot after a router's turn, and so together with a second router."""
     async with open_switch() as switch:
         switch.has_ipv4 = has_ipv4
-        (router,) = await switch.start(1, vlans=8)
+        routers = await switch.start(count, vlans=8)
         for vlan in range(8):
             node = Node(switch, 10 + vlan, [vip_in(vlan)], [vlan])
             switch.tasks.start_soon(node.run, ())
             if not is_holder:
-                router.ports[vlan].addresses.remove(vip_in(vlan))
+                routers[0].ports[vlan].addresses.remove(vip_in(vlan))
                 node.addresses.add(vip_in(vlan))
-                router.watch.note_announcement(vip_in(vlan), node.mac)
+                for router in routers:
+                    router.watch.note_announcement(vip_in(vlan), node.mac)
         await sleep(30)
         since = current_time()
         await sleep(20)
-        assert router.count_peak(since) <= 5
-        router.stop()  # its kernel still replies
-        await sleep(40)
-        assert router.count_peak(since) <= 5
+        assert max(router.count_peak(since) for router in routers) <= limit
+        for router in routers:
+            router.stop()  # its kernel still replies
+        await sleep(60)
+        assert max(router.count_peak(since) for router in routers) <= limit
 
 
 @pytest.mark.parametrize("seed", range(4))

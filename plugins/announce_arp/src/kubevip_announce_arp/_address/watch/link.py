@@ -206,7 +206,7 @@ class Link:
         """Return the next address that no peer answers for, a suspected one first."""
         if missed := next(self._find(lambda it: it.missed_at < math.inf and it.state in SUSPECTED), None):
             return missed  # this node has missed a reply itself, so it asks again at once
-        alive = {peer.mac for peer in self.neighbours.peers.values() if not peer.is_silent}
+        alive = {peer.mac for peer in self.neighbours.list_alive()}
         place = sum(mac < self.requests.hardware_address for mac in alive)
         if (slot // 2 + place) % math.ceil((len(alive) + 1) / _MAX_ASKERS):
             return None  # all nodes would ask the same machine, so they take turns

@@ -40,7 +40,7 @@ class Neighbour:
     mac: bytes = b""
     turn: Turn = field(factory=Turn)
     is_silent: bool = False
-    """Whether it has sent nothing since it was asked in its turn, or its greeting is overdue."""
+    """Whether it has sent nothing since it was asked in its turn."""
     is_restored: bool = False
     """Whether `address` is only known from before this node's start. It may have changed, as after a power cut."""
     absent_turns: int = 0
@@ -100,17 +100,19 @@ class Neighbours:
         """Count a turn, and forget the peers that no longer greet. The last stays, as it may return to a dead link."""
         for peer in tuple(self.peers.values()):
             peer.absent_turns += 1
-            if len(self.peers) == 1:
-                return
-            # The kernel of a stopped peer still replies. But it asks nobody, and so would leave a gap in the ring.
-            # A peer with more links may greet later, because they share the spare frames.
-            peer.is_silent |= peer.absent_turns > GREETING_TURNS + 2 * peer.turn.period
-            if peer.absent_turns > _MAX_ABSENT_TURNS:
+            if peer.absent_turns > _MAX_ABSENT_TURNS and len(self.peers) > 1:
                 del self.peers[peer.mac]
+
+    def list_alive(self) -> list[Neighbour]:
+        """Return the peers of the ring: those that still greet, or else all that reply."""
+        replying = [peer for peer in self.peers.values() if not peer.is_silent]
+        # The kernel of a stopped peer still replies. But it asks nobody, and so would leave a gap in the ring.
+        # A peer with more links may greet later, because they share the spare frames.
+        return [peer for peer in replying if peer.absent_turns <= GREETING_TURNS + 2 * peer.turn.period] or replying
 
     def choose(self, own_mac: bytes, turn: Turn, slot: int) -> list[Neighbour]:
         """Return the one neighbour to ask at rest, if any. A peer with more links is asked only as often as it asks."""
-        alive = [peer for peer in self.peers.values() if not peer.is_silent]
+        alive = self.list_alive()
         if not alive:
             return self.list_retries(own_mac, slot)[:1]
         due = [peer for peer in alive if peer.turn.count_slots_since(slot) < turn.period]
