@@ -21,6 +21,9 @@ def cluster(nodes):
     nodes.wait_for_roll_out()
     nodes.wait_for_voters(3)
     nodes.wait_for_voters(3, SERVICES_STATE)
+    # For up to 25 s, kube-proxy still sends new connections to the removed API servers, at random. Each costs a
+    # timeout, so chance would decide how long the recovery takes.
+    nodes.sh("n1", "iptables -t nat -I OUTPUT -p tcp -d 10.96.0.1 -j DNAT --to-destination 192.168.0.70:6443")
     return nodes
 
 
