@@ -452,6 +452,20 @@ async def test_node_that_was_cut_off_dates_no_outage_itself(open_switch, seconds
         assert standby.watch.end_outage(VIP, presumed) == presumed
 
 
+@pytest.mark.parametrize("turns", range(3))
+@pytest.mark.parametrize(("nodes", "vlans", "seconds", "later"), [(3, 1, 1.2, 0.6), (5, 2, 3, 2), (9, 1, 10, 5)])
+async def test_move_to_a_node_that_was_cut_off_is_no_outage(open_switch, nodes, vlans, seconds, later, turns):
+    async with open_switch() as switch:
+        _, standby, *_ = await switch.start(nodes, vlans=vlans)
+        await sleep(turns * TURN_SECONDS)
+        switch.cut(*standby.ports)
+        await sleep(seconds)
+        switch.cut()
+        await sleep(later)
+        now = current_time()
+        assert {standby.watch.end_outage(vip, now) for vip in standby.vips} == {now}
+
+
 @pytest.mark.parametrize("turns", range(2))
 async def test_own_dead_link_dates_no_later_outage(open_switch, turns):
     async with open_switch() as switch:

@@ -78,10 +78,9 @@ class HolderCheck:
 
     def __init__(self, changed: Callable[[IPAddress], None]) -> None:
         self.observed: dict[IPAddress, Observed] = {}  # the next in turn first
-        self.replied_at = -math.inf
-        """When this node last sent a request to which any machine replied."""
         self._changed = changed
         self._silent_since: dict[bytes | None, float] = {}  # by holder: the first request that it has missed
+        self._confirmed_at = -math.inf  # when a further miss last confirmed a suspicion, here or on a peer
 
     def note_answer(self, observed: Observed, holder: bytes, at: float, *, is_member: bool) -> None:
         """Note that a holder has replied for an address, or has announced it."""
@@ -111,6 +110,7 @@ class HolderCheck:
         if observed is not None and observed.state is not Answer.DOWN and observed.answered_at < at:
             observed.state = Answer.MISSED_TWICE
             self.note_miss(holder, at)
+            self._confirmed_at = max(self._confirmed_at, at)
 
     def note_probe(self, probe: Claim, at: float) -> None:
         """Note that a machine wants an address. Unless a member has it, the elected node may have met a stranger."""
@@ -135,6 +135,8 @@ class HolderCheck:
         else:
             if observed.holder:
                 self.note_miss(observed.holder, asked_at)
+            if observed.state in SUSPECTED:
+                self._confirmed_at = asked_at
             observed.state = _AFTER_MISS[observed.state]
             observed.missed_at = min(observed.missed_at, asked_at)
             observed.stranger = next(iter(repliers), None)
@@ -147,8 +149,9 @@ class HolderCheck:
         # With many addresses, the holder has probably missed the request for another one.
         silent_since = self._silent_since.get(observed.holder, math.inf)
         missed_at = min(observed.missed_at, silent_since if silent_since > observed.answered_at else math.inf)
-        may_be_cut_off = self.replied_at < missed_at  # then this node's misses say nothing about the holder
-        if presumed is not None and observed.answered_at <= presumed and (presumed <= missed_at or may_be_cut_off):
+        # A first miss may be a fault of this node's link. `Link` counts a second only once some machine has replied.
+        is_unconfirmed = self._confirmed_at < missed_at
+        if presumed is not None and observed.answered_at <= presumed and (presumed <= missed_at or is_unconfirmed):
             return presumed
         if missed_at < math.inf and (observed.holder or presumed is not None):
             # Holders that fail together are asked one after another, so the first miss of any of them counts.

@@ -154,8 +154,6 @@ class Link:
             if (before, observed.state) == (Answer.MISSED_TWICE, Answer.DOWN):
                 self._suspect_next(observed.holder, asked_at)
         self._got_reply = bool(replies)
-        if replies:
-            self.holders.replied_at = asked_at
 
     def _suspect_next(self, holder: bytes | None, at: float) -> None:
         """Suspect the next address of a holder that has lost one, so that it does not wait for its turn.
