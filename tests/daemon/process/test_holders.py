@@ -139,6 +139,21 @@ async def test_outage_begins_when_the_election_lost_contact(tmp_path, named, nam
         assert round(node.status().vips[0].last_outage.milliseconds, -2) == expected_ms
 
 
+@pytest.mark.parametrize(("answer", "expected_ms"), [(True, 500), (False, 5500), (None, 5500)])
+async def test_outage_begins_after_the_last_holder_that_answered(tmp_path, answer, expected_ms):
+    """This node's election cannot reach n3, so its last contact is older than the tenure of n3."""
+    async with standby_of_n2(tmp_path) as node:
+        cause = Cause(why="n3 is silent", kind="lost", silent_since=current_time())
+        node.report(Following())
+        await sleep(5)
+        node.report(Following(leader="n3"))
+        node.announcer.has_answered = lambda vip, since: answer
+        await sleep(0.5)
+        node.lead(cause)
+        await sleep(1)
+        assert round(node.status().vips[0].last_outage.milliseconds, -2) == expected_ms
+
+
 @pytest.mark.parametrize("seconds", [1, 8])
 async def test_announcer_corrects_the_start_of_an_outage(tmp_path, seconds):
     async with standby_of_n2(tmp_path) as node:

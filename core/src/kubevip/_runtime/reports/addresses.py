@@ -191,6 +191,8 @@ class AddressReports:
 def _presume_outage_start(tenure: Tenure, record: GroupRecord) -> float | None:
     """Return since when the group had no holder, as far as the election has shown; None if it has not."""
     silent_since = None if tenure.cause is None else tenure.cause.silent_since
+    if silent_since is not None:  # after a partition, the last contact with a holder may be older than its tenure
+        silent_since = max(silent_since, record.answered_after)
     if record.unheld_since is None or record.unheld_since > tenure.began_at - _MIN_UNHELD_SECONDS:
         return silent_since
     return record.unheld_since if silent_since is None else min(silent_since, record.unheld_since)
