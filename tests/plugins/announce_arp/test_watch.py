@@ -273,7 +273,10 @@ async def test_client_tells_the_only_node_whose_link_works(open_switch, has_clie
             client.send(frames.arp_request(VIP, client.mac, client.address))
         await sleep(2)
         switch.passes = lambda sender, receiver: sender not in dead and receiver not in dead
+        began = current_time()
         await sleep(MOVE_SECONDS)
+        now = current_time()
+        assert nodes[-1].watch.end_outage(VIP, now) == pytest.approx(began if has_client else now, abs=1)
         expected = [(Level.DEGRADED, 1.0)] * 2 + [(Level.DEGRADED, 0.5 if has_client else 1.0)]
         await assert_stays(20, lambda: [(node.health.level, node.health.shortfall) for node in nodes] == expected)
 

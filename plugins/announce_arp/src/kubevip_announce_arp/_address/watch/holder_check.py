@@ -78,9 +78,10 @@ class HolderCheck:
 
     def __init__(self, changed: Callable[[IPAddress], None]) -> None:
         self.observed: dict[IPAddress, Observed] = {}  # the next in turn first
+        self.confirmed_at = -math.inf
+        """When a silent machine last missed a further request, although the asking node's link passed frames."""
         self._changed = changed
         self._silent_since: dict[bytes | None, float] = {}  # by holder: the first request that it has missed
-        self._confirmed_at = -math.inf  # when a further miss last confirmed a suspicion, here or on a peer
 
     def note_answer(self, observed: Observed, holder: bytes, at: float, *, is_member: bool) -> None:
         """Note that a holder has replied for an address, or has announced it."""
@@ -110,7 +111,7 @@ class HolderCheck:
         if observed is not None and observed.state is not Answer.DOWN and observed.answered_at < at:
             observed.state = Answer.MISSED_TWICE
             self.note_miss(holder, at)
-            self._confirmed_at = max(self._confirmed_at, at)
+            self.confirmed_at = max(self.confirmed_at, at)
 
     def note_probe(self, probe: Claim, at: float) -> None:
         """Note that a machine wants an address. Unless a member has it, the elected node may have met a stranger."""
@@ -136,7 +137,7 @@ class HolderCheck:
             if observed.holder:
                 self.note_miss(observed.holder, asked_at)
             if observed.state in SUSPECTED:
-                self._confirmed_at = asked_at
+                self.confirmed_at = asked_at
             observed.state = _AFTER_MISS[observed.state]
             observed.missed_at = min(observed.missed_at, asked_at)
             observed.stranger = next(iter(repliers), None)
@@ -149,8 +150,7 @@ class HolderCheck:
         # With many addresses, the holder has probably missed the request for another one.
         silent_since = self._silent_since.get(observed.holder, math.inf)
         missed_at = min(observed.missed_at, silent_since if silent_since > observed.answered_at else math.inf)
-        # A first miss may be a fault of this node's link. `Link` counts a second only once some machine has replied.
-        is_unconfirmed = self._confirmed_at < missed_at
+        is_unconfirmed = self.confirmed_at < missed_at  # then the miss may have been a fault of this node's link
         if presumed is not None and observed.answered_at <= presumed and (presumed <= missed_at or is_unconfirmed):
             return presumed
         if missed_at < math.inf and (observed.holder or presumed is not None):

@@ -154,6 +154,8 @@ class Link:
             if (before, observed.state) == (Answer.MISSED_TWICE, Answer.DOWN):
                 self._suspect_next(observed.holder, asked_at)
         self._got_reply = bool(replies)
+        if not replies and self.check.reaches_others:  # a client replies, but the peers still do not
+            self.holders.confirmed_at = asked_at
 
     def _suspect_next(self, holder: bytes | None, at: float) -> None:
         """Suspect the next address of a holder that has lost one, so that it does not wait for its turn.
