@@ -146,8 +146,9 @@ async def test_outage_begins_after_the_last_holder_that_answered(tmp_path, answe
         cause = Cause(why="n3 is silent", kind="lost", silent_since=current_time())
         node.report(Following())
         await sleep(5)
+        announced_at = current_time() - 0.02  # just before the election's report
+        node.announcer.has_answered = lambda vip, since: answer and announced_at >= since
         node.report(Following(leader="n3"))
-        node.announcer.has_answered = lambda vip, since: answer
         await sleep(0.5)
         node.lead(cause)
         await sleep(1)

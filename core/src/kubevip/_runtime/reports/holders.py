@@ -57,7 +57,7 @@ class GroupRecord:
     other_holder_since: float = -math.inf
     """When another node last got the group after it had no holder."""
     answered_after: float = -math.inf
-    """The last `other_holder_since` after which this node saw an address answer, which ended the earlier outage."""
+    """The `other_holder_since` of the last holder that this node saw answer. That holder ended the earlier outage."""
 
     def find_holder(self, node: str) -> str | None:
         """Return the elected node, unless no address is up there. `node` is this node."""
@@ -147,9 +147,9 @@ class Holders:
             record.lost_holder = record.holder
             noticed_late = event.cause.silent_since if event.cause and event.holder is None else None
             record.unheld_since = now if noticed_late is None else noticed_late
-            since = record.other_holder_since
+            since = record.other_holder_since - _MIN_HELD_SECONDS  # its announcement may have been read first
             if record.holder != self._node and any(address.has_answered(since) for address in record.addresses):
-                record.answered_after = since
+                record.answered_after = record.other_holder_since
         elif record.holder is None and holder not in (None, self._node):
             record.other_holder_since = now
         if holder is not None:
