@@ -11,7 +11,7 @@ import pytest
 from kubevip_election_raft._candidates import _cause_of
 from kubevip_election_raft._consensus.values.entries import Entry, HardState, MemberRecord, NoOp, Saved, SetMembers
 from kubevip_election_raft._consensus.values.messages import Offer, VoteRequest, VoteResponse
-from kubevip_election_raft._consensus.values.ready import Role
+from kubevip_election_raft._consensus.values.ready import Ready, Role
 from kubevip_election_raft._consensus.values.timing import DEFAULT, FAST, RELAXED, Timing
 
 from .group import Group, InFlight, fresh
@@ -76,6 +76,44 @@ def test_outage_counts_from_the_failure_of_a_returned_holder() -> None:
     group.crash("n3")
     group.advance(2.0)
     group.heal()
+    group.advance(1.0)
+    cause = _cause_of(group["n2"].state.holdings["g"].failover, 0.0)
+    assert (cause.kind, cause.silent_since) == ("lost", pytest.approx(began, abs=P))
+
+
+def with_holder_n3(size: int) -> Group:
+    """Return a cluster in which n1 leads, n3 holds, and n2 is the next holder."""
+    group = Group(size)
+    group.elect()
+    group.advance(1.0)
+    group.do("n1", lambda node, now: node.placing.move("g", "n3", now) or Ready())
+    group.advance(0.1)
+    for name in {*group.names} - {"n2", "n3"}:
+        group.offer(name, 1)
+    group.advance(1.0)
+    assert (group.leaders, group.holders) == (["n1"], ["n3"])
+    return group
+
+
+def test_outage_excludes_the_partition_of_the_next_holder() -> None:
+    group = with_holder_n3(5)
+    group.cut_off("n2")
+    group.advance(3.0)
+    group.crash("n3")
+    began = group.now
+    group.heal()
+    group.advance(1.0)
+    cause = _cause_of(group["n2"].state.holdings["g"].failover, 0.0)
+    assert (cause.kind, cause.silent_since) == ("lost", pytest.approx(began, abs=2 * P))
+
+
+def test_outage_includes_a_pause_of_the_leader() -> None:
+    group = with_holder_n3(3)
+    group.members["n1"].is_up = False
+    group.crash("n3")
+    began = group.now
+    group.advance(3.0)
+    group.members["n1"].is_up = True
     group.advance(1.0)
     cause = _cause_of(group["n2"].state.holdings["g"].failover, 0.0)
     assert (cause.kind, cause.silent_since) == ("lost", pytest.approx(began, abs=P))

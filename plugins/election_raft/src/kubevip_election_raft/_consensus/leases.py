@@ -19,6 +19,7 @@ from kubevip_election_raft._consensus.promise.readiness import Readiness
 from kubevip_election_raft._consensus.promise.voter_side import AddressedResponse
 from kubevip_election_raft._consensus.state.log import Log
 from kubevip_election_raft._consensus.state.outbox import Outbox
+from kubevip_election_raft._consensus.state.peers import Peer
 from kubevip_election_raft._consensus.state.roster import Roster
 from kubevip_election_raft._consensus.state.runs import Runs
 from kubevip_election_raft._consensus.state.third_vote import ThirdVote
@@ -92,6 +93,8 @@ class Leases:
         self._non_voters: object = None  # the non-voters for which the holder's timing was chosen
         self._disk_ids: dict[str, int] = {}  # of the committed voters
         self._own_answer: PromiseResponse | None = None  # of this voter to this holder, while it waits for the disk
+        self._term_began_at = -math.inf  # when the first entries of the current leader arrived
+        self._decided_at = -math.inf  # when entries last arrived while all earlier ones were committed
 
     @property
     def holding_timing(self) -> Timing:
@@ -170,6 +173,13 @@ class Leases:
 
     # Holding
 
+    def note_entries(self, term: int, now: float) -> None:
+        """Note when a leader's decisions arrive, before the log has them. Only reports depend on these times."""
+        if term != self._log.last_term:
+            self._term_began_at = now
+        if self._log.commit == self._log.last_index:
+            self._decided_at = now
+
     def apply_commit(self, before: GroupState, groups: Collection[str], now: float) -> None:
         """Apply a newly committed state, in which the placement of `groups` may differ from `before`."""
         self._promises.require_evaluation(groups)
@@ -237,12 +247,24 @@ class Leases:
         for previous, run in groupby(groups, before.get):
             peer = previous and self._roster.peers.get(previous.process.name)
             silent_since = peer.find_last_contact(previous.process) if peer and previous else None
-            failed_at = peer.find_failure_time(previous.process, now) if peer and previous else None
+            failed_at = self._find_failure_time(peer, previous.process, now) if peer and previous else None
             stood_at = now
             if self.stood_at is not None and silent_since is not None and self.stood_at >= silent_since:
                 stood_at = self.stood_at  # the election was a part of this failover
             failover = Failover(why=by.why, silent_since=silent_since, stood_at=stood_at, failed_at=failed_at)
             self.holder.place([*run], by.grant, failover, is_committed=is_committed, now=now)
+
+    def _find_failure_time(self, peer: Peer, holder: Process, now: float) -> float | None:
+        """Return when a holder fell silent. This member's last contact is too early if only this member was cut off.
+
+        A leader moves the groups of a silent holder within one promise. So the holder was alive shortly before that
+        decision, unless the leader is new. A margin of a second promise leaves the usual, exact time as it is.
+        """
+        failed_at = peer.find_failure_time(holder, now)
+        alive_at = self._decided_at - 2 * max(self._timing.promise_seconds, peer.promise_seconds)
+        if failed_at is None or alive_at <= self._term_began_at:
+            return failed_at
+        return max(failed_at, alive_at)
 
     def _release_claims(self, claims: tuple[Claim, ...], now: float) -> None:
         """Send every voter the release of `claims`, whose addresses are withdrawn."""

@@ -534,6 +534,8 @@ class Node:
         leases = self.leases
         match message:  # the messages of a heartbeat first
             case wire.AppendEntries() | wire.InstallSnapshot():
+                if isinstance(message, wire.InstallSnapshot) or message.entries:
+                    leases.note_entries(message.term, now)
                 if raft.on_append(sender, message, now):
                     leases.renew_with_heartbeat(now, is_own=False)
                 if isinstance(message, wire.AppendEntries) and sender.name == raft.leader_name:
