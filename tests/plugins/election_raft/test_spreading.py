@@ -111,3 +111,15 @@ def test_few_groups_of_others_move_no_held_group(others, was_drained, moves) -> 
     if was_drained:
         assert not spreader.decide(placer, {"n1": first, "n2": stand("n2", dict.fromkeys(both, 0))}, 1.0)
     assert bool(spreader.decide(placer, {"n1": first, "n2": second}, 60.0)) == moves
+
+
+@pytest.mark.parametrize("moved", ["ab", "abcd"])
+def test_group_stays_where_an_operator_has_moved_it(moved) -> None:
+    """Only the log says so, which an earlier leader or release may have written."""
+    groups = dict.fromkeys("abcd", 100)
+    first = stand("n1", groups)
+    placer = held_by(first)
+    placed = tuple(Placed(group=group, process=first.process, why="moved") for group in moved)
+    placer.record_placement(Entry(term=1, index=2, command=Place(placed=placed)).placements)
+    spread(placer, first, stand("n2", groups))
+    assert {group for group in groups if placer.wanted[group].process == first.process} == set(moved)

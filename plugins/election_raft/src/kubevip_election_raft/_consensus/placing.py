@@ -32,6 +32,7 @@ from kubevip_election_raft._consensus.state.peers import Peer
 from kubevip_election_raft._consensus.state.roster import Roster
 from kubevip_election_raft._consensus.values.addresses import NO_ADDRESSES, AddressMap, write_sorted_lines
 from kubevip_election_raft._consensus.values.entries import (
+    MOVED_BY_OPERATOR,
     OPENINGS_PER_PROCESS,
     Command,
     Entry,
@@ -165,7 +166,7 @@ class Placing:
             return f"{to} does not answer; it was {'never seen' if ago == math.inf else f'last seen {ago:.1f} s ago'}"
         refusal = self.placer.refusal(group, to, live)
         if not refusal and ((wanted := self.placer.wanted.get(group)) is None or wanted.process != live[to].process):
-            self._propose_all([(Placed(group=group, process=live[to].process, why="moved"),)], now)
+            self._propose_all([(Placed(group=group, process=live[to].process, why=MOVED_BY_OPERATOR),)], now)
             self._settle_disputes(live, now)
             self._leader.beat(now)
         return refusal

@@ -8,6 +8,8 @@ Without this, the first machine of a cluster would keep every group that was pla
 move briefly interrupts clients, so a member gets groups only if it holds less than half the average. It is then filled
 up to the average, from members that hold more. This happens only once while the member stays healthy. Otherwise a few
 groups that come and go, such as those of one tenant, would keep moving all other groups.
+
+A group that an operator has moved stays where it is. The log records that reason, so later leaders know it too.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from attrs import define, field
 
 from kubevip import FitnessScale
 from kubevip_election_raft._consensus.choices.placement import Condition, LiveMember, Placer
-from kubevip_election_raft._consensus.values.entries import Placed, Process
+from kubevip_election_raft._consensus.values.entries import MOVED_BY_OPERATOR, Placed, Process
 from kubevip_election_raft._consensus.values.sizes import (
     BATCH_SECONDS,
     GROUPS_PER_BATCH,
@@ -111,6 +113,8 @@ def _add_share(
     for group, offer in member.offers.items():
         placement = placer.wanted.get(group)
         if placement is None or group in moves or group in placer.pinned or offer.prefer or not offer.fitness:
+            continue
+        if placement.why == MOVED_BY_OPERATOR:
             continue
         holder = placement.process.name
         if load[holder] - offer.weight < math.floor(average) or load[name] + offer.weight > math.ceil(average):

@@ -49,6 +49,9 @@ OPENINGS_PER_PROCESS = 1_000_000
 #: The disk id of a voter that is being replaced. No machine has it, so the voter's place in the quorum stays empty.
 NO_DISK = HIGHEST_COUNT
 
+#: The `why` of a placement that an operator has asked for. Every release writes this word.
+MOVED_BY_OPERATOR = "moved"
+
 #: A member is a name and a disk id. A reinstalled machine keeps its name, and counts its incarnations from 1 again.
 Member = tuple[str, int]
 
