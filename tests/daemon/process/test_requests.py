@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 from anyio import create_task_group, current_time, sleep
-from attrs import frozen
+from attrs import evolve, frozen
 
 from kubevip import Desired, Group, Host, Kind, Latest, Place, Places, Provider, VirtualIP
 from kubevip._plugins.plugin import built_in, load_plugin
@@ -331,6 +331,22 @@ async def test_election_that_cannot_move_says_so(tmp_path: Path) -> None:
     async with rig.running():
         with pytest.raises(ControlError, match="group 'api': election 'raft' cannot move a group"):
             await rig.ask("move", group="api", to="n2")
+
+
+async def test_move_says_that_the_election_does_not_run_yet(rig: Rig) -> None:
+    @asynccontextmanager
+    async def open_slowly(config: NoConfig, host: Host) -> AsyncGenerator[Any]:
+        await sleep(1)
+        yield rig.election
+
+    election, *others = rig.resolved.instances
+    slow = evolve(election, provider=evolve(election.provider, open=open_slowly))
+    rig.resolved = evolve(rig.resolved, instances=(slow, *others))
+    async with rig.running():
+        with pytest.raises(ControlError, match="election 'raft' is not running on n1"):
+            await rig.ask("move", group="api", to="n2")
+        await sleep(2)
+        await rig.ask("move", group="api", to="n2")
 
 
 async def test_reload_answers_at_once_when_a_module_is_foreign(rig: Rig) -> None:

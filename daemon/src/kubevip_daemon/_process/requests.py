@@ -192,6 +192,11 @@ class Requests:
         if found.has_many_holders:
             raise ControlError(f"group {group!r}: every fit node holds it; to take a node out, run kubevip drain there")
         election = self._reconciler.opened(Kind.ELECTION, found.election)
+        if election is None:
+            raise ControlError(
+                f"group {group!r}: election {found.election!r} is not running on {self._store.node}, because it is "
+                "starting or has failed; see kubevip status, or run this command on another node"
+            )
         if not isinstance(election, SupportsPlacement):
             raise ControlError(f"group {group!r}: election {found.election!r} cannot move a group")
         to = _spell_member(to, election, self._store.node)
