@@ -20,7 +20,7 @@ from typing import Any
 import pytest
 from tests.integration import looking
 from tests.integration.looking import eventually
-from tests.voters import wait_for_voters
+from tests.waiting import wait_until
 
 from kubevip.control import Client
 from kubevip_lab._network import sandbox
@@ -382,7 +382,7 @@ def test_minority_gives_the_address_up_when_it_is_cut_off(tmp_path: Path) -> Non
 
     def body() -> dict[str, Any]:
         with lab_of(3, tmp_path) as (lab, subject):
-            wait_for_voters(subject.state.values())
+            wait_until(subject.trouble, "")
             first = eventually(lambda: holders(lab), "a holder")[0]
             others = [name for name in lab.nodes if name != first]
             lab.network.partition(first, others)

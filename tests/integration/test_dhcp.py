@@ -12,7 +12,7 @@ import yaml
 from tests.integration import looking
 from tests.integration.looking import eventually
 from tests.integration.test_kubernetes import BACKENDS, cluster_of, get, manifests, run_daemonset, service, status
-from tests.voters import wait_for_voters
+from tests.waiting import wait_until
 
 from kubevip.control import Client
 from kubevip_k8s import SERVICES
@@ -83,7 +83,7 @@ def test_address_of_a_file_outlives_holder_and_server(tmp_path):
             with serving(server, tmp_path, FIRST) as leases:
                 seen["answer"] = eventually(lambda: get(lab.client, 80, FIRST), "an answer")
                 eventually(lambda: all_know(FIRST), "a lease on every node")
-                wait_for_voters(subject.state.values())
+                wait_until(subject.trouble, "")
                 seen["leases"] = [line.split()[2:4] for line in leases.read_text().splitlines()]
             (holder,) = holders(FIRST)
             eventually(lambda: any((tmp_path / holder).rglob("02:*[!w]")), "a stored lease")

@@ -9,7 +9,6 @@ import pytest
 from tests.plugins.announce_bgp.network import Node, cut_off, open_network
 from tests.plugins.announce_bgp.routers import NODE_AS, ROUTER_AS, Bird, Frr, Neighbor, open_router
 from tests.stages import long_except
-from tests.voters import wait_for_voters
 
 from kubevip_announce_bgp._protocol.session_state import GRACEFUL_SHUTDOWN, WORST_MED
 from kubevip_lab._network.daemon import send
@@ -37,6 +36,12 @@ def configure(node):
         announcers={"bgp": {"asn": NODE_AS, "peers": peers, "watchdog": "60s"}},
         groups={"single": {"election": "raft"}, "shared": {"election": "anycast", "healthCheck": check}},
         virtualIPs=[{"name": "single", "address": SINGLE, **routed}, {"name": "shared", "address": SHARED, **routed}],
+    )
+
+
+def hears_all_voters(node):
+    return any(
+        it.get("leader") and it.get("voters_heard") == len(ADDRESSES) for it in node.status().get("elections", ())
     )
 
 
@@ -103,7 +108,7 @@ def site(request, tmp_path_factory):
         router = stack.enter_context(open_router(request.param, hosts["router"], [*map(Neighbor, ADDRESSES.values())]))
         site = Site(hosts, router, tmp_path_factory.mktemp("site"), stack)
         site.wait_for(lambda: site.routed_to(SHARED) == set(ADDRESSES))
-        wait_for_voters(node.state for node in site.nodes.values())
+        site.wait_for(lambda: all(map(hears_all_voters, site.nodes.values())))
         yield site
         for node in site.nodes.values():  # side by side
             send(node.daemon.tree()[:1], signal.SIGTERM)

@@ -42,6 +42,7 @@ from kubevip_election_raft._consensus.values.messages import (
 from kubevip_election_raft._consensus.values.ready import Ready, Role
 from kubevip_election_raft._consensus.values.timing import DEFAULT
 from kubevip_election_raft._report.notices import Notices, describe_others, describe_wait
+from kubevip_election_raft._report.status import count_voters_heard
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
 
 from .group import NoChance
@@ -118,6 +119,25 @@ def test_majority_of_new_members_forms_a_group_after_its_silence() -> None:
     assert not node.roster.introduce_to().members[2].disk_id
     node.tick(node.deadline)
     assert node.state.role is Role.PRE_CANDIDATE
+
+
+def test_status_counts_a_late_member_once_its_disk_is_logged() -> None:
+    node = newcomer()
+    node.meet(process("n2"), FRESH, 0.01)
+    assert count_voters_heard(node, silent=["n3"]) == 2  # these two can bootstrap
+    save(node, node.tick(P), P)
+    node.meet(process("n3"), FRESH, P)
+    assert count_voters_heard(node, silent=[]) == 2
+    node.meet(process("n2"), Introduction(members=born("n1", "n2", "n3"), members_index=2), P)
+    assert count_voters_heard(node, silent=[]) == 3
+
+
+def test_status_of_a_late_member_does_not_count_its_own_vote() -> None:
+    node = newcomer("n3")
+    for name in ("n1", "n2"):
+        node.meet(process(name), Introduction(members=(*born("n1", "n2"), THREE[2])), 0.01)
+    assert not node.roster.may_vote
+    assert count_voters_heard(node, silent=[]) == 2
 
 
 def test_new_members_form_a_group_at_once_when_all_are_there() -> None:

@@ -34,7 +34,7 @@ SILENT_SECONDS = 3.0
 def describe_members(
     node: Node, transport: Transport, endpoints: Mapping[str, Endpoint], now: float, digest: str = ""
 ) -> dict[str, object]:
-    """Return leader, term, quorum ("2/3": voters that answer, of all) and a row for each member.
+    """Return leader, term, quorum ("2/3": voters that answer and can vote, of all) and a row for each member.
 
     `epoch` is how often the cluster was recovered from a lost quorum.
 
@@ -180,8 +180,21 @@ def silent_members(node: Node, transport: Transport, now: float) -> list[str]:
 
 
 def count_voters_heard(node: Node, silent: Sequence[str]) -> int:
-    """Return how many voters answer, this one included. A machine that has lost the voter's disk is not that voter."""
-    return len({*node.members} - {*silent, *node.lost_disks.list_reinstalled()})
+    """Return how many voters answer and can vote, this one included. A reinstalled machine has lost its vote."""
+    unrecorded = [it.name for it in node.records if not it.disk_id and _waits_for_vote(node, it.name)]
+    return len({*node.members} - {*silent, *unrecorded, *node.lost_disks.list_reinstalled()})
+
+
+def _waits_for_vote(node: Node, name: str) -> bool:
+    """Return whether a voter without a disk id came after the bootstrap, so that a leader must record its disk."""
+    roster = node.roster
+    if name == node.process.name:
+        return roster.membership is Membership.DISK_UNKNOWN
+    if roster.is_new:
+        cluster = roster.introductions.existing_cluster
+        return cluster is not None and any(it.name == name and not it.disk_id for it in cluster.members)
+    received = roster.introductions.find(name)
+    return received is not None and not received.introduction.names(received.process)
 
 
 def why_nobody_leads(node: Node, silent: Sequence[str]) -> str:

@@ -235,7 +235,7 @@ class Kubevip(Subject):
                 return f"{node}: {error}"
             for election in status.elections:
                 if election.voters_heard != election.voters:
-                    return f"{node} hears {election.voters_heard} of {election.voters} members of {election.name}"
+                    return f"{node} hears {election.voters_heard} of {election.voters} voters of {election.name}"
                 if election.waiting:
                     return f"{node} does not take part in {election.name}: {election.waiting}"
             down = [it for it in status.peers if it.state != "established"]
