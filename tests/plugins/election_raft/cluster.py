@@ -191,7 +191,7 @@ class Cluster:
         if machine.node is None:
             return
         self._note(machine, "crashes")
-        close = partial(_read_close, machine.node.process)
+        close = partial(read_close, machine.node.process)
         machine.node = None
         machine.tick_at = math.inf
         machine.frozen_until = 0.0
@@ -491,7 +491,7 @@ def _tick(node: Node, now: float) -> Ready:
     return node.tick(node.deadline if is_due else now)
 
 
-def _read_close(sender: Process, node: Node, now: float) -> Ready:
+def read_close(sender: Process, node: Node, now: float) -> Ready:
     node.runs.record_close(sender)
     return node.disconnected(sender.name, now)
 

@@ -23,7 +23,7 @@ from kubevip_election_raft._consensus.values.entries import OPENINGS_PER_PROCESS
 from kubevip_election_raft._membership import start_state
 from kubevip_election_raft._wire.transport import PING_SECONDS
 
-from .cluster import lost_connection
+from .cluster import lost_connection, read_close
 from .group import initial_cluster
 from .liveness import Liveness
 from .simulator import World, main
@@ -238,9 +238,9 @@ class WithCopies(World):
         """Let a machine read the end of a connection. A frozen one first reads the messages that came before it."""
 
         def close(node, now):
-            node.runs.record_close(sender)
+            ready = read_close(sender, node, now)
             self._ping_all(machine)
-            return node.disconnected(sender.name, now)
+            return ready
 
         if machine.queue:
             self.do(machine, close)
