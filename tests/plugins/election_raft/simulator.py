@@ -33,7 +33,10 @@ from __future__ import annotations
 
 import argparse
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ProcessPoolExecutor
+from functools import partial
+from multiprocessing import get_context
 
 from kubevip_election_raft._consensus.node import Node
 
@@ -60,6 +63,23 @@ def failures(
             yield violation
 
 
+def _play(make: Callable[..., World], seed: int) -> str:
+    """Return the violation in one schedule, or ""."""
+    try:
+        make(seed).run()
+    except ViolationError as violation:
+        return str(violation)
+    return ""
+
+
+def _play_all(make: Callable[..., World], seeds: range, jobs: int) -> Iterator[str]:
+    if jobs == 1:
+        yield from map(partial(_play, make), seeds)
+    else:
+        with ProcessPoolExecutor(jobs or None, get_context("fork")) as pool:  # a fork keeps the logging settings
+            yield from pool.map(partial(_play, make), seeds)
+
+
 def main(arguments: list[str], make: Callable[..., World] = World, name: str = "simulator") -> int:
     """Run the command line of the module `name` with the worlds that `make` makes.
 
@@ -69,7 +89,12 @@ def main(arguments: list[str], make: Callable[..., World] = World, name: str = "
     parser.add_argument("--seeds", type=int, default=1000, help="how many schedules to play")
     parser.add_argument("--first", type=int, default=0, help="the first seed")
     parser.add_argument("--replay", type=int, help="play this seed alone and print everything that happens")
+    parser.add_argument("--parts", type=int, default=1, help="divide the seeds into this many parts")
+    parser.add_argument("--part", type=int, default=1, help="the part to play, counted from 1")
+    parser.add_argument("--jobs", type=int, default=1, help="how many processes play; 0 for one on each CPU")
     options = parser.parse_args(arguments)
+    if not 1 <= options.part <= options.parts:
+        parser.error("--part must be from 1 to --parts")
     if options.replay is not None:
         world = make(options.replay, trace=True)
         try:
@@ -79,13 +104,12 @@ def main(arguments: list[str], make: Callable[..., World] = World, name: str = "
         print("\n".join(world.trace or ()))
         return 0
     found = 0
-    for seed in range(options.first, options.first + options.seeds):
-        try:
-            make(seed).run()
-        except ViolationError as violation:
+    seeds = range(options.first, options.first + options.seeds)[options.part - 1 :: options.parts]
+    for seed, violation in zip(seeds, _play_all(make, seeds, options.jobs), strict=True):
+        if violation:
             found += 1
             print(f"{violation}\n  {sys.executable} -m tests.plugins.election_raft.{name} --replay {seed}", flush=True)
-    print(f"{options.seeds} schedules, {found} failed")
+    print(f"{len(seeds)} schedules, {found} failed")
     return 1 if found else 0
 
 

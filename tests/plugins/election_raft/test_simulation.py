@@ -9,12 +9,14 @@ from __future__ import annotations
 import math
 import os
 import re
+import subprocess
 import sys
 from collections.abc import Callable, Collection, Mapping, Sequence
 from random import Random
 
 import pytest
 from attrs import evolve
+from tests.checkout import ROOT
 from tests.stages import two_quick
 
 from kubevip_election_raft._consensus.node import Node
@@ -70,6 +72,30 @@ def test_simulator_prints_how_to_replay_a_failure(capsys: pytest.CaptureFixture[
         f"  {sys.executable} -m tests.plugins.election_raft.simulator --replay 12",
         "5 schedules, 1 failed",
     ]
+
+
+class AlwaysFailing(World):
+    def run(self) -> None:
+        self.fail("this does not hold")
+
+
+@pytest.mark.process
+def test_parts_in_several_processes_play_each_seed_once() -> None:
+    module = "tests.plugins.election_raft.test_simulation"
+    program = f"import sys, {module} as it; sys.exit(it.main(sys.argv[1:], it.AlwaysFailing))"
+    command = [sys.executable, "-c", program, "--first=10", "--seeds=5", "--jobs=2", "--parts=2"]
+    replayed = []
+    for part in (1, 2):
+        done = subprocess.run([*command, f"--part={part}"], cwd=ROOT, capture_output=True, text=True, check=False)
+        assert done.returncode == 1
+        replayed += re.findall(r"--replay (\d+)", done.stdout)
+    assert sorted(replayed) == ["10", "11", "12", "13", "14"]
+
+
+@pytest.mark.parametrize("part", ["0", "3"])
+def test_simulator_refuses_a_part_that_does_not_exist(part: str) -> None:
+    with pytest.raises(SystemExit):
+        main(["--parts", "2", "--part", part])
 
 
 def test_simulator_draws_every_kind_of_schedule() -> None:
