@@ -115,13 +115,16 @@ class Fleet(Machines):
             eventually(lambda: self.status(node)["elections"][0]["quorum"] == "3/3", f"all members on {node}")  # noqa: B023
         self.wait_for_one_holder()
 
+    def wait_for_the_balancer(self) -> None:
+        eventually(lambda: self.sh("client", f"echo x | socat -t 5 - TCP:{VIP}:80,connect-timeout=5"), "the balancer")
+
     @contextmanager
     def under_a_client(self):
         """Fail if a client loses a connection, or is refused one, during the block."""
         (self.folder / "customer.py").write_text(CUSTOMER)
         (self.folder / "stop").unlink(missing_ok=True)
         log = self.folder / "customer.log"
-        eventually(lambda: self.sh("client", f"echo x | socat -t 5 - TCP:{VIP}:80,connect-timeout=5"), "the balancer")
+        self.wait_for_the_balancer()
         customer = self.start("client", f"{sys.executable} customer.py", log.name)
         eventually(log.read_text, "the client's first answer")
         try:
@@ -154,10 +157,15 @@ def build_copy(folder, options: str, debian: str = ""):
 
 def build_released_package(folder):
     """Return the Debian package of the last release, built by that release's own tools."""
+    return only(build_copy(copy_last_release(folder), "--formats deb"), "*.deb")
+
+
+def copy_last_release(folder):
+    """Fill a directory with the source of the last release and this environment, and return it."""
     commit = re.search(r"^RELEASED := (\w+)", (ROOT / "Makefile").read_text(), re.MULTILINE)[1]
     subprocess.run(f"git -C {ROOT} archive {commit} | tar -x", shell=True, cwd=folder, check=True)
     (folder / ".venv").symlink_to(ROOT / ".venv")
-    return only(build_copy(folder, "--formats deb"), "*.deb")
+    return folder
 
 
 def find_mirror() -> str:

@@ -1,0 +1,106 @@
+"""A whole cluster goes from the last release to this checkout and back, by the manual's commands. A client judges."""
+
+import subprocess
+import sys
+from functools import partial
+
+import pytest
+from tests.machines.conftest import fresh
+from tests.machines.fleet import BALANCER, NODES, Fleet, copy_last_release
+from tests.machines.machines import VIP, documented
+from tests.machines.test_first_day import join, say, wait_until_healthy
+from tests.machines.test_later_days import check_apply, under_pings
+from tests.machines.test_package import install
+from tests.packaging.conftest import copy_as_release
+
+from kubevip import __version__
+
+pytestmark = pytest.mark.packaging
+
+PIP_CONF = "[global]\nno-index = true\nfind-links = /root/wheelhouse\n"
+
+
+@pytest.fixture
+def fleet(tmp_path):
+    """Fresh machines for each test."""
+    with fresh(Fleet, tmp_path) as made:
+        made.boot()
+        yield made
+
+
+def form_cluster(fleet):
+    say(fleet, "n1", f"kubevip init {VIP} --timing relaxed")
+    for node in ("n2", "n3"):
+        join(fleet, node, member="n1")
+    fleet.wait_for_three_members()
+    fleet.sh("n1", "cat /etc/kubevip/config.yaml - >site.yaml; kubevip apply site.yaml", BALANCER)
+
+
+def change_all(fleet, change, version):
+    """Bring one node after another to a version. The client may lose no connection and no ping."""
+    with fleet.under_a_client(), under_pings(fleet):
+        for node in NODES:
+            change(node)
+            assert fleet.status(node)["version"] == version
+            wait_until_healthy(fleet, node)
+        check_apply(fleet, "n2", f"from {version}")
+
+
+def check_failover(fleet, node):
+    """Cut the power of `node` while it holds the address. It has to join again with the state on its disk."""
+    fleet.move_to(node)
+    fleet.sh(node, "sync")
+    fleet.tool("off", node)
+    fleet.wait_for_the_balancer()
+    fleet.power_on(node)
+    fleet.wait_for_three_members()
+
+
+def check_round_trip(fleet, upgrade, go_back):
+    form_cluster(fleet)
+    released = fleet.status("n1")["version"]
+    assert released != __version__
+    change_all(fleet, upgrade, __version__)
+    check_failover(fleet, "n2")
+    change_all(fleet, go_back, released)
+    check_failover(fleet, "n3")
+
+
+def pack_wheels(checkout):
+    """Return an archive with the wheels of a checkout and their dependencies, because the nodes reach no index."""
+    download = documented("Install without a package index")[0]
+    script = (
+        f"tools/wheels dist\n{sys.executable} -m {download} --python-version 3.11\ntar cf kubevip.tar dist wheelhouse"
+    )
+    subprocess.run(["sh", "-ec", script], cwd=checkout, stdout=subprocess.DEVNULL, check=True)
+    return checkout / "kubevip.tar"
+
+
+def test_deb_upgrades_all_nodes_and_goes_back(fleet, released_package, package):
+    install_released = partial(install, fleet, package=released_package)
+    for node in NODES:
+        install_released(node)
+    check_round_trip(fleet, partial(install, fleet, package=package), install_released)
+
+
+def test_wheels_upgrade_all_nodes_and_go_back(fleet, tmp_path_factory):
+    released = pack_wheels(copy_last_release(tmp_path_factory.mktemp("released")))
+    current = pack_wheels(copy_as_release(tmp_path_factory.mktemp("current"), __version__))
+    (installation,) = documented("2. Install kubevip on each machine")
+    for node in NODES:
+        fleet.at_desk(f"scp {released} root@{node}:")
+        fleet.sh(node, "cat >/etc/pip.conf", PIP_CONF)
+        fleet.sh(node, installation.replace(__version__, "released"))
+        fleet.sh(node, *documented("3. Install the systemd unit"))
+
+    def upgrade(node):
+        fleet.at_desk(f"scp {current} root@{node}:")
+        fleet.sh(node, "rm -r dist; tar xf kubevip.tar")
+        (script,) = documented("With wheels", page="upgrade")
+        # `change_all` waits for that check. The reload of a follower may return before it has heard the leader.
+        fleet.sh(node, script.removesuffix("kubevip status --check"))
+
+    def go_back(node):
+        fleet.sh(node, "ln -sfn /opt/kubevip/released /opt/kubevip/current; systemctl reload kubevip")
+
+    check_round_trip(fleet, upgrade, go_back)
