@@ -18,7 +18,7 @@ IN_ORDER := --no-print-directory --jobs=1 --keep-going
 STAGES := test-computing test-packaging test-realtime test-timed
 
 .DEFAULT_GOAL := help
-.PHONY: help apiserver armhf setup demo test test-ci test-long test-all $(STAGES) transcripts lint check-style check-imports cluster test-cluster test-machines wheels deb packages image load-image deploy release reference charts site simulate judge constraints clean
+.PHONY: help apiserver armhf setup demo test test-ci test-long test-all $(STAGES) transcripts lint check-style check-imports cluster test-cluster test-machines wheels deb packages image load-image deploy check-release release reference charts site simulate judge constraints clean
 
 help:            ## Show what there is to make
 	@sed -n 's/^\([a-z%-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 20
@@ -76,7 +76,7 @@ chart: setup     ## Write the Helm chart and the plain manifests into dist/
 test-machines: setup ## As root: packages, role and wheels on a virtual machine and in other root file systems; see tools/machines
 	@tools/machines/machines prepare
 	@$(PYTEST) --timeout 1800 --verbose --exitfirst $(ARGS) \
-		$(patsubst %,tests/machines/test_%.py,$(or $(TESTS),first_day later_days package role rpm roots bare_metal))
+		$(patsubst %,tests/machines/test_%.py,$(or $(TESTS),first_day later_days round_trip package role rpm roots bare_metal))
 
 lint: setup      ## Run linters and type checkers
 	@$(MAKE) --no-print-directory --jobs=4 --output-sync check-style check-imports build/checked/mypy build/checked/pyright
@@ -98,7 +98,7 @@ TYPED = $(shell find $(SOURCE) -name __pycache__ -prune -o -print) pyproject.tom
 build/checked/mypy: $(TYPED)
 	@mkdir -p $(@D) && touch $@.begun
 	$(BIN)/mypy $(filter %/src,$(SOURCE))
-	$(BIN)/mypy --scripts-are-modules $(wildcard benchmarks/*.py) tools/readability.py tools/reference.py tools/charts.py tools/install tools/manifests.py tools/project.py tools/distributions.py tools/components.py tools/packages.py tools/machines/agent.py # apart: benchmarks/http.py would hide the module http
+	$(BIN)/mypy --scripts-are-modules $(wildcard benchmarks/*.py) tools/check_release.py tools/readability.py tools/reference.py tools/charts.py tools/install tools/manifests.py tools/project.py tools/distributions.py tools/components.py tools/packages.py tools/machines/agent.py # apart: benchmarks/http.py would hide the module http
 	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin $(CORE)
 	@mv $@.begun $@
 
@@ -118,6 +118,19 @@ packages:        ## Build .deb, .rpm and .tar.gz into dist/; ARCHITECTURES="arm6
 	@tools/setup run
 	@tools/wheels build/wheels >/dev/null
 	@$(BIN)/python tools/packages.py dist --wheels build/wheels --formats $(or $(FORMATS),deb rpm tar) --architectures $(ARCHITECTURES) --extras "$(EXTRAS)"
+
+check-release: setup ## As root: run all checks of a release that this commit has not passed yet; ARGS="ci chaos" names some
+	@$(BIN)/python tools/check_release.py $(ARGS)
+
+# An installation of the last release, for `kubevip lab chaos --upgrade-from`.
+.PHONY: build/released
+build/released: setup
+	rm -rf $@ && mkdir -p $@/source
+	git archive $(RELEASED) | tar -x -C $@/source
+	$(BIN)/python $@/source/tools/distributions.py $@/source/dist wheel
+	cp $@/source/constraints.txt $@/source/tools/install $@/source/dist
+	$(BIN)/python $@/source/dist/install $@ all
+	rm -r $@/source
 
 release: setup   ## Write all files of a release into dist/release; ARGS goes to the image's builder
 	@tools/release dist/release $(ARGS)
@@ -144,14 +157,18 @@ bench-%: setup   ## Run benchmarks/NAME.py; prints a table, writes build/bench/N
 	@mkdir -p build/bench
 	$(BIN)/python benchmarks/$*.py --json build/bench/$*.json $(ARGS)
 
-simulate: setup  ## Run SEEDS seeded schedules of the raft simulator, from the seed FIRST on
-	$(BIN)/python -m tests.plugins.election_raft.simulator --seeds $(or $(SEEDS),10000) --first $(or $(FIRST),0)
-	$(BIN)/python -m tests.plugins.election_raft.recovery --seeds $$(( $(or $(SEEDS),10000) / 8 )) --first $(or $(FIRST),0)
-	$(BIN)/python -m tests.plugins.election_raft.copies --seeds $$(( $(or $(SEEDS),10000) / 8 )) --first $(or $(FIRST),0)
-	$(BIN)/python -m tests.plugins.election_raft.edits --seeds $$(( $(or $(SEEDS),10000) / 8 )) --first $(or $(FIRST),0)
-	$(BIN)/python -m tests.plugins.election_raft.guests --seeds $(or $(SEEDS),10000) --first $(or $(FIRST),0)
-	$(BIN)/python -m tests.plugins.election_raft.epochs --seeds $$(( $(or $(SEEDS),10000) / 4 )) --first $(or $(FIRST),0)
-	$(BIN)/python -m tests.plugins.election_raft.pairs --seeds $$(( $(or $(SEEDS),10000) / 20 )) --first $(or $(FIRST),0)
+# Runs the simulator $(1). A slow one plays only SEEDS / $(2) schedules.
+SIMULATE = $(BIN)/python -m tests.plugins.election_raft.$(1) --seeds $$(( $(or $(SEEDS),10000) / $(2) )) \
+	--first $(or $(FIRST),0) --part $(or $(PART),1) --parts $(or $(PARTS),1) --jobs 0
+
+simulate: setup  ## Run SEEDS seeded schedules of the raft simulator on all CPUs, from the seed FIRST on; PART=3 PARTS=10 runs a tenth
+	$(call SIMULATE,simulator,1)
+	$(call SIMULATE,recovery,8)
+	$(call SIMULATE,copies,8)
+	$(call SIMULATE,edits,8)
+	$(call SIMULATE,guests,1)
+	$(call SIMULATE,epochs,4)
+	$(call SIMULATE,pairs,20)
 
 judge: setup     ## As root: let HAProxy and keepalived judge the import of SEEDS seeded files each; takes hours
 	$(BIN)/python -m tests.judges haproxy --seeds $(or $(SEEDS),2000) --first $(or $(FIRST),0)
