@@ -6,7 +6,6 @@ import errno
 import itertools
 import json
 import math
-import struct
 from typing import TYPE_CHECKING, Any, cast
 
 import pytest
@@ -28,7 +27,6 @@ from kubevip_announce_arp._address.fence.tables import (
     order,
 )
 from kubevip_netfilter import nftables as nft
-from kubevip_netfilter.netlink import attribute
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -117,12 +115,18 @@ class Model:
         self.stall()
 
     def rules(self, family: int, table: str, chain: str) -> list[dict[int, bytes]]:
+        return [] if self.secret is None else [{}]
+
+    def find_counter(self, family: int, table: str, chain: str) -> int | None:
+        return None if self.secret is None else family
+
+    def read_counter(self, family: int) -> int | None:
         if self.refusals:
             raise self.refusals.pop()
         self.stall()
-        counter = nft.expression("counter", attribute(2, struct.pack("!Q", self.counted[family])))
+        count = self.counted[family]
         self.stall()
-        return [] if self.secret is None else [{4: counter}]
+        return None if self.secret is None else count
 
     def has_element(self, family: int, table: str, name: str, key: bytes) -> bool:
         return self.keys[family].get(key, 0.0) > self.now

@@ -19,6 +19,7 @@ SOL_NETLINK = 270
 _NETLINK_CAP_ACK = 10
 _FORCED = {socket.SO_SNDBUF: 32, socket.SO_RCVBUF: 33}  # SO_SNDBUFFORCE, SO_RCVBUFFORCE
 _LENGTH_AND_KIND = struct.Struct("=IH")
+_HEADER = struct.Struct("=IH2xI4x")  # length, kind and sequence number
 _ANSWER_BYTES = 1 << 18
 _MAX_WAITING = 50_000  # messages: more than a socket holds
 _RESTART_AT = 1 << 31  # sequence numbers have 32 bits; the other half is room for the messages of one write
@@ -69,6 +70,24 @@ class NetlinkSocket(socket.socket):
                     return
                 yield answer
         raise OSError(errno.EBADMSG, os.strerror(errno.EBADMSG))
+
+    def ask_one(self, request: bytes) -> bytes:
+        """Request one object, and return the body of the answer. Several times cheaper than `ask`.
+
+        :raises OSError: when the kernel refuses.
+        """
+        self._sequence = self._next_sequence()
+        self.send(with_numbers(request, (0,), self._sequence))
+        while True:
+            data = self.recv(1 << 16)  # the answer comes in a datagram of its own
+            length, kind, sequence = _HEADER.unpack_from(data)
+            if sequence == self._sequence:
+                break
+        body = data[_HEADER.size : length]
+        if kind == ERROR:
+            error = Message(kind, sequence, body).error
+            raise OSError(error, os.strerror(error))
+        return body
 
     def dump(self, request: bytes) -> Iterator[list[bytes]]:
         """Request a long dump, and yield the message bodies of each read. Several times cheaper than `ask`.

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
 _SEND_BYTES = 8 << 20  # thousands of addresses are one message; in a user namespace about 2,000 fit
+_COUNTER = nft.text(uapi.NFTA_EXPR_NAME, "counter")
 
 
 class NftablesSocket(NetlinkSocket):
@@ -149,6 +150,31 @@ class NftablesSocket(NetlinkSocket):
             nft.text(uapi.NFTA_RULE_TABLE, table) + (nft.text(uapi.NFTA_RULE_CHAIN, chain) if chain else b""),
         )
 
+    def find_counter(self, family: int, table: str, chain: str) -> bytes | None:
+        """Return a request for `read_counter`, for the last rule of a chain that has a counter; None if none has."""
+        for rule in reversed(self.rules(family, table, chain)):
+            if _COUNTER in rule.get(uapi.NFTA_RULE_EXPRESSIONS, b""):
+                kinds = (uapi.NFTA_RULE_TABLE, uapi.NFTA_RULE_CHAIN, uapi.NFTA_RULE_HANDLE)
+                return nft.query(nft.GETRULE, family, 0, b"".join(netlink.attribute(it, rule[it]) for it in kinds))
+        return None
+
+    def read_counter(self, request: bytes) -> int | None:
+        """Return how many packets a rule has counted; None if the rule is gone.
+
+        A holder calls this four times for each heartbeat, so it decodes nothing but the counter.
+
+        :raises OSError: when the kernel refuses.
+        """
+        try:
+            rule = self.ask_one(request)
+        except FileNotFoundError:
+            return None
+        _, _, data = rule.partition(_COUNTER)  # NFTA_EXPR_DATA follows the name, with a header of 4 bytes
+        for kind, value in netlink.each_attribute(data, 4):
+            if kind == uapi.NFTA_COUNTER_PACKETS:
+                return int.from_bytes(value, "big")
+        return None
+
     def size_of(self, family: int, table: str, name: str) -> int:
         """Return how many elements a set or map has.
 
@@ -164,7 +190,7 @@ class NftablesSocket(NetlinkSocket):
     def _get(self, kind: int, family: int, attributes: bytes) -> dict[int, bytes] | None:
         """Return the attributes of one object; None if there is none."""
         try:
-            answer = next(self.ask(nft.query(kind, family, 0, attributes)), None)
+            body = self.ask_one(nft.query(kind, family, 0, attributes))
         except FileNotFoundError:
             return None
-        return None if answer is None else netlink.attributes_of(answer.body, 4)
+        return netlink.attributes_of(body, 4)

@@ -11,13 +11,9 @@ because the keeper imports this module too.
 
 from __future__ import annotations
 
-import struct
 import time
 
 from kubevip_announce_arp._address.fence.tables import DONE, FAMILIES
-from kubevip_netfilter import uapi
-from kubevip_netfilter.netlink import attributes_of
-from kubevip_netfilter.nftables import expressions_of
 from kubevip_netfilter.nftables_sender import OrderSocket
 
 TYPE_CHECKING = False  # importing typing would cost too much memory in a cleanup action
@@ -53,13 +49,16 @@ class Orders:
         self._sleep = sleep
         self._families = families
         self.sockets = [open_socket(family) for family in families]
+        self._counters: Sequence[bytes | None] = ()
         # The expected counter of each table; None while an order may be in flight.
         self._sent: Sequence[int | None] | None = None
 
     def begin(self, secret: bytes) -> None:
         """Send all further orders to the tables that have this secret. No order to them may be in flight."""
+        self._sent = None
         for sock in self.sockets:
             sock.use(secret)
+        self._counters = [self._netlink.find_counter(family, self._table, DONE) for family in self._families]
         counted = self._count()
         self._sent = None if None in counted else counted
 
@@ -100,11 +99,4 @@ class Orders:
 
     def _count(self) -> list[int | None]:
         """Return how many orders each table has carried out; None for one that is gone."""
-        return [self._count_in(family) for family in self._families]
-
-    def _count_in(self, family: int) -> int | None:
-        for rule in reversed(self._netlink.rules(family, self._table, DONE)):
-            for name, attributes in expressions_of(rule):
-                if name == b"counter":
-                    return int(struct.unpack("!Q", attributes_of(attributes, 0)[uapi.NFTA_COUNTER_PACKETS])[0])
-        return None
+        return [None if counter is None else self._netlink.read_counter(counter) for counter in self._counters]
