@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
 NETLINK_ROUTE = 0
+ADDRESS_EVENTS = 0x10 | 0x100  # RTMGRP_IPV4_IFADDR and RTMGRP_IPV6_IFADDR
 NEWLINK = 16
 DELLINK = 17
 GETLINK = 18
@@ -236,7 +237,7 @@ def find_route(address: bytes) -> Route | None:
     header = bytes((socket.AF_INET if len(address) == 4 else socket.AF_INET6, 8 * len(address))) + bytes(10)
     try:
         with NetlinkSocket(NETLINK_ROUTE) as opened:
-            body = next(opened.ask(message(GETROUTE, REQUEST, 0, header + attribute(_RTA_DST, address)))).body
+            body = opened.ask_one(message(GETROUTE, REQUEST, 0, header + attribute(_RTA_DST, address)))
     except OSError:
         return None
     found = attributes_of(body, 12)

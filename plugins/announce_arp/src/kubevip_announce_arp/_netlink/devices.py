@@ -17,6 +17,7 @@ from attrs import evolve
 from kubevip import Machine, in_turns
 from kubevip.errors import AnnounceError
 from kubevip_netfilter.devices import (
+    ADDRESS_EVENTS,
     NETLINK_ROUTE,
     AddressEvent,
     Device,
@@ -43,8 +44,6 @@ _DELAY_SECONDS = 0.005
 _MANY_DELAY_SECONDS = 0.4
 _MAX_CHUNKS = 400  # listeners are called after this many chunks, even if events never stop coming
 _RTMGRP_LINK = 0x1
-_RTMGRP_IPV4_IFADDR = 0x10
-_RTMGRP_IPV6_IFADDR = 0x100
 _BUFFER_BYTES = 8 << 20  # for events of thousands of addresses: each takes up to two kilobytes there
 
 _PUBLIC_IPV6 = IPv6Network("2000::/3")
@@ -298,7 +297,7 @@ class Devices:
             yield from entries.values()
 
 
-def open_event_socket(groups: int = _RTMGRP_LINK | _RTMGRP_IPV4_IFADDR | _RTMGRP_IPV6_IFADDR) -> NetlinkSocket:
+def open_event_socket(groups: int = _RTMGRP_LINK | ADDRESS_EVENTS) -> NetlinkSocket:
     """Open a non-blocking socket for the kernel's events of links and addresses; `events` decodes them."""
     opened = NetlinkSocket(NETLINK_ROUTE, groups=groups, timeout_seconds=0)
     opened.enlarge_buffer(socket.SO_RCVBUF, _BUFFER_BYTES)

@@ -19,6 +19,7 @@ from anyio import CapacityLimiter, sleep, wait_readable
 
 from kubevip import in_background
 from kubevip_cluster._channel.connection import ChannelError, explain
+from kubevip_netfilter.address_changes import AddressChanges
 from kubevip_netfilter.devices import address_family, read_devices
 
 if TYPE_CHECKING:
@@ -32,8 +33,8 @@ _CONTAINERD = (IPv4Address("127.0.0.1"), 10010)
 
 #: A holder may have thousands of virtual IPs, and each socket takes a file descriptor from its load balancers.
 MAX_SOCKETS = 256
-#: The addresses are read this often, and less often if that would take more than 1 / PAUSE_FACTOR of a CPU. The
-#: kernel's events are no alternative, because each renewal of each virtual IP causes one.
+#: The addresses are read at most this often, because each renewal of each virtual IP counts as a change. They are read
+#: less often if that would take more than 1 / PAUSE_FACTOR of a CPU.
 POLL_SECONDS = 1.0
 PAUSE_FACTOR = 200
 
@@ -60,12 +61,13 @@ class Listeners:
         self._thread = CapacityLimiter(1)
         self._pause_seconds = POLL_SECONDS
 
-    async def update(self) -> None:
-        """Listen on the addresses that the machine has now, and on no others.
+    async def update(self) -> bool:
+        """Listen on the addresses that the machine has now, and on no others. Return whether none is left out.
 
         :raises ChannelError: when the port is taken.
         """
-        wanted = await in_background(self._read_addresses, self._thread)
+        addresses = await in_background(self._read_addresses, self._thread)
+        wanted = set(addresses[:MAX_SOCKETS])
         for address in self._sockets.keys() - wanted:
             self._selector.unregister(self._sockets[address])
             self._sockets.pop(address).close()
@@ -73,13 +75,16 @@ class Listeners:
         for address in wanted - self._sockets.keys():
             self._open(address)
             await anyio.lowlevel.checkpoint()
+        return len(self._sockets) == len(addresses)
 
     async def follow_addresses(self) -> None:
-        """Repeat `update` until cancelled."""
-        while True:
-            await sleep(self._pause_seconds)
-            with suppress(OSError):  # the descriptors have run out
-                await self.update()
+        """Repeat `update` whenever the addresses change, until cancelled."""
+        with AddressChanges() as changes:
+            while True:
+                await sleep(self._pause_seconds)
+                with suppress(OSError):  # the descriptors have run out
+                    if await self.update():
+                        await changes.wait()
 
     async def wait(self) -> list[socket.socket]:
         """Wait for a connection, and return the sockets that have one."""
@@ -92,12 +97,12 @@ class Listeners:
         for listener in self._sockets.values():
             listener.close()
 
-    def _read_addresses(self) -> set[IPAddress]:
+    def _read_addresses(self) -> list[IPAddress]:
         began = time.thread_time()
         preferred = set(map(ip_address, self._list_preferred()))
         addresses = sorted(list_addresses(self._port), key=lambda address: address not in preferred)
         self._pause_seconds = max(POLL_SECONDS, (time.thread_time() - began) * PAUSE_FACTOR)
-        return set(addresses[:MAX_SOCKETS])
+        return list(dict.fromkeys(addresses))
 
     def _open(self, address: IPAddress) -> None:
         try:

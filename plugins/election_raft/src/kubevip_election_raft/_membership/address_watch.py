@@ -18,6 +18,7 @@ from kubevip_election_raft._membership.own_address import (
     has_address,
     read_own_address,
 )
+from kubevip_netfilter.address_changes import AddressChanges
 
 #: If all members move at once, the history dates the outage from the stop of the member, so it can be this much short.
 POLL_SECONDS = 0.5
@@ -40,17 +41,20 @@ async def watch_address(
     thread = CapacityLimiter(1)
     before = await in_background(read_machine, thread)
     is_confirmed = str(own) == saved
-    while True:
-        await sleep(POLL_SECONDS)
-        is_confirmed = is_confirmed or has_leader()
-        try:
-            if not has_address(own):
-                new = await in_background(lambda: find_new_address(before, read_machine(), near, own), thread)
-            elif not is_confirmed or (str(own) != saved and str(find_route_source(near)) == saved):
-                new = await in_background(lambda: read_own_address(read_machine(), near, saved), thread)
-            else:
+    with AddressChanges() as changes:
+        while True:
+            await sleep(POLL_SECONDS)
+            is_confirmed = is_confirmed or has_leader()
+            try:
+                if not has_address(own):
+                    new = await in_background(lambda: find_new_address(before, read_machine(), near, own), thread)
+                elif not is_confirmed or (str(own) != saved and str(find_route_source(near)) == saved):
+                    new = await in_background(lambda: read_own_address(read_machine(), near, saved), thread)
+                else:
+                    if saved in ("", str(own)):  # otherwise a new route matters too
+                        await changes.wait()
+                    continue
+            except OSError:  # out of descriptors, which must not end the member
                 continue
-        except OSError:  # out of descriptors, which must not end the member
-            continue
-        if new not in (None, own):
-            raise MovedError(f"this machine's address has changed from {own} to {new}; the member continues there")
+            if new not in (None, own):
+                raise MovedError(f"this machine's address has changed from {own} to {new}; the member continues there")
