@@ -1,7 +1,7 @@
 """Who may ask what, with a real observer on loopback."""
 
 import socket
-from contextlib import ExitStack, asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager, closing
 from ipaddress import ip_address
 
 import pytest
@@ -11,8 +11,8 @@ from tests.plugins.cluster.members import make_keys
 
 from kubevip.errors import KubevipError
 from kubevip.testing import free_port, make_host
-from kubevip_cluster._channel import server
-from kubevip_cluster._channel.client import Endpoint, RefusedError, ask, connect
+from kubevip_cluster._channel import pool, server
+from kubevip_cluster._channel.client import Endpoint, RefusedError, ask, connect, open_session
 from kubevip_cluster._channel.connection import ChannelError
 from kubevip_cluster._channel.tls import load_member_context, make_joining_context
 from kubevip_cluster._commands.join import ask_to_join
@@ -20,6 +20,7 @@ from kubevip_cluster._config import ClusterConfig, MemberConfig
 from kubevip_cluster._member.admission import MAX_FAILURES
 from kubevip_cluster._member.daemon import Daemon
 from kubevip_cluster._member.observer import open_member
+from kubevip_cluster._member.peers import Peers
 from kubevip_cluster._token import Token
 from kubevip_cluster._versions.store import Store
 from kubevip_cluster._versions.version import Version
@@ -50,9 +51,9 @@ def open_n1(keys, tmp_path, monkeypatch):
     monkeypatch.setattr(Daemon, "request", request)
 
     @asynccontextmanager
-    async def open_n1(**settings):
+    async def open_n1(port=None, **settings):
         n2 = MemberConfig(name="n2", address=ip_address("127.0.0.1"))
-        config = ClusterConfig(port=free_port(), pki=keys / "n1", members=(n2,), **settings)
+        config = ClusterConfig(port=port or free_port(), pki=keys / "n1", members=(n2,), **settings)
         async with open_member(config, evolve(make_host(tmp_path), node_name="n1", status=status)):
             yield Endpoint(name="n1", address="127.0.0.1", port=config.port)
 
@@ -182,3 +183,44 @@ async def test_wrong_tokens_are_limited_and_never_logged(open_n1, keys, caplog):
             with pytest.raises(KubevipError, match=words):
                 await ask_to_join(evolve(n1, name=""), token, {"token": token.write()})
     assert token.signature not in caplog.text
+
+
+@pytest.fixture
+def handshakes(monkeypatch):
+    """The sessions that pools have opened."""
+    opened = []
+
+    async def open_and_record(*arguments):
+        opened.append(await open_session(*arguments))
+        return opened[-1]
+
+    monkeypatch.setattr(pool, "open_session", open_and_record)
+    return opened
+
+
+def make_peers_of_n2(keys, port):
+    members = (MemberConfig(name="n1", address=ip_address("127.0.0.1")),)
+    config = ClusterConfig(port=port, pki=keys / "n2", members=members)
+    return closing(Peers(config, evolve(make_host(keys), node_name="n2"), {}))
+
+
+async def test_regular_requests_reconnect_only_after_a_restart(open_n1, keys, handshakes):
+    port = free_port()
+    with make_peers_of_n2(keys, port) as peers:
+        for starts in (1, 2):
+            async with open_n1(port=port):
+                for _ in range(3):
+                    assert (await peers.ask(["n1"], "rank"))["n1"]["number"] == 1
+            assert len(handshakes) == starts
+        assert isinstance((await peers.ask(["n1"], "rank"))["n1"], ChannelError)
+
+
+@pytest.mark.parametrize("names", [["ca.crt"], ["tls.crt", "tls.key"]])
+async def test_kept_connection_ends_with_its_certificates(open_n1, keys, tmp_path, names):
+    other = make_keys(tmp_path / "other", "n2")
+    async with open_n1() as n1:
+        with make_peers_of_n2(keys, n1.port) as peers:
+            assert (await peers.ask(["n1"], "rank"))["n1"]["number"] == 1
+            for name in names:
+                (keys / "n2" / name).write_bytes((other / "n2" / name).read_bytes())
+            assert isinstance((await peers.ask(["n1"], "rank"))["n1"], ChannelError)

@@ -66,22 +66,31 @@ class Session:
             raise RefusedError("\n".join(map(printable, text(answer, "error").splitlines())))
         return part(answer, "result")
 
+    def close(self) -> None:
+        """Close the connection."""
+        self._connection.close()
+
 
 def strip_port(endpoint: str) -> str:
     """Return the address in "192.168.0.71:80" or "[fd00::71]:80", as the status shows members and listeners."""
     return endpoint.rpartition(":")[0].strip("[]")
 
 
-@asynccontextmanager
-async def connect(endpoint: Endpoint, context: ssl.SSLContext) -> AsyncGenerator[Session]:
-    """Open a session with a member.
+async def open_session(endpoint: Endpoint, context: ssl.SSLContext) -> Session:
+    """Open a session with a member. The caller closes it.
 
     :raises ChannelError: when it does not answer, or another machine does.
     """
     with _expecting_answer(endpoint, CONNECT_SECONDS):
         connection = await _open(endpoint, context)
-    with closing(connection):
-        yield Session(connection, endpoint)
+    return Session(connection, endpoint)
+
+
+@asynccontextmanager
+async def connect(endpoint: Endpoint, context: ssl.SSLContext) -> AsyncGenerator[Session]:
+    """Keep a session open while the body runs; see `open_session`."""
+    with closing(await open_session(endpoint, context)) as session:
+        yield session
 
 
 async def ask(

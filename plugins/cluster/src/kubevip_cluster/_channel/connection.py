@@ -30,6 +30,7 @@ T = TypeVar("T")
 MAX_MESSAGE_BYTES = 32 << 20
 _LENGTH_BYTES = 4
 _CHUNK_BYTES = 16384  # one TLS record
+_SHORT_BYTES = 1024  # decoding this much takes less time than waking a thread
 
 
 class ChannelError(KubevipError):
@@ -69,6 +70,8 @@ class Connection:
             raise ChannelError(f"a message is larger than {max_bytes} bytes")
         data = await self._read(length)
         try:
+            if length <= _SHORT_BYTES:
+                return decode(data)
             return await in_background(partial(decode, data), self._thread)
         except ValueError:
             raise ChannelError("a message is not a JSON object") from None

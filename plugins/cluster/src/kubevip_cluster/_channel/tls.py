@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import ssl
+from functools import lru_cache
+from hashlib import sha256
 from typing import TYPE_CHECKING
 
 from kubevip import make_tls_context
@@ -18,11 +20,18 @@ KEY_FILE = "tls.key"
 def load_member_context(pki: Path, *, is_server: bool = False) -> ssl.SSLContext:
     """Return a context with this member's certificate, which trusts only the cluster's CA.
 
+    The context is the same object while the files stay the same, so do not change it.
+
     :raises OSError: when the files cannot be used.
     """
-    context = _restrict(
-        make_tls_context(ca_text=(pki / CA_FILE).read_text(errors="replace") or "-", is_server=is_server)
-    )
+    ca_certificates = (pki / CA_FILE).read_text(errors="replace")
+    own_files = (pki / CERTIFICATE_FILE).read_bytes() + (pki / KEY_FILE).read_bytes()
+    return _make_member_context(pki, ca_certificates, sha256(own_files).digest(), is_server)
+
+
+@lru_cache(maxsize=2)  # the client's and the server's
+def _make_member_context(pki: Path, ca_certificates: str, _digest: bytes, is_server: bool) -> ssl.SSLContext:
+    context = _restrict(make_tls_context(ca_text=ca_certificates or "-", is_server=is_server))
     context.load_cert_chain(pki / CERTIFICATE_FILE, pki / KEY_FILE, password=b"")  # never ask a terminal
     if is_server:
         context.verify_mode = ssl.CERT_OPTIONAL  # a machine that wants to join has no certificate yet

@@ -54,7 +54,7 @@ async def open_member(config: ClusterConfig, host: Host) -> AsyncGenerator[Membe
     updates = Updates(config, host, daemon, peers)
     member = Member(config, host, daemon, peers, updates)
     await member.removals.load()
-    with closing(Listeners(config.port, lambda: peers.virtual_ips)) as listeners:
+    with closing(peers), closing(Listeners(config.port, lambda: peers.virtual_ips)) as listeners:
         await listeners.update()
         async with create_task_group() as tasks:
             tasks.start_soon(Server(config.pki, context, peers.identify, member.answer).run, listeners)

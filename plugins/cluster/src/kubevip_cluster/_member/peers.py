@@ -21,6 +21,7 @@ from kubevip.errors import KubevipError
 from kubevip.status import ElectionRow, read_row, rows, text
 from kubevip_cluster._channel.client import ANSWER_SECONDS, CONNECT_SECONDS, Endpoint, ask, strip_port
 from kubevip_cluster._channel.connection import ChannelError, decode, encode, explain
+from kubevip_cluster._channel.pool import Pool
 from kubevip_cluster._channel.tls import load_member_context
 from kubevip_cluster._versions.store import STATE_NAME
 
@@ -43,6 +44,8 @@ FIRST_PAUSE_SECONDS = 0.25
 PAUSE_FACTOR = 100
 #: A search for the members asks at this many virtual IPs.
 MAX_VIRTUAL_IPS = 4
+#: An idle member keeps sending these requests, so they reuse their connections.
+REGULAR_VERBS = ("removals", "rank", "changed_files")
 
 
 class Peers:
@@ -64,6 +67,11 @@ class Peers:
         self._fresh_until = 0.0
         self._refreshing = Lock()
         self._thread = CapacityLimiter(1)
+        self._pool = Pool()
+
+    def close(self) -> None:
+        """Close the connections to the members."""
+        self._pool.close()
 
     @property
     def elections(self) -> Sequence[ElectionRow]:
@@ -161,11 +169,15 @@ class Peers:
         except OSError as error:
             failure = ChannelError(f"the certificates in {self._config.pki} cannot be used: {explain(error)}")
             return {endpoint.name: failure for endpoint in endpoints}
+        self._pool.keep_only(self.endpoints.values(), context)
         answers: dict[str, Message | KubevipError] = {}
 
         async def ask_one(endpoint: Endpoint) -> None:
             try:
-                answers[endpoint.name] = await ask(endpoint, context, verb, args, seconds)
+                if verb in REGULAR_VERBS:
+                    answers[endpoint.name] = await self._pool.ask(endpoint, context, verb, args, seconds)
+                else:
+                    answers[endpoint.name] = await ask(endpoint, context, verb, args, seconds)
             except KubevipError as error:
                 answers[endpoint.name] = error
 
