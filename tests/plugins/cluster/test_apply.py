@@ -103,6 +103,20 @@ def test_apply_refuses_to_leave_the_election_unused(machines):
     refuse(machines, text.replace("- name: web", "- name: web\n  group: g", 1) + "groups: {g: {election: single}}")
 
 
+def test_unused_election_needs_force_only_once(machines):
+    text = machines[0].file.read_text().replace("elections:", "elections:\n  single: {}")
+    text = text.replace("- name: web", "- name: web\n  group: g", 1) + "groups: {g: {election: single}}"
+    machines[0].apply(text, "--force")
+    machines[0].apply(f"{text}\n# edited")
+    assert [machine.version for machine in machines] == [3, 3, 3]
+
+
+def test_apply_accepts_the_port_that_was_set_by_hand(machines):
+    port = machines[0].endpoint.port
+    machines[0].apply(machines[0].file.read_text().replace("caKey", f"port: {port}\n    caKey"))
+    assert [machine.version for machine in machines] == [2, 2, 2]
+
+
 def test_previous_never_returns_to_another_key(machines):
     for machine in machines:
         (machine.etc / "new.key").write_text("new")

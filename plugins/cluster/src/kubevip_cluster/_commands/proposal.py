@@ -147,9 +147,16 @@ def list_losses(new: Document, current: Document, found: Survey) -> list[section
         return losses
     if sections.has_other_keys(new, current):
         losses.append(sections.Loss("observers.cluster", "the use of the cluster's keys, and with it all tokens"))
-    used = {election.name for election in found.resolved.of_kind(Kind.ELECTION)}
-    unused = [name for name in sections.list_own_elections(current) if used and name not in used]
-    return [*losses, *map(sections.describe_election_loss, unused)]
+    for name in sections.list_own_elections(current):
+        if _uses_only_others(found, name) and not _uses_only_others(survey_text(current.text, found.options), name):
+            losses.append(sections.describe_election_loss(name))
+    return losses
+
+
+def _uses_only_others(found: Survey, election: str) -> bool:
+    """Return whether a configuration uses elections, but not this one."""
+    used = {it.name for it in found.resolved.of_kind(Kind.ELECTION)}
+    return bool(used) and election not in used
 
 
 def _list_unrouted(found: Survey, current: Document) -> list[str]:

@@ -50,6 +50,7 @@ class Updates:
         self.problem: ProblemDetail | None = None
         self.rank: Rank | None = None
         self._own_keys = [config.pki, config.ca_key or config.pki]
+        self._port = config.port
         self._host = host
         self._daemon = daemon
         self._peers = peers
@@ -113,7 +114,8 @@ class Updates:
         async with self._busy:
             edited = await self._find_edits(version, source_hash, is_forced)
             found = await self._validate(version)
-        if port := number(args, "new_port"):
+        port = number(args, "new_port")
+        if port and port != self._port:  # an edit by hand may have moved the channel there already
             _check_port(int(port))
         self._prepared = (version, source_hash, is_forced)
         return {**found, "edited": list(map(str, edited))}
