@@ -82,7 +82,7 @@ async def test_restored_member_asks_at_the_addresses_in_its_backup(member):
     async with open_member(config, host):
         await until((config.pki / "addresses").exists)
     async with open_member(*member("n1", elections=[RAFT])):
-        assert (await search(*member("n2")))[0].keys() == {"n1", "n3"}
+        assert (await search(*member("n2")))[0].keys() == {"n1", "n3", "127.0.0.2"}
 
 
 @pytest.mark.parametrize("name", ["keys/n2/addresses", "n2/cluster/peers.json"])
@@ -93,3 +93,9 @@ async def test_member_saves_the_addresses_after_a_failed_save(member, tmp_path, 
         await until(lambda: any(record.levelname == "WARNING" for record in caplog.records))
         file.rmdir()
         await until(file.is_file)
+
+
+async def test_election_gets_saved_addresses_that_give_no_answer(member):
+    config, host = member("n2")
+    (config.pki / "addresses").write_text("127.0.0.2\n")
+    assert list((await search(config, host))[0].values()) == ["127.0.0.2"]

@@ -78,9 +78,10 @@ class Search:
     async def ask_all(self) -> None:
         """Ask at the members, at the saved addresses, at those in the previous answers, and at some virtual IPs."""
         known = {name: endpoint.address for name, endpoint in self._peers.endpoints.items()}
-        addresses = {*known.values(), *map(str, self._found.value.values()), *self._peers.virtual_ips}
-        self._found.set(known)
-        addresses |= await to_thread.run_sync(load_addresses, self._config.pki)
+        saved = await to_thread.run_sync(load_addresses, self._config.pki)
+        addresses = {*known.values(), *saved, *map(str, self._found.value.values()), *self._peers.virtual_ips}
+        # The election has to ask at the saved addresses itself, because a refusal there must prevent its bootstrap.
+        self._found.set(known or {address: address for address in saved})
         try:
             context = await to_thread.run_sync(load_member_context, self._config.pki)
         except OSError:  # the files are being replaced

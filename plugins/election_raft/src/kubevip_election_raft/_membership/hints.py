@@ -4,7 +4,7 @@ The key `join` names one virtual IP, which may be down, or no longer configured.
 
 | shared value       | content                                                                           |
 |--------------------|-----------------------------------------------------------------------------------|
-| `members of PKI`   | By name, the IP addresses at which members were last known.                       |
+| `members of PKI`   | The IP addresses at which members were last known; by name, if that is known.     |
 | `restore of PKI`   | `{"is_ordered": true}` after the operator has run `kubevip init --restore` here.  |
 
 An address is only a place to ask. Whoever answers there still has to prove its name.
@@ -32,7 +32,7 @@ class Hints:
     def list_endpoints(self) -> list[Endpoint]:
         """Return where to ask for the cluster: at the configured addresses, and at those of the other members."""
         known = [Endpoint(address=ip_address(str(it)), port=self._port) for it in self._members.value.values()]
-        return [*self._configured, *known]
+        return [*self._configured, *dict.fromkeys(known)]
 
     def take_restore_order(self) -> bool:
         """Return whether this machine may bootstrap the cluster. An order counts for one start only."""
