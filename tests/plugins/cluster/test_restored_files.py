@@ -33,3 +33,16 @@ def test_restored_member_knows_the_status_pages_token(tmp_path):
     restored = Store(tmp_path / "etc/config.yaml", tmp_path / "state")
     assert restored.load_current().files == {"web-token": b"old"}
     assert restored.find_edits(evolve(version, files={"web-token": b"new"})) == []
+
+
+def test_restored_member_knows_pages_and_nested_credentials(tmp_path):
+    text = (
+        f"observers: {{cluster: {{pki: {HOME}/pki, caKey: {HOME}/cluster.key}}}}\n"
+        f"announcers: {{bgp: {{peers: [{{passwordFile: {HOME}/bgp.pass}}]}}}}\n"
+        f"groups: {{web: {{checks: [{{http: {{caFile: {HOME}/ca}}}}, {{process: {{pidFile: {HOME}/pid}}}}]}}}}\n"
+        f"loadBalancers: [{HOME}/503.html]\n"
+    )
+    shared = dict.fromkeys(("bgp.pass", "ca", "503.html"), b"shared")
+    version = Version(number=7, text=text, files=shared | {"pid": b"own"})
+    Store(tmp_path / "etc/config.yaml", tmp_path / "lost").install(version)
+    assert Store(tmp_path / "etc/config.yaml", tmp_path / "state").load_current().files == shared

@@ -76,16 +76,16 @@ def collect_installed(document: Document, directory: Path) -> Version:
 
     A member of a cluster from `kubevip init` lacks its record only after a restore. The certificates and copies that
     its load balancers name have come from `kubevip apply`, so they belong to the version, and are no local edits.
-    So do the credentials of its announcers and observers.
+    So do the credentials of its announcers, observers and checks.
     """
     root = document.root
     is_restored = any(observer.get("caKey").value for observer in root.get("observers").children.values())
-    settings = [*_list_settings(root.get("announcers")), *_list_settings(root.get("observers"))]
+    settings = [it for section in ("announcers", "observers", "groups") for it in _list_settings(root.get(section))]
     own_keys = [root.get("elections"), *(node for key, node in settings if key in ("pki", "caKey"))]
     private = [path for node in own_keys for path in _list_paths(node, directory)]
     found: dict[str, Mapping[str, bytes]] = {}
     served = [path for path in _list_paths(root.get("loadBalancers"), directory) if _is_data(path, directory)]
-    credentials = [path for key, node in settings if str(key).endswith("File") for path in _list_paths(node, directory)]
+    credentials = [path for key, node in settings if _is_credential(str(key)) for path in _list_paths(node, directory)]
     for path in (*served, *credentials) if is_restored else ():
         if not any(path.is_relative_to(own) for own in private):
             name = str(path.relative_to(directory))
@@ -96,12 +96,16 @@ def collect_installed(document: Document, directory: Path) -> Version:
 
 
 def _list_settings(section: Node) -> list[tuple[str | int, Node]]:
-    """Return the keys and values of all providers in a section."""
-    return [entry for provider in section.children.values() for entry in provider.children.items()]
+    """Return the keys and values in a section, at any depth."""
+    return [entry for node in section.walk() for entry in node.children.items()]
+
+
+def _is_credential(key: str) -> bool:
+    return key.endswith("File") and key != "pidFile"
 
 
 def _is_data(path: Path, directory: Path) -> bool:
-    return path.suffix in SUFFIXES or os.path.isdir(path) or path.is_relative_to(directory / COPIES)
+    return path.suffix in (*SUFFIXES, ".html") or os.path.isdir(path) or path.is_relative_to(directory / COPIES)
 
 
 def _list_paths(section: Node, directory: Path) -> list[Path]:
