@@ -37,8 +37,8 @@ class ClusterConfig:
     """
 
     port: Port = DEFAULT_PORT
-    """The TCP port on which every member listens, on all of its addresses. Only `127.0.0.1:10010` stays free,
-    because the containerd of k3s listens there.
+    """The TCP port on which every member listens, on up to 256 of its addresses, but on no IPv6 link-local address.
+    `127.0.0.1:10010` stays free, because the containerd of k3s listens there.
     """
     pki: Path = Path("/etc/kubevip/pki")
     """The directory with this machine's `ca.crt`, `tls.crt` and `tls.key`, as for the election `raft`."""

@@ -75,7 +75,7 @@ class Outbox:
             self._submitted = hard_state
             self.safe_promise_seconds = min(self.safe_promise_seconds, hard_state.promise_seconds)
         if self.is_on_probation and now >= self._retest_at:
-            changed = hard_state  # nothing has changed no other save would show how fast the disk is
+            changed = hard_state  # saved although it is unchanged, to test how fast the disk is
         snapshot, entries = self._log.take_unsaved()
         self.is_saving = changed is not None or snapshot is not None or bool(entries)
         if not (early or self._after_save or self.is_saving):
