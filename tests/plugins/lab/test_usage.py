@@ -2,9 +2,11 @@ from __future__ import annotations
 
 import os
 import subprocess
-from time import monotonic
+from concurrent.futures import ThreadPoolExecutor
+from time import monotonic, thread_time
 
 import pytest
+from tests.waiting import wait_until
 
 from kubevip_lab._watch.usage import usage
 
@@ -35,3 +37,17 @@ def test_usage_raises_when_the_process_has_ended() -> None:
 
     with pytest.raises(OSError, match="No such"):
         usage(process.pid)
+
+
+def test_usage_keeps_the_time_of_a_thread_that_has_ended():
+    def work():
+        while thread_time() < 0.1:
+            pass
+        return os.path.realpath("/proc/thread-self")
+
+    before = usage(os.getpid())
+    with ThreadPoolExecutor() as pool:
+        thread = pool.submit(work).result()
+    wait_until(lambda: not os.path.exists(thread))
+
+    assert usage(os.getpid()).cpu_seconds >= before.cpu_seconds + 0.1

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import time
 from pathlib import Path
 
 from attrs import frozen
 
-_NANOSECONDS = 1e9
+_CPUCLOCK_SCHED = 2  # linux/posix-timers.h
 
 
 @frozen(kw_only=True)
@@ -35,14 +36,18 @@ def usage(pid: int) -> Usage:
     memory = _fields((process / "smaps_rollup").read_text())
     threads = list((process / "task").iterdir())
     return Usage(
-        # The clock ticks of /proc/PID/stat are far coarser.
-        cpu_seconds=sum(int((thread / "schedstat").read_text().split()[0]) for thread in threads) / _NANOSECONDS,
+        cpu_seconds=_read_cpu_seconds(pid),
         switches=sum(_switches(thread) for thread in threads),
         written_bytes=_fields((process / "io").read_text())["write_bytes"],
         resident_bytes=memory["Rss"] * 1024,
         proportional_bytes=memory["Pss"] * 1024,
         private_bytes=(memory["Private_Clean"] + memory["Private_Dirty"]) * 1024,
     )
+
+
+def _read_cpu_seconds(pid: int) -> float:
+    """Read the clock of clock_getcpuclockid(3). The files of /proc are coarse, or leave out threads that have ended."""
+    return time.clock_gettime(~pid << 3 | _CPUCLOCK_SCHED)
 
 
 def _switches(thread: Path) -> int:
