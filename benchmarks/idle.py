@@ -1,63 +1,71 @@
-"""What a node costs when nothing happens: memory of its processes, and the part of a CPU that they use.
+"""What a node costs when nothing happens: the CPU time, context switches and memory of all its processes.
 
-`make bench-idle`, or python benchmarks/idle.py [--json FILE] [--rounds N] [--timing NAME]: each round is a cluster of
-its own that `kubevip lab idle` measures. Needs root.
+`make bench-idle`, or python benchmarks/idle.py [--json FILE] [--rounds N] [--timing NAME] [--kubevip PROGRAM]...
+Each round makes a cluster of three nodes with `kubevip init`, `join` and `apply`. It has one virtual IP with a TCP load
+balancer. Several programs, such as those of two packages, take turns, and are compared with the first. Needs root.
+
+Memory counts shared pages in proportion. `kubevip lab idle` shows each process, and measures the other elections.
 """
 
 from __future__ import annotations
 
-import json
 import subprocess
-import sys
+import time
 from collections import defaultdict
 from collections.abc import Sequence
-from typing import Any
+from functools import partial
+from pathlib import Path
+from statistics import median
+from tempfile import TemporaryDirectory
 
 from attrs import evolve
 from report import Row, argument_parser, publish, row
 
-from kubevip_lab.plugin import TIMINGS
+from kubevip_lab._commands.idle import measure_at_rest
+from kubevip_lab._network import sandbox
+from kubevip_lab._network.lab import open_lab, plan
+from kubevip_lab._rounds.show import Show
+from kubevip_lab._subjects.joined import prepare_joined
+from kubevip_lab._subjects.kubevip import THIS_INSTALLATION
 
-SECONDS = 15
+SECONDS = 30
+#: New members compare their configurations more often for this long.
+SETTLE_SECONDS = 15
 
-#: The resident memory of kube-vip 1.2.3 at rest, measured elsewhere.
-PEER = "kube-vip 1.2.3"
-PEER_MEGABYTES = 45.7
-
-FIGURES = (("resident_mb", "resident", "MB"), ("private_mb", "private", "MB"), ("cpu_percent", "CPU", "%"))
-
-
-def processes_at_rest(timing: str) -> list[dict[str, Any]]:
-    """Return what the lab measured of each process."""
-    command = [sys.executable, "-P", "-m", "kubevip", "lab", "idle", "--json"]
-    done = subprocess.run(
-        [*command, "--seconds", str(SECONDS), "--timing", timing], stdout=subprocess.PIPE, check=False
-    )
-    if done.returncode not in (0, 1):
-        sys.exit(done.returncode)
-    processes: list[dict[str, Any]] = json.loads(done.stdout)["processes"]
-    return processes
+FIGURES = (("cpu_percent", "CPU", "%"), ("switches_per_second", "switches", "/s"), ("proportional_mb", "memory", "MB"))
+NODES_BY_ROLE = {"holder": 1, "follower": 2}
 
 
-def run(rounds: int, timing: str) -> Sequence[Row]:
-    values: dict[tuple[str, str], list[float]] = defaultdict(list)
-    for _ in range(rounds):
-        for each in processes_at_rest(timing):
-            what = each["role"] if each["process"] == "control" else each["process"]
-            for field, name, unit in FIGURES:
-                values[f"{what}: {name}", unit].append(each[field])
-    rows = [row(case, found, unit) for (case, unit), found in values.items()]
-    return [
-        evolve(each, peer=PEER, ratio=round(each.median / PEER_MEGABYTES, 2))
-        if each.case == "holder: resident"
-        else each
-        for each in rows
-    ]
+def measure(program: tuple[str, ...], timing: str) -> dict[str, float]:
+    """Return the figures of the average node of each role, by case."""
+    with TemporaryDirectory() as directory:
+        prepare = partial(prepare_joined, directory=Path(directory), timing=timing, program=program)
+        with open_lab(plan(), prepare) as lab:
+            time.sleep(SETTLE_SECONDS)  # noqa: TID251 -- there is no event loop here
+            result = measure_at_rest(lab, Show(), seconds=SECONDS, timeout=30, timing=timing)
+    figures = defaultdict[str, float](float)
+    for process in result.processes:
+        for field, name, _ in FIGURES:
+            figures[f"{process.role}: {name}"] += getattr(process, field) / NODES_BY_ROLE[process.role]
+    return dict(figures)
+
+
+def run(programs: Sequence[tuple[str, ...]], rounds: int, timing: str) -> Sequence[Row]:
+    names = [subprocess.check_output([*program, "--version"], text=True).split()[1] for program in programs]
+    measured = [[sandbox.call(partial(measure, program, timing)) for program in programs] for _ in range(rounds)]
+    rows: list[Row] = []
+    for case, unit in [(f"{role}: {name}", unit) for _, name, unit in FIGURES for role in NODES_BY_ROLE]:
+        for index, name in enumerate(names):
+            found = row(case, [each[index][case] for each in measured], unit, subject=name)
+            ratio = median(each[index][case] / each[0][case] for each in measured)
+            rows.append(evolve(found, peer=names[0], ratio=ratio) if index else found)
+    return rows
 
 
 if __name__ == "__main__":
     parser = argument_parser(__doc__, rounds=3)
-    parser.add_argument("--timing", choices=TIMINGS, default="default")
+    parser.add_argument("--timing", choices=("default", "relaxed"), default="default")
+    parser.add_argument("--kubevip", action="append", default=[], metavar="PROGRAM", help="default: this checkout")
     options = parser.parse_args()
-    publish(run(options.rounds, options.timing), options.json)
-    sys.exit(0)
+    given = [(program,) for program in options.kubevip]
+    publish(run(given or [THIS_INSTALLATION], options.rounds, options.timing), options.json)

@@ -63,14 +63,16 @@ class JoinedSetup(Setup):
         return output
 
 
-def prepare_joined(network: Network, plan: Plan, directory: Path, timing: str) -> Kubevip:
+def prepare_joined(
+    network: Network, plan: Plan, directory: Path, timing: str, program: tuple[str, ...] = THIS_INSTALLATION
+) -> Kubevip:
     """Make the cluster, and return it with its daemons running.
 
     :raises KubevipError: when a command fails, or the nodes do not get ready.
     """
     setup = JoinedSetup(
         directory=directory,
-        program=THIS_INSTALLATION,
+        program=program,
         election="raft",
         form="native",
         config=None,
