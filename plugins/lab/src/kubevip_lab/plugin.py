@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 FAULT_NAMES = ("term", "kill", "killall", "freeze", "cut", "poweroff", "move", "partition", "nginx")
 MANY_FAULTS = ("kill", "crash", "term")
 CONNECTION_FAULTS = ("move", "term", "kill", "killall", "freeze", "poweroff", "grow")
-PEER_NAMES = ("keepalived", "kube-vip")
+PEER_NAMES = ("keepalived", "keepalived-1s", "kube-vip")
 GROUPS = ("one", "own")
 ELECTIONS = ("raft", "k8s", "etcd", "vrrp")
 TIMINGS = ("default", "fast", "relaxed")
@@ -77,7 +77,11 @@ def configure(parser: argparse.ArgumentParser) -> None:
         required=True,
         help="the fault to inject into the node that holds the address; may be given more than once",
     )
-    failover.add_argument("--against", choices=PEER_NAMES, help="measure this product as well")
+    failover.add_argument(
+        "--against",
+        choices=PEER_NAMES,
+        help="measure this product as well; keepalived-1s is keepalived with its default advertisement interval",
+    )
     failover.add_argument(
         "--interval",
         type=_seconds,

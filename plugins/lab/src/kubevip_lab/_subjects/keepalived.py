@@ -24,6 +24,8 @@ ADVERT_SECONDS = 0.01
 """The shortest advertisement interval of VRRP version 3, which counts in centiseconds (RFC 9568)."""
 USUAL_SECONDS = 0.1
 """The common fast setting, which is also the default of kubevip's VRRP election."""
+DEFAULT_SECONDS = 1.0
+"""The interval of a keepalived.conf without `advert_int`."""
 
 _FIRST_PRIORITY = 254  # a high priority shortens a backup's extra wait (RFC 9568 6.1, Skew_Time)
 

@@ -6,7 +6,13 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-from kubevip_lab._subjects.keepalived import ADVERT_SECONDS, USUAL_SECONDS, find_keepalived, prepare_keepalived
+from kubevip_lab._subjects.keepalived import (
+    ADVERT_SECONDS,
+    DEFAULT_SECONDS,
+    USUAL_SECONDS,
+    find_keepalived,
+    prepare_keepalived,
+)
 from kubevip_lab._subjects.kube_vip import find_kube_vip, prepare_kube_vip
 
 if TYPE_CHECKING:
@@ -40,6 +46,10 @@ PEERS: Mapping[str, Peer] = {
         prepare=lambda network, plan, directory, _: prepare_keepalived(
             network, plan, directory, USUAL_SECONDS if plan.uses_vrrp else ADVERT_SECONDS
         ),
+    ),
+    "keepalived-1s": Peer(
+        find=find_keepalived,
+        prepare=lambda network, plan, directory, _: prepare_keepalived(network, plan, directory, DEFAULT_SECONDS),
     ),
     "kube-vip": Peer(find=find_kube_vip, prepare=prepare_kube_vip, needs_api=True, min_timeout_seconds=60.0),
 }
