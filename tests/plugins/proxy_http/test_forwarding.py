@@ -2,6 +2,7 @@
 
 import pytest
 
+from kubevip_dataplane.worker import SourceRanges
 from kubevip_proxy_http._message.fields import FieldEdits, read_fields
 from kubevip_proxy_http._message.forwarding import Forwarding
 
@@ -10,9 +11,9 @@ AS_HTTPS = OWN | {"Proto": "https", "Forwarded": 'for=10.0.0.1;host="inner";prot
 STATED = 'for="[2001:db8::7]:99";host=shop;proto=https, for=192.0.2.7'
 
 
-def forward(header, **settings):
+def forward(header, client="10.0.0.1", **settings):
     """Return the forwarding headers that a backend gets, by the last word of their names."""
-    forwarding = Forwarding("10.0.0.1", b"http", **settings)
+    forwarding = Forwarding(client, b"http", **settings)
     forwarding.set_fields(read_fields(f"\r\nHost: inner\r\n{header}".encode()), b"inner")
     lines = forwarding.pass_on(b"GET", b"/", b"").decode().splitlines()
     return dict(it.removeprefix("X-Forwarded-").split(": ") for it in lines if "Forwarded" in it)
@@ -34,10 +35,16 @@ def test_headers_agree_with_a_trusted_proxy(header, expected):
 
 
 def test_headers_agree_with_a_trusted_forwarded():
-    assert forward(f"Forwarded: {STATED}", trusts=lambda _: True) == {
+    assert forward(f"Forwarded: {STATED}", trusts=lambda it: it == "10.0.0.1") == {
         "Proto": "https",
         "Forwarded": f"{STATED}, for=10.0.0.1;proto=https",
     }
+
+
+@pytest.mark.parametrize(("client", "network"), [("10.0.0.1", "0.0.0.0/0"), ("2001:db8::1", "::/0")])
+def test_client_cannot_hide_its_address_if_all_are_trusted(client, network):
+    """`kubevip import` writes these networks."""
+    assert forward("Forwarded: for=x", client, trusts=SourceRanges([network]).has)["For"] == client
 
 
 def test_headers_agree_with_a_configured_scheme():

@@ -149,7 +149,8 @@ class Forwarding:
         lines = b""
         if fields.forwarded_for:
             lines += b"\r\nX-Forwarded-For: %b, %b" % (fields.forwarded_for, address)
-        elif not fields.forwarded:  # its addresses are not copied, because many proxies pass on a client's forgery
+        elif not fields.forwarded or self._trusts_everybody():
+            # The addresses in `Forwarded` are not copied, because many proxies pass on a client's forgery.
             lines += b"\r\nX-Forwarded-For: " + address
         if fields.forwarded_host or own_host:
             lines += b"\r\nX-Forwarded-Host: " + (fields.forwarded_host or own_host)
@@ -163,6 +164,11 @@ class Forwarding:
         if fields.forwarded_for or fields.forwarded_host or fields.forwarded_port or fields.forwarded_proto:
             return lines  # many backends would prefer a `Forwarded` of ours to all that the proxy has said
         return lines + b"\r\nForwarded: " + own_hop
+
+    def _trusts_everybody(self) -> bool:
+        """Return whether a /0 network is trusted, so that the peer may be a client that wants to hide its address."""
+        assert self._trusts is not None
+        return self._trusts("0.0.0.0" if "." in self._address else "::")
 
     def forget_request(self) -> None:
         """Forget the source and the id of the last request: the next one could not be read."""
