@@ -758,6 +758,11 @@ def test_reuse_of_connections_is_converted(mode, reuses) -> None:
     assert (config["loadBalancers"][0]["http"].get("reuseConnections"), lost) == (reuses, [])
 
 
+def test_tcp_port_without_servers_gets_no_alpn() -> None:
+    config, _ = run(LISTEN % ("bind :443 ssl crt /a.pem alpn h2", "ssl verify none"))
+    assert "alpn" not in config["loadBalancers"][1]["http"]["tls"]
+
+
 def test_alpn_of_a_tcp_port_is_kept() -> None:
     config, lost = run(LISTEN % ("bind :443 ssl crt /a.pem alpn h2,http/1.1", ""))
     assert (config["loadBalancers"][1]["tcp"]["tls"]["alpn"], lost) == (["h2", "http/1.1"], [])

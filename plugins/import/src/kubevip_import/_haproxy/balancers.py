@@ -82,6 +82,7 @@ class Balancer:
                 RemarkKind.CHANGED, self._bind.line, "no server gets its clients; kubevip answers with a 503"
             )
             self._type = "http"
+            keys["tls"] = {key: value for key, value in self._bind.tls.items() if key != "alpn"}
             keys["routes"] = [{"answer": {"status": 503}}]
         elif self._type == "tcp":
             keys["routes"] = self._write_tcp_routes(routes, pools, own)
