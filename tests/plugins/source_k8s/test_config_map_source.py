@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import json
+from ipaddress import ip_address
 from typing import Any
 
 import pytest
@@ -8,10 +9,13 @@ from anyio import sleep
 from tests.plugins.source_k8s.following import Following, following
 from tests.plugins.source_k8s.objects import endpoint_slice, service
 
+from kubevip import Health, Level, Snapshot
+from kubevip._contract.snapshot import VipStatus
 from kubevip_k8s import CONFIG_MAPS, ENDPOINT_SLICES, EVENTS, NAMESPACES, SERVICES
+from kubevip_k8s.pools import ALLOCATED, IN_USE, condition_of
 from kubevip_k8s.testing import Fail, FakeCluster
 from kubevip_source_k8s._config import Mode
-from kubevip_source_k8s._objects.status import ingress_of
+from kubevip_source_k8s._objects.status import WRITTEN, ingress_of
 
 pytestmark = pytest.mark.anyio
 
@@ -364,6 +368,32 @@ async def test_holder_takes_over_a_status_that_was_emptied(cluster):
         cluster.put(SERVICES, cluster.list(SERVICES)[0] | {"status": {"loadBalancer": {}}})
         await sleep(5)
     assert ingress(cluster) == [{"ip": WEB["vip"], "ipMode": "Proxy"}]
+
+
+@pytest.mark.parametrize(
+    ("written", "later", "is_reported"),
+    [
+        (WEB["vip"], None, False),
+        (OTHER["vip"], None, True),
+        (OTHER["vip"], Health(), False),
+        (OTHER["vip"], Health(is_in_use=True, down_reason="seen by a standby"), False),
+    ],
+)
+async def test_only_a_new_address_is_reported_while_in_use(cluster, written, later, is_reported):
+    emptied = service(ip="") | {
+        "status": {"conditions": [{"type": ALLOCATED, "status": "True", "message": WEB["vip"]}]}
+    }
+    emptied["metadata"]["annotations"] = {WRITTEN: f"{written} provider"}
+    cluster.put(SERVICES, emptied | {"status": emptied["status"] | {"loadBalancer": {"ingress": [{"ip": WEB["vip"]}]}}})
+    put(cluster, WEB)
+    async with follow(cluster) as running:
+        for health in filter(None, (Health(level=Level.FAILED, is_in_use=True), later)):
+            vip = VipStatus(name=WEB["vip"], address=ip_address(WEB["vip"]), group="services", health=health)
+            running.status.set(Snapshot(vips=(vip,)))
+            await sleep(5)
+        cluster.put(SERVICES, emptied)
+        await sleep(5)
+    assert bool(condition_of(cluster.list(SERVICES)[0], IN_USE)) == is_reported
 
 
 @pytest.mark.parametrize("start", [follow, following])

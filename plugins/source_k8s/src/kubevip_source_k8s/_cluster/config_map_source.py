@@ -34,7 +34,7 @@ from kubevip_source_k8s._cluster.status_writer import StatusClient, StatusWriter
 from kubevip_source_k8s._objects.entries import Entries, read_entries, with_names
 from kubevip_source_k8s._objects.kept import ENDPOINTS_BY, EndpointIndex, kept_config_map, kept_service
 from kubevip_source_k8s._objects.settings import make_settings
-from kubevip_source_k8s._objects.status import writer_of
+from kubevip_source_k8s._objects.status import was_written, writer_of
 from kubevip_source_k8s._objects.translation.translator import Translator
 
 if TYPE_CHECKING:
@@ -239,6 +239,11 @@ class _EntryStatusClient(StatusClient):
             await self.clear(key, service)
         elif set(agreed) != shown:
             await super().write_addresses(key, service, agreed, holder)
+
+    async def write_in_use(self, key: Key, service: JsonObject, addresses: Sequence[IPAddress]) -> None:
+        """Report only new addresses. For any other, the machine that answers may be the Service's previous holder."""
+        if new := [it for it in addresses if not was_written(service, it)]:
+            await super().write_in_use(key, service, new)
 
     async def _send(self, key: Key, patch: JsonObject | None, kind: str = MERGE_PATCH) -> JsonObject | None:
         try:

@@ -143,6 +143,8 @@ class _LocalAddresses:
                 self._held.pop(name, None)
                 if vip.health.is_in_use and not vip.health.down_reason:  # only the elected node reports it
                     self.in_use.setdefault(vip.address, current_time() + IN_USE_SECONDS)
+                else:
+                    self.in_use.pop(vip.address, None)
             elif name not in self._held:
                 self._held[name] = vip.group
                 self.in_use.pop(vip.address, None)

@@ -106,6 +106,11 @@ def writer_of(service: JsonObject) -> str:
     return _mark_of(service).partition(" ")[2]
 
 
+def was_written(service: JsonObject, address: IPAddress) -> bool:
+    """Return whether a source of kubevip wrote an address into the status, even if a user has emptied it since."""
+    return str(address) in _mark_of(service).partition(" ")[0].split(",")
+
+
 def clearing_patch(service: JsonObject, source: str) -> JsonObject | None:
     """Return the merge patch that removes the status that `source` wrote, or None if `source` wrote no status.
 
