@@ -93,12 +93,15 @@ class Node(Neighbour):
             port.addresses.add(self.link_local.ip)
         self.directory = switch.directory / str(number)
         self.directory.mkdir()
+        self.has_addresses = number not in switch.without_addresses
         self.is_alone = False
         self.devices = {}  # by index
         self.unfit_at = None  # when a holder would have lowered its fitness
 
     def read_machine(self):
         def list_own(port):
+            if not self.has_addresses:
+                return ()
             return (self.link_local, *[IPv4Interface((int(port.address), 16))] * self.switch.has_ipv4)
 
         return Machine(interfaces=tuple(Interface(name=it.mac.hex(), addresses=list_own(it)) for it in self.ports))
@@ -153,6 +156,7 @@ class Switch:
         self.machines = []
         self.gateway = None
         self.has_ipv4 = True  # whether the nodes have IPv4 addresses of their own
+        self.without_addresses = ()  # the numbers of the nodes that lack even a link-local address
         self.max_clock_error = 0.01
         self.passes = lambda sender, receiver: True
 
@@ -752,6 +756,55 @@ async def test_pair_without_addresses_probes_only_its_own(open_switch, has_gatew
         assert (holder.is_unfit, standby.is_unfit) == (True, False)
         claims = filter(None, (frames.read_claim(frame) for _, frame in holder.frames + standby.frames))
         assert {claim.address for claim in claims if claim.is_probe} == {VIP}
+
+
+async def test_check_stays_off_if_no_node_has_an_address(open_switch):
+    async with open_switch() as switch:
+        switch.without_addresses = (1, 2)
+        client = Neighbour(switch, 50)
+        holder, standby = await switch.start(2)
+        standby.send(frames.probe(VIP, standby.mac, mark=HERE))
+        client.send(frames.arp_request(VIP, client.mac, client.address))
+        await sleep(10)
+        switch.cut(client)
+        await assert_stays(30, lambda: holder.health == Health())
+
+
+@pytest.mark.parametrize("nodes", [2, 3])
+@pytest.mark.parametrize("fault", ["both ways", "outgoing"])
+async def test_former_holder_without_addresses_recovers(open_switch, nodes, fault):
+    async with open_switch() as switch:
+        switch.without_addresses = (1,)
+        former, *_, holder = await switch.start(nodes)
+        switch.cut(former)
+        if fault == "outgoing":
+            switch.passes = lambda sender, receiver: sender is not former
+        await sleep(6)
+        former.addresses.remove(VIP)
+        switch.hold(holder, [VIP])
+        await assert_stays(30, lambda: former.is_unfit)
+        switch.cut()
+        await sleep(5)
+        await assert_stays(30, lambda: former.health == Health())
+        assert former.count_peak() <= 10
+        claims = filter(None, (frames.read_claim(frame) for _, frame in former.frames))
+        assert {claim.address for claim in claims if claim.is_probe} == {VIP}
+
+
+async def test_standby_without_addresses_asks_again_after_a_miss(open_switch):
+    async with open_switch() as switch:
+        switch.without_addresses = (1,)
+        standby, holder = await switch.start(2)
+        standby.addresses.remove(VIP)
+        switch.hold(holder, [VIP])
+        await sleep(5)
+        switch.cut(holder)
+        await assert_stays(10, lambda: not standby.health.shortfall)
+        switch.cut()
+        await sleep(5)
+        sent = standby.sent
+        await assert_stays(5, lambda: standby.health == Health())
+        assert standby.sent > sent
 
 
 async def test_machines_of_another_ip_family_do_not_stop_the_check(open_switch):

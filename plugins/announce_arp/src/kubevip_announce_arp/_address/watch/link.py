@@ -134,7 +134,7 @@ class Link:
             if claim.is_probe and not claim.marks:
                 self.holders.note_probe(claim, asked_at)
 
-        has_failed = self.check.state in (State.FAILING, State.DEAD)
+        has_failed = self.check.has_failed
         self.check.record(self._asked, received, self.requests)
         if has_failed and self.check.state is State.WORKING:  # after a common fault, the peers should ask again at once
             self._due_greeting = HERE
@@ -192,6 +192,9 @@ class Link:
         held = self._find(lambda it: it.holder == neighbour.mac and it.state is not Answer.DOWN)
         if not self._asked_for and (observed := next(held, None)):
             frame = self._ask_for(observed, neighbour.mac)
+        elif self.check.has_failed and self.requests.can_only_probe:  # a former holder, which asks for its successor
+            probes = map(self.requests.ask_for_vip, filter(self._may_ask, self.holders.observed))
+            frame = next(filter(None, probes), b"")
         else:
             frame = self.requests.ask_for(neighbour.address, neighbour.mac) or self.requests.ping(neighbour.mac)
         if frame:

@@ -1,8 +1,8 @@
 """Decides whether one link of this node passes frames, from the replies of its neighbours. No I/O.
 
-A link can have carrier and still be dead, as when a VLAN is missing on the switch. The check begins when a peer has
-replied, so a network that never lets nodes hear each other moves nothing. The check also begins on a link that has a
-gateway, and on which this node has never heard any machine.
+A link can have carrier and still be dead, as when a VLAN is missing on the switch. The check begins with the first
+reply after a peer was heard, so a network that never lets nodes hear each other moves nothing. The check also begins on
+a link that has a gateway, and on which this node has never heard any machine.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 class State(Enum):
     """The state of a link, as this node sees it."""
 
-    SEARCHING = auto()  # no peer has replied yet
+    SEARCHING = auto()  # the check has not begun
     WORKING = auto()
     SUSPECT = auto()  # a reply is missing, so the node asks quickly
     FAILING = auto()  # reported as dead; the node still asks quickly, because a reply would prevent the move
@@ -68,6 +68,11 @@ class LinkCheck:
         self._neighbours = neighbours
         self._unanswered = 0
         self._retries: list[Neighbour] = []
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether the link is reported as dead."""
+        return self.state in (State.FAILING, State.DEAD)
 
     def restore(self, peers: Mapping[bytes, IPAddress | None]) -> None:
         """Begin again with these peers, which have replied in the past. Their greetings are due now."""
@@ -126,6 +131,8 @@ class LinkCheck:
         neighbours = self._neighbours
         if self.state is State.SEARCHING:
             return bool(neighbours.peers or neighbours.others)
+        if self.state is State.SUSPECT and requests.can_only_probe:  # the holder may have failed instead
+            return True
         if self.state is not State.SUSPECT or not neighbours.needs_others:
             return False
         # Other machines have to decide. Some of them send but never reply, and this node may be unable to ask them.

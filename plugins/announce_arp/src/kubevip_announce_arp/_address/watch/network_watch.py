@@ -215,7 +215,9 @@ class NetworkWatch:
         interface = self._devices.machine().interface(device.name)
         own = interface.addresses if interface is not None else ()
         link.requests = Requests(device.hardware_address, own)
-        if not any(address.version == 4 for address in own):
+        # Without an address on any node, only clients could reply, and the group would move when they are off.
+        can_ask_peers = own or any(isinstance(peer.address, IPv4Address) for peer in link.neighbours.peers.values())
+        if can_ask_peers and not any(address.version == 4 for address in own):
             held = next((address for address in self._served(link) if isinstance(address, IPv4Address)), None)
             link.requests = Requests(device.hardware_address, own, is_ipv6_router(device.name), held)
         gateway = read_default_gateways().get(device.name)
@@ -276,7 +278,7 @@ class NetworkWatch:
 
 def _evaluate_link(link: Link, settle_seconds: float) -> Health:
     """Return the health of the addresses on a link, as far as the link's check decides it."""
-    if link.check.state not in (State.FAILING, State.DEAD):
+    if not link.check.has_failed:
         return _HEALTHY
     if link.check.loss > _MAX_LOSS:
         settle_seconds += _LOSS_SECONDS

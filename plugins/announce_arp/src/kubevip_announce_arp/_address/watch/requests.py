@@ -57,6 +57,11 @@ class Requests:
     held: IPv4Address | None = field(default=None, eq=False)
     """A virtual IP that the node answers for now. It is the sender if the interface has no IPv4 address."""
 
+    @property
+    def can_only_probe(self) -> bool:
+        """Whether the node has no sender address, so that it can ask only for virtual IPs."""
+        return not self.addresses and not self.held
+
     def greet(self, mark: bytes, greeting: Greeting, gateway: IPv4Address | None) -> bytes:
         """Return the broadcast that tells other kubevip nodes an address of this node. Only `gateway` replies to it."""
         turn, holder, seconds = greeting
