@@ -3,7 +3,7 @@
 from contextlib import AsyncExitStack, asynccontextmanager
 from ipaddress import ip_address
 
-from kubevip import Level, Machine, Outlook, Section, VirtualIP, structure
+from kubevip import Cause, Level, Machine, Outlook, Section, VirtualIP, structure
 from kubevip.testing import make_host, make_tenure
 
 
@@ -19,9 +19,10 @@ class Node:
         self.healths = healths
         self.tenure = None
 
-    async def take(self, *addresses):
-        """Begin a tenure of these addresses, or of all."""
+    async def take(self, *addresses, kind="other"):
+        """Begin a tenure of these addresses, or of all, with this kind of cause."""
         self.tenure = make_tenure(seconds=1e6)
+        self.tenure._cause = Cause(why="", kind=kind)
         led = [(make_vip(address), self.tenure) for address in addresses or self.healths]
         assert len(await self.announcer.raise_all(led)) == len(led)
 

@@ -314,16 +314,18 @@ async def test_holder_reports_a_move_that_never_shows(cloud, monkeypatch):
         assert n1.reason() == CONTESTED
 
 
-async def elect(nodes, group, holders):
+async def elect(nodes, group, holders, later_kind):
     """Give a group to the fittest node, as an election does, and append each new holder to `holders`."""
 
     def shortfall(node):
         return sum(node.health(address).shortfall for address in group)
 
+    kind = "first"
     while True:
         holder = min(nodes, key=shortfall)
         holders.append(holder)
-        await holder.take(*group)
+        await holder.take(*group, kind=kind)
+        kind = later_kind
         tenure = holder.tenure
         await sleep(PATIENCE_SECONDS)
         while shortfall(holder) == min(map(shortfall, nodes)):
@@ -331,7 +333,7 @@ async def elect(nodes, group, holders):
         await holder.announcer.silence_all([tenure])
 
 
-async def count_tenures(cloud, groups, seconds):
+async def count_tenures(cloud, groups, seconds, later_kind="unfit"):
     """Run three nodes."""
     holders = []
     addresses = [address for group in groups for address in group]
@@ -339,7 +341,7 @@ async def count_tenures(cloud, groups, seconds):
         nodes = [await stack.enter_async_context(running(cloud, name, addresses)) for name in ("n1", "n2", "n3")]
         async with create_task_group() as tasks:
             for group in groups:
-                tasks.start_soon(elect, nodes, group, holders)
+                tasks.start_soon(elect, nodes, group, holders, later_kind)
             await sleep(seconds)
             tasks.cancel_scope.cancel()
     return len(holders)
@@ -350,6 +352,11 @@ async def test_group_with_a_bad_address_tries_each_node_at_most_once(cloud, erro
     cloud.refused = {ADDRESS: error}
     assert await count_tenures(cloud, [(VIP, OTHER)], 1800) == tenures
     assert len(cloud.writes) < 20 * tenures
+
+
+async def test_group_settles_although_the_causes_are_wrong(cloud):
+    cloud.refused = {ADDRESS: CloudError}
+    assert await count_tenures(cloud, [(VIP, OTHER)], 3600, later_kind="lost") <= 6
 
 
 @pytest.mark.parametrize(("error", "count", "writes_each"), [(RefusedError, 20, 10), (CloudError, 4, 110)])
@@ -424,6 +431,17 @@ async def test_group_leaves_a_node_that_cannot_move_one_address(cloud):
     assert list(cloud.holders.values()) == ["n2", "n2"]
 
 
+@pytest.mark.parametrize("kind", ["first", "lost", "stopped", "drained"])
+async def test_group_goes_to_a_node_that_returns_late(cloud, kind):
+    cloud.holders[ip_address(OTHER)] = "n1"
+    cloud.read_only = {"n1"}
+    async with running(cloud, "n1", (VIP, OTHER)) as n1:
+        await n1.take(kind=kind)
+        await sleep(600)
+        async with running(cloud, "n2", (VIP, OTHER)) as n2:
+            assert (n1.health(VIP).shortfall, n2.health(VIP).shortfall) == (1, 0)
+
+
 async def test_move_follows_soon_after_a_passing_fault(cloud):
     cloud.refused = {ADDRESS: CloudError}
     async with running(cloud, "n1", (VIP, OTHER)) as n1:
@@ -446,10 +464,23 @@ async def test_moves_follow_soon_after_a_long_fault(cloud, error, within_seconds
 
 async def test_held_address_gets_the_only_anchor(cloud):
     cloud.anchor = Anchor(IPv4Address("10.0.1.9"), "ens5")
-    async with running(cloud, "n1", (OTHER, VIP)) as n1:
+    async with running(cloud, "n1", (OTHER, VIP), reads_all_at_once=False) as n1:
         await n1.take(VIP)
         await sleep(60)
         assert (cloud.holders, n1.health(VIP), n1.health(OTHER).shortfall) == ({ADDRESS: "n1"}, Health(), 1)
+
+
+async def test_restarted_node_may_swap_its_anchors(cloud, monkeypatch):
+    first, second = (Anchor(IPv4Address(it), "ens5") for it in ("10.0.1.8", "10.0.1.9"))
+
+    async def read(self, addresses):
+        return {ADDRESS: Location(anchor=first), ip_address(OTHER): Location(anchor=second)}
+
+    monkeypatch.setattr(Driver, "read", read)
+    async with running(
+        cloud, "n1", (VIP, OTHER), saved={ip_address(OTHER): Location(is_here=True, anchor=first)}
+    ) as n1:
+        assert n1.is_healthy()
 
 
 async def test_holder_that_can_move_nothing_offers_the_group(cloud):

@@ -169,7 +169,7 @@ class CloudAnnouncer:
         if entry.tenure is not None:
             self._end_tenure(entry)
         entry.tenure = tenure
-        entry.state.begin_tenure(current_time())
+        entry.state.begin_tenure(current_time(), tenure.cause)
         entry.is_settled.set(False)
         self._leave_check(entry)
 
@@ -251,6 +251,8 @@ class CloudAnnouncer:
 
         The check of the configuration refuses a second address, but does not see those of Kubernetes Services.
         """
+        if self._driver.reads_all_at_once:  # it shares the anchors out itself, and may have changed the owner's too
+            return location
         owner = self._locations.anchors.value.get(location.anchor) if location.anchor else None
         if owner is None or owner == entry.address or not self.is_in_use(owner):
             return location

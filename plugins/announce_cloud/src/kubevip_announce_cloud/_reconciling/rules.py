@@ -11,7 +11,8 @@ causes an outage, but never a split brain. Therefore:
 - If another machine keeps taking the address, the holder waits longer and longer before it takes the address back.
 - Reads may lag behind a move. A stale read causes a needless correction, so only lasting corrections prove a rival.
 - A failed move lowers the fitness, so that another node tries. If no node does better, the address is at fault. Its
-  group then stays, because each failover would interrupt the other addresses.
+  group then stays, because each failover would interrupt the other addresses. The first node that tries never draws
+  that conclusion, because the other nodes may be down.
 - The longer a move has failed, the rarer are its retries, because all addresses share the provider's rate limit.
 """
 
@@ -19,7 +20,7 @@ from __future__ import annotations
 
 from attrs import define, evolve, field
 
-from kubevip import Health, Level
+from kubevip import Cause, Health, Level
 from kubevip_announce_cloud._driver import CloudError, Intervals, Location, RefusedError
 
 #: For this long after the beginning or the end of a tenure, a node reads at the quick interval.
@@ -50,6 +51,9 @@ LAG_SECONDS = 30.0
 FIRST_PENALTY_SECONDS = 30.0
 MAX_PENALTY_SECONDS = 600.0
 
+#: The kinds of `Cause` which show that the group has not come from a node that failed to move an address.
+_UNTRIED_KINDS = ("first", "lost", "stopped", "drained", "restarted", "returned", "upgraded")
+
 _MAX_DOUBLINGS = 20
 
 CONTESTED = (
@@ -67,6 +71,7 @@ def quick_interval(poll_seconds: float) -> float:
 class _Holding:
     """The facts about an address that end with the tenure."""
 
+    is_first_to_try: bool = False
     is_confirmed: bool = False  # by a move or by a read
     was_read_here: bool = False
     is_refused: bool = False  # whether the last failed move has raised `RefusedError`
@@ -111,9 +116,11 @@ class AddressState:
     _failures: int = 0  # the reads that have failed in a row
     _penalty_seconds: float = 0.0
 
-    def begin_tenure(self, now: float) -> None:
+    def begin_tenure(self, now: float, cause: Cause | None) -> None:
         """Note that this node holds the address from now on."""
         self.is_held = True
+        is_untried = cause is not None and cause.kind in _UNTRIED_KINDS and not cause.may_be_fault
+        self._holding.is_first_to_try = is_untried and not self._penalty_seconds
         self._answered_at = None
         self._wait_until = now
         self._failures = 0
@@ -242,7 +249,7 @@ class AddressState:
         has_offered = self._answered_at >= holding.failing_since + OFFER_SECONDS
         may_fit_elsewhere = not holding.is_refused or (self.location.has_worked and not holding.was_read_here)
         if self.does_group_work:  # a failover would interrupt clients
-            return has_offered or not may_fit_elsewhere
+            return (has_offered and not holding.is_first_to_try) or not may_fit_elsewhere
         return has_offered and not may_fit_elsewhere
 
     def _shared_pause(self, failing_count: int) -> float:
