@@ -108,6 +108,17 @@ async def test_balancer_follows_the_nodes_of_the_control_plane(cluster, tmp_path
         assert list(map(str, balancer.backends)) == ["192.168.0.11:6443", "192.168.0.12:6443"]
 
 
+async def test_label_follows_kubevips_own_annotation(cluster, tmp_path):
+    annotated = service(ip="")
+    annotated["metadata"]["annotations"] = {"kubevip.io/loadBalancerIPs": WEB}
+    cluster.put(SERVICES, annotated)
+    cluster.put(NODES, node("n1", "192.168.0.11", {}))
+    async with running(cluster, tmp_path, **CONTROL_PLANE, services={}, nodeLabels=True) as told:
+        hold(told, WEB)
+        await sleep(5)
+        assert cluster.list(NODES)[0]["metadata"].get("labels") == {"service-provided.kube-vip.io/web.shop": WEB}
+
+
 @pytest.mark.parametrize("may_patch", [True, False])
 async def test_labels_move_to_the_holder(cluster, tmp_path, may_patch):
     """The holder before, n2, died. n3 has the label of another manifest."""

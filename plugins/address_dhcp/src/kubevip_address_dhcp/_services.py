@@ -22,7 +22,7 @@ from kubevip_address_dhcp._lease import (
     write_lease,
 )
 from kubevip_k8s.fields import inner, text
-from kubevip_k8s.pools import LEASED, asks_for_dhcp, condition_of
+from kubevip_k8s.pools import LEASED, asks_for_dhcp, condition_of, is_for_class
 
 if TYPE_CHECKING:
     from kubevip_address_dhcp._agent_config import DhcpAgentConfig
@@ -64,11 +64,9 @@ def read_service(service: JsonObject, config: DhcpAgentConfig) -> KeptService:
 
 
 def _wants_lease(service: JsonObject, config: DhcpAgentConfig) -> bool:
-    if text(service, "spec", "type") != "LoadBalancer" or inner(service, "metadata").get("deletionTimestamp"):
+    if inner(service, "metadata").get("deletionTimestamp"):
         return False
-    wanted = text(service, "spec", "loadBalancerClass")
-    is_of_class = wanted == config.load_balancer_class if wanted else not config.only_class
-    return is_of_class and _annotation(service, "ignore").lower() != "true" and asks_for_dhcp(service)
+    return is_for_class(service, config.load_balancer_class, only_class=config.only_class) and asks_for_dhcp(service)
 
 
 def _read_request(service: JsonObject, config: DhcpAgentConfig, uid: str, message: str) -> LeaseRequest:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from attrs import frozen
 
 from kubevip_k8s.fields import inner, objects, text
+from kubevip_k8s.pools import find_request, ingress_addresses, is_for_class
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -50,15 +51,12 @@ class Node:
 
 def read_service(value: JsonObject, chosen: Services) -> Service:
     """Return the facts of a Service; it has no addresses if it belongs to another load balancer."""
-    annotations = inner(value, "metadata", "annotations")
-    wanted = text(value, "spec", "loadBalancerClass")
-    is_of_class = wanted == chosen.load_balancer_class if wanted else not chosen.only_class
-    is_ignored = text(annotations, "kube-vip.io/ignore").lower() == "true"
-    if text(value, "spec", "type") != "LoadBalancer" or not is_of_class or is_ignored:
+    if not is_for_class(value, chosen.load_balancer_class, only_class=chosen.only_class):
         return Service()
-    asked = text(annotations, "kube-vip.io/loadbalancerIPs") or text(value, "spec", "loadBalancerIP")
+    annotations = inner(value, "metadata", "annotations")
+    _, asked = find_request(value)
     addresses = _addresses(asked.split(","))
-    shown = _addresses(text(it, "ip") for it in objects(value, "status", "loadBalancer", "ingress"))
+    shown = ingress_addresses(value)
     device = text(annotations, "kube-vip.io/macvlanName") or DHCP_DEVICE + text(value, "metadata", "uid")[:8]
     return Service(
         addresses=(*(it for it in addresses if not it.is_unspecified), *_leased(addresses, shown, annotations)),
