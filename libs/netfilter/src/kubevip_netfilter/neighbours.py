@@ -1,8 +1,8 @@
 """Asks the neighbours on one interface by ARP or NDP, to find out whether a link with carrier really passes frames.
 
 Only a reply to this machine proves that both directions work. The neighbour's kernel sends that reply, so the result
-does not depend on any program there. A caller works in rounds: it passes some requests to `NeighbourSockets.ask`, tells
-its `Rounds` whether it got a reply, and pauses.
+does not depend on any program there. A caller passes its requests to `NeighbourSockets.ask`. If it has no schedule
+of its own, `Rounds` counts the missed replies and times the next request.
 """
 
 from __future__ import annotations

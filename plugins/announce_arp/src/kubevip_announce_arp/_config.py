@@ -74,8 +74,8 @@ class AddressConfig:
     """How long the node waits for an answer to each of the `probes`, from `20ms` to `2s`."""
     link_check: bool = True
     """If true, the node asks its neighbours whether its links pass frames, and whether other holders answer for their
-    virtual IPs. Groups then leave a node whose link has carrier but is dead. These checks cost a node at most 5 ARP
-    frames a second, and 10 while it suspects a fault. Give all nodes the same value.
+    virtual IPs. Groups then leave a node whose link has carrier but is dead. These checks cost each daemon at most 5
+    ARP frames a second, and 10 while it suspects a fault. Give all nodes the same value.
     """
     tell_clients: bool = True
     """If true, a new holder tells the clients of a failed node that their TCP connections are gone, so that they

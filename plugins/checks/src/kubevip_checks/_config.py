@@ -18,7 +18,10 @@ _LOOPBACK = IPv4Address("127.0.0.1")
 
 @frozen(kw_only=True)
 class TcpConfig:
-    """The check `tcp` passes while a service on this node accepts TCP connections."""
+    """The check `tcp` passes while a service on this node accepts TCP connections.
+
+    The kernel answers this check, so a hung or suspended service passes. An `http` or `exec` check finds such a fault.
+    """
 
     port: Port
     """The TCP port that has to accept a connection."""
@@ -78,7 +81,7 @@ class ProcessConfig:
     Identify the process by either `name` or `pidFile`. In a container, kubevip has to see the processes of the host
     (`hostPID: true` in a Pod).
 
-    This check only tests that the process exists. A hung or suspended process passes, so add a `tcp` or `http` check.
+    This check only tests that the process exists. A hung or suspended process passes, so add an `http` or `exec` check.
     """
 
     name: str = ""

@@ -154,7 +154,7 @@ class Description:
     holds_nothing: bool = False
     """For an election: whether this node only votes, and never holds a group."""
     cannot_hold: tuple[str, ...] = ()
-    """For an announcer: the names of the virtual IPs that it cannot announce on this machine. `problems` says why."""
+    """For an announcer: the names of the virtual IPs that it cannot announce on this machine at present."""
     openings: tuple[Opening, ...] = ()
     """The incoming packets that the firewall has to allow."""
     firewall: tuple[str, ...] = Factory(_describe_openings, takes_self=True)
