@@ -55,7 +55,7 @@ async def measure(count: int, rounds: int) -> list[Row]:
     async def tell() -> Mapping[str, object]:
         return await to_thread.run_sync(partial(status_of, snapshot, {}))
 
-    site = Site("n1", tell, History(node="n1", began_at=0.0), lambda: None, 0)
+    site = Site("n1", tell, History(began_at=0.0), lambda: None, 0)
     took: list[float] = []
     used: list[float] = []
     late: dict[bool, list[float]] = {True: [], False: []}

@@ -73,7 +73,7 @@ async def site(
         return said
 
     port, node = port or free_port(), said["node"]
-    its = Site(node, tell, History(node=node, began_at=NOW - 9000), lambda: token, port if token else 0)
+    its = Site(node, tell, History(began_at=NOW - 9000), lambda: token, port if token else 0)
     async with server.serving(its.answer, host, port, name="web", methods=("GET", "POST")):
         yield f"http://{host}:{port}/"
 

@@ -22,7 +22,7 @@ def event(name: str, **fields: object) -> Event:
 
 
 def seen(said: Any, *others: Report, words: str = "", history: History | None = None) -> Overview:
-    past = (history or History(node="n1", began_at=NOW - 100)).past()
+    past = (history or History(began_at=NOW - 100)).past()
     said = read_status(said)
     return overview(said, report_of(said, past), others, past.holdings, past.failovers, Filter(words=words))
 
@@ -132,7 +132,7 @@ def test_filter_finds_rows_by_all_of_its_words() -> None:
 
 
 def test_holder_of_another_node_is_known_since_it_was_seen() -> None:
-    history = History(node="n1", began_at=NOW - 100)
+    history = History(began_at=NOW - 100)
     history.notify(event("following", group="vip0", leader="n2"), NOW - 90)
     (row,) = seen(status(vips=[vip(holder="n2")]), history=history).addresses.rows
     assert (row.since, row.is_older, row.is_here, row.why) == (NOW - 90, True, False, "")
@@ -148,11 +148,11 @@ def test_page_shows_what_other_nodes_say_of_themselves() -> None:
     )
     first = HistoryRow(time=NOW - 90, kind="move", groups=("vip0",), holder="n1", why="first")
     second = HistoryRow(time=NOW - 40, kind="move", groups=("vip0",), holder="n2")
-    took = History(node="n2", began_at=NOW - 50, records=lambda: [second._replace(why="n1 stopped")])
+    took = History(began_at=NOW - 50, records=lambda: [second._replace(why="n1 stopped")])
     took.connections = took.connections.with_sample(read_status(there))
     other = decode_report(encode_report(report_of(read_status(there), took.past())))
 
-    here = History(node="n1", began_at=NOW - 100, records=lambda: [first, second])
+    here = History(began_at=NOW - 100, records=lambda: [first, second])
     here.connections = here.connections.with_sample(read_status(status()))
     found = seen(status(vips=[vip(holder="n2")]), other, history=here)
 
@@ -193,7 +193,7 @@ def test_page_shows_the_failovers_of_the_history() -> None:
         HistoryRow(time=NOW - 9, kind="daemon"),
         HistoryRow(time=NOW - 5, kind="failover", groups=groups, holder="n1", why="n3 died", outage_ms=(5.0,) * 4),
     ]
-    past = History(node="n1", began_at=NOW, records=lambda: records).past()
+    past = History(began_at=NOW, records=lambda: records).past()
     assert past.began_at == NOW - 9
     assert past.failovers == (
         Failover(at=NOW - 5, holder="n1", why="n3 died", groups=groups[:3], count=5, outage_ms=(5.0,) * 4),
@@ -201,10 +201,10 @@ def test_page_shows_the_failovers_of_the_history() -> None:
 
 
 def test_history_has_bounds() -> None:
-    history = History(node="n1", began_at=NOW, records=lambda: [HistoryRow(kind="move")] * 2 * MAX_FAILOVERS)
+    history = History(began_at=NOW, records=lambda: [HistoryRow(kind="move")] * 2 * MAX_FAILOVERS)
     for number in range(2 * MAX_FAILOVERS):
-        history.notify(event("leading", group="g", why=str(number)), NOW + number)
-        history.notify(event("following", group="g", leader="n2"), NOW + number)
+        history.notify(event("move", groups=("g",), holder="n2"), NOW + number)
+        history.notify(event("following", group="g", leader="never-answers"), NOW + number)
         history.connections = history.connections.with_sample(read_status(status()))
     past = history.past()
     assert len(past.failovers) == MAX_FAILOVERS

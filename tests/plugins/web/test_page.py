@@ -43,7 +43,7 @@ class Text(HTMLParser):
 
 
 def shown(said: Any, row_filter: Filter | None = None, history: History | None = None) -> str:
-    past = (history or History(node="n1", began_at=NOW - 100)).past()
+    past = (history or History(began_at=NOW - 100)).past()
     said = read_status(said)
     seen = overview(said, report_of(said, past), (), past.holdings, past.failovers, row_filter or Filter())
     return "".join(page(seen, {"n2": "http://192.0.2.72:2113/"}, ASSETS, can_sign_out=True))
@@ -51,7 +51,7 @@ def shown(said: Any, row_filter: Filter | None = None, history: History | None =
 
 def test_page_has_all_facts() -> None:
     failover = HistoryRow(time=NOW - 50, kind="failover", groups=("vip0",), holder="n1", why="n3 is silent")
-    history = History(node="n1", began_at=NOW - 100, records=lambda: [failover])
+    history = History(began_at=NOW - 100, records=lambda: [failover])
     backends = [backend(), backend("192.0.2.22:80", **DOWN)]
     text = Text(shown(status(listeners=[listener(0, backends)]), history=history)).text
     for fact in (

@@ -62,7 +62,7 @@ async def site(
     async def tell() -> Mapping[str, object]:
         return status(node=node, **said)
 
-    its = Site(node, tell, History(node=node, began_at=NOW), lambda: token, port if peers else 0)
+    its = Site(node, tell, History(began_at=NOW), lambda: token, port if peers else 0)
     async with serving(its.answer, host, port, name="web", methods=("GET", "POST")):
         yield port
 
@@ -150,7 +150,7 @@ async def test_page_asks_the_status_rarely_however_many_look(monkeypatch: pytest
 
     monkeypatch.setattr(_site, "FRESH_SECONDS", 60.0)
     port = free_port()
-    its = Site("n1", tell, History(node="n1", began_at=NOW), lambda: None, 0)
+    its = Site("n1", tell, History(began_at=NOW), lambda: None, 0)
     async with serving(its.answer, "127.0.0.1", port, name="web"):
         for _ in range(5):
             await ask(port)
@@ -181,7 +181,7 @@ async def test_unreadable_token_lets_nobody_in() -> None:
 
         raise WebError("web: tokenFile /x cannot be read")
 
-    its, port = Site("n1", _never, History(node="n1", began_at=NOW), fail, 0), free_port()
+    its, port = Site("n1", _never, History(began_at=NOW), fail, 0), free_port()
     async with serving(its.answer, "127.0.0.1", port, name="web"):
         assert (await ask(port))[0].status == 503
 

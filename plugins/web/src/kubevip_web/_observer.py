@@ -48,7 +48,7 @@ async def open_observer(config: WebConfig, host: Host) -> AsyncGenerator[Observe
     """
     token = partial(read_token, config.token_file)
     await to_thread.run_sync(token)
-    history = History(node=host.node_name, began_at=time(), records=host.history)
+    history = History(began_at=time(), records=host.history)
     port = 0 if config.address.is_loopback else config.port  # 0: the pages of the other nodes are unreachable
     site = Site(
         host.node_name, host.status, history, token, port, Client(host.state_dir, timeout_seconds=DAEMON_SECONDS)

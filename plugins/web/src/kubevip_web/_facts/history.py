@@ -7,7 +7,7 @@
 from __future__ import annotations
 
 from itertools import islice
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from attrs import define, field, frozen
 
@@ -105,9 +105,8 @@ class HistorySnapshot:
 
 @define(eq=False)
 class History:
-    """Tracks each group's holder from events. `records` returns the node's history, like `Host.history`."""
+    """Keeps the time of each group's last move. `records` returns the node's history, like `Host.history`."""
 
-    node: str
     began_at: float
     records: Callable[[], Sequence[HistoryRow]] = tuple
     connections: Samples = field(factory=Samples)
@@ -115,11 +114,14 @@ class History:
 
     def notify(self, event: Event, now: float) -> None:
         """Record an event that happened at `now`."""
-        group = str(event.fields.get("group", ""))
-        if event.name == "leading":
-            self._record_holder(group, self.node, now)
+        if event.name in ("failover", "move"):
+            holding = Holding(holder=str(event.fields["holder"]), since=now)
+            for group in cast("Sequence[str]", event.fields["groups"]):
+                self._keep(group, holding)
         elif event.name == "following" and (leader := event.fields.get("leader")):
-            self._record_holder(group, str(leader), now)
+            group = str(event.fields["group"])
+            if group not in self._holdings:  # the core records no move to the holder that it finds at its start
+                self._keep(group, Holding(holder=str(leader), since=now, is_older=True))
 
     def past(self) -> HistorySnapshot:
         """Return a snapshot of the history."""
@@ -132,15 +134,10 @@ class History:
             connections=self.connections,
         )
 
-    def _record_holder(self, group: str, holder: str, now: float) -> None:
-        before = self._holdings.get(group)
-        if before is not None and before.holder == holder:
-            return
-        # If another node already holds the group when this node starts, the real start time is unknown.
-        is_older = before is None and holder != self.node
-        if before is None and len(self._holdings) == MAX_GROUPS:
+    def _keep(self, group: str, holding: Holding) -> None:
+        self._holdings[group] = holding
+        if len(self._holdings) > MAX_GROUPS:
             del self._holdings[next(iter(self._holdings))]
-        self._holdings[group] = Holding(holder=holder, since=now, is_older=is_older)
 
 
 def count_failovers(failovers: tuple[Failover, ...], now: float, *, periods: int, seconds: float) -> list[int]:
