@@ -31,6 +31,13 @@ def test_problem_of_this_node_is_not_repeated():
     assert list_problems(HOLDER._replace(node="n2"), answers(n1=HOLDER)) == []
 
 
+def test_dead_backend_is_one_problem_in_any_words():
+    listener = HOLDER.listeners[0]._replace(backends=(BackendRow(name="b1:80", reason="other words"),))
+    other = HOLDER._replace(node="n3", listeners=(listener,))
+    assert list_problems(other, answers(n1=HOLDER)) == []
+    assert len(list_problems(STANDBY, answers(n1=HOLDER, n3=other))) == 1
+
+
 def test_member_without_answer_is_a_problem_once(transcript):
     others = answers(n3={"error": "timeout"})
     (problem,) = list_problems(STANDBY, others)

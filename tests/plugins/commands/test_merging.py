@@ -22,3 +22,9 @@ def test_other_records_merge_only_with_the_same_message():
     silent = HistoryRow(time=2.0, kind="member", message="n3 stopped responding")
     merged = merge({"n1": [started[0], silent], "n2": [started[1], silent]})
     assert [nodes for _, nodes in merged] == [["n1"], ["n2"], ["n1", "n2"]]
+
+
+def test_missing_holder_is_one_event_in_any_words():
+    unheld = HistoryRow(time=1.0, kind="unheld", message="old words", groups=("web",))
+    histories = {"n1": [unheld], "n2": [unheld._replace(message="new words")], "n3": [unheld._replace(groups=("db",))]}
+    assert [nodes for _, nodes in merge(histories)] == [["n1", "n2"], ["n3"]]

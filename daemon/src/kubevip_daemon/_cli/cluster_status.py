@@ -15,10 +15,12 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
     from kubevip.control import Client
-    from kubevip.status import Status
+    from kubevip.status import ProblemDetail, Status
 
 #: This node's status says these things better, or they are no problems.
 _NOT_REPEATED = (ProblemKind.VIP_UNHELD, ProblemKind.MEMBER_DIFFERS, ProblemKind.SOURCE_UNREAD)
+#: The problems of objects that all members see, each with its own reasons and times.
+_SHARED = (ProblemKind.MEMBER_SILENT, ProblemKind.NO_MAJORITY, ProblemKind.BACKEND_DOWN, ProblemKind.ROUTE_DOWN)
 
 
 class Others(NamedTuple):
@@ -97,16 +99,20 @@ def _mark_drained(own: Status, others: Others) -> Iterator[ElectionRow]:
         yield election._replace(members=tuple(marked))
 
 
+def _identify(problem: ProblemDetail) -> object:
+    """Return what the reports of one problem share. A member's own fault shares a line only if no detail is lost."""
+    return problem.kind, frozenset(problem.objects), "" if problem.kind in _SHARED else problem.message
+
+
 def list_problems(own: Status, others: Others) -> list[str]:
     """Return the problems that only other members have, each after the names of these members."""
     known = problems_of(own)
-    messages = {problem.message for problem in known}
+    identities = {_identify(problem) for problem in known}
     silent = {name for problem in known if problem.kind == ProblemKind.MEMBER_SILENT for name in problem.objects}
-    nodes: dict[str, list[str]] = {}
+    found: dict[object, dict[str, list[str]]] = {}  # the messages of each member, by `_identify`
     for name, status in others.statuses.items():
         for problem in problems_of(status):
-            is_known = problem.kind == ProblemKind.MEMBER_SILENT and silent.issuperset(problem.objects)
-            if not is_known and problem.kind not in _NOT_REPEATED and problem.message not in messages:
-                nodes.setdefault(problem.message, []).append(name)
-    lines = [f"on {', '.join(names)}: {message}" for message, names in nodes.items()]
+            if problem.kind not in _NOT_REPEATED and _identify(problem) not in identities:
+                found.setdefault(_identify(problem), {}).setdefault(name, []).append(problem.message)
+    lines = [f"on {', '.join(nodes)}: {message}" for nodes in found.values() for message in nodes[min(nodes)]]
     return lines + [f"{name} cannot be asked: {error}" for name, error in others.errors.items() if name not in silent]
