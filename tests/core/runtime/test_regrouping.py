@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from contextlib import asynccontextmanager
 from copy import copy
-from types import SimpleNamespace
 
 import pytest
 from anyio import sleep
@@ -14,7 +13,6 @@ from tests.core.runtime.node_rig import API, WEB, Rig
 from kubevip import Kind, Place, Places
 from kubevip._runtime.leadership.stalls import STALL_SECONDS
 from kubevip._runtime.reconciler import REGROUP_SECONDS
-from kubevip._runtime.reports.moves import HolderChanged
 
 pytestmark = pytest.mark.anyio
 
@@ -124,9 +122,9 @@ async def test_renamed_group_does_not_start_without_its_address(rig):
     """Raft lets a group start as soon as it has no address that another group serves."""
     events = []
     async with rig.running(rig.resolved(API)):
-        rig.observers.move_observers = [SimpleNamespace(notify=events.append)]
+        rig.context.holders.note_elected = lambda group, elected: events.append(elected)
         rig.election.follow("api", "n2")
         await sleep(1)
         rig.election.candidacies["api"].addresses.follow(lambda listed: listed or rig.election.lead("api", 100))
         await rig.change(rig.resolved(RENAMED))
-    assert {event.holder for event in events if isinstance(event, HolderChanged)} == {None, "n2"}
+    assert {event.holder for event in events} == {None, "n2"}

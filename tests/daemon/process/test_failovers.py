@@ -4,14 +4,14 @@ import logging
 from contextlib import asynccontextmanager
 
 import pytest
-from anyio import create_task_group, sleep
+from anyio import current_time, sleep
 from tests.core.runtime.node_rig import API
+from tests.daemon.process.holder_rig import logging_holders
 from tests.testkit.test_running_app import providing
 
 from kubevip import Cause, Desired, Following, Group
-from kubevip._runtime.reports.moves import LeadershipEnded
+from kubevip._runtime.reports.moves import Loss
 from kubevip.testing import FakeAnnouncer, ManualElection, Recorder, running_app
-from kubevip_daemon._process.events.failovers import FailoverLog
 
 pytestmark = pytest.mark.anyio
 
@@ -27,15 +27,11 @@ def anyio_backend(virtual_time):
 async def log_of_n2(caplog, groups=("web",)):
     """Yield the log of n2, which follows n1, and its events."""
     caplog.set_level(logging.INFO, "kubevip.failover")
-    events = []
-    log = FailoverLog("n2", lambda name, message, **fields: events.append((name, fields)), lambda group, since: True)
-    async with create_task_group() as tg:
-        tg.start_soon(log.run)
+    async with logging_holders("n2") as log:
         for group in groups:
-            log.note_holder(group, "n1", None)
-        yield log, events
+            log.elect(group, "n1", None)
+        yield log, log.events
         await sleep(10)
-        tg.cancel_scope.cancel()
 
 
 def lines(caplog):
@@ -55,9 +51,9 @@ def lines(caplog):
 )
 async def test_new_holder_logs_one_line_when_its_address_is_up(caplog, cause, level, reason):
     async with log_of_n2(caplog) as (log, _):
-        log.note_holder("web", "n2", cause)
+        log.elect("web", "n2", cause)
         await sleep(0.1)
-        log.note_address("web", (150.0, 30.0, 5.0, 5.0))
+        log.holders.note_up("web").note_outage((150.0, 30.0, 5.0, 5.0), was_frozen=False)
     assert lines(caplog) == [f"{level}: group web moved from n1 to n2, because {reason}; outage 190 ms"]
 
 
@@ -65,9 +61,9 @@ async def test_groups_of_one_failover_share_a_line_and_an_event(caplog):
     groups = tuple(f"g{number}" for number in range(1000))
     async with log_of_n2(caplog, groups) as (log, events):
         for group in groups:
-            log.note_holder(group, "n2", SILENT)
+            log.elect(group, "n2", SILENT)
         for number, group in enumerate(groups):
-            log.note_address(group, (float(number),))
+            log.holders.note_up(group).note_outage((float(number),), was_frozen=False)
     assert lines(caplog) == [
         "WARNING failover: groups g0, g1, g2 and 997 more moved from n1 to n2, because n1 is silent; outage 999 ms"
     ]
@@ -75,12 +71,40 @@ async def test_groups_of_one_failover_share_a_line_and_an_event(caplog):
     assert (name, fields["groups"], fields["cause"], fields["outage_ms"]) == ("failover", groups, "lost", (999.0,))
 
 
+class Address:
+    answered_at = -1.0
+
+    def has_answered(self, since):
+        return self.answered_at >= since
+
+
+async def test_one_answer_confirms_all_groups_that_move_together(caplog):
+    addresses = {f"g{number}": Address() for number in range(1000)}
+    async with log_of_n2(caplog, addresses) as (log, events):
+        for group, address in addresses.items():
+            log.holders.set_address(group, address, "")
+            log.elect(group, "n3", SILENT)
+            await sleep(0.001)
+        await sleep(5)
+        assert events == []
+        addresses["g500"].answered_at = current_time()
+    assert [fields["groups"] for _, fields in events] == [tuple(addresses)]
+
+
+async def test_repeated_move_is_recorded_twice_even_at_a_stop():
+    async with logging_holders("n2") as log:
+        await sleep(1)
+        for cause in (None, SILENT, SILENT):
+            log.elect("web", "n2", cause)
+    assert [name for name, _ in log.events] == ["move", "failover", "failover"]
+
+
 async def test_previous_holder_adds_its_own_fault(caplog):
     async with log_of_n2(caplog, ()) as (log, _):
-        log.note_holder("web", "n2", Cause(why="upgraded", kind="upgraded"))
-        log.notify(LeadershipEnded("web", "health check: connection refused"))
-        log.note_holder("web", "n3", Cause(why="n2 is unfit", kind="unfit"))
-        log.note_holder("web", "n3", None)
+        log.elect("web", "n2", Cause(why="upgraded", kind="upgraded"))
+        log.elect("web", None, loss=Loss(is_planned=True, own_fault="health check: connection refused"))
+        log.elect("web", "n3", Cause(why="n2 is unfit", kind="unfit"))
+        log.elect("web", "n3", None)
     assert lines(caplog) == [
         "INFO failover: group web moved from n2 to n3, because n2 is unfit (health check: connection refused)"
     ]
@@ -90,9 +114,9 @@ async def test_faults_of_a_thousand_groups_share_a_line(caplog):
     groups = [f"g{number}" for number in range(1000)]
     async with log_of_n2(caplog, ()) as (log, _):
         for group in groups:
-            log.note_holder(group, "n2", Cause(why="upgraded", kind="upgraded"))
-            log.notify(LeadershipEnded(group, f"vip of-{group}: no link"))
-            log.note_holder(group, "n3", Cause(why="n2 is unfit", kind="unfit"))
+            log.elect(group, "n2", Cause(why="upgraded", kind="upgraded"))
+            log.elect(group, None, loss=Loss(is_planned=True, own_fault=f"vip of-{group}: no link"))
+            log.elect(group, "n3", Cause(why="n2 is unfit", kind="unfit"))
     assert lines(caplog) == [
         "INFO failover: groups g0, g1, g2 and 997 more moved from n2 to n3, because n2 is unfit "
         "(vip of-g0: no link; and 999 more)"

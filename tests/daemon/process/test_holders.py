@@ -43,8 +43,8 @@ class Watching(FakeAnnouncer):
 
 
 @asynccontextmanager
-async def standby_of_n2(directory):
-    """Yield n1, which has followed n2 for a while."""
+async def standby_of_n2(directory, leader="n2"):
+    """Yield n1, which has followed `leader` for a while."""
     election = ManualElection()
     announcer = Watching()
     events = []
@@ -65,7 +65,7 @@ async def standby_of_n2(directory):
             election.candidacies["api"].report(leadership)
 
         await sleep(1)
-        report(Following(leader="n2"))
+        report(Following(leader=leader))
         await sleep(10)
         yield SimpleNamespace(
             announcer=announcer,
@@ -205,6 +205,63 @@ async def test_standby_skips_a_node_that_is_replaced_at_once(tmp_path, answer, s
         node.report(Following(leader="n4", cause=Cause(why="n3 stopped", kind="stopped")))
         await sleep(5)
         assert [holder for _, holder in node.moves()] == holders
+
+
+@pytest.mark.parametrize("seconds", [0.14, 0.7])
+async def test_blind_standby_skips_a_winner_that_is_soon_lost(tmp_path, seconds):
+    async with standby_of_n2(tmp_path) as node:
+        node.announcer.has_answered = lambda vip, since: None
+        node.report(Following(leader="n3", cause=silent()))
+        await sleep(seconds)
+        node.report(Following(leader="n4", cause=silent()))
+        await sleep(5)
+        assert node.moves() == [("failover", "n4")]
+
+
+async def test_answer_of_a_successor_confirms_no_earlier_winner(tmp_path):
+    async with standby_of_n2(tmp_path) as node:
+        node.report(Following(leader="n3"))
+        await sleep(2)
+        node.announcer.answered_at = current_time()
+        node.report(Following(leader="n4"))
+        await sleep(5)
+        assert node.moves() == [("failover", "n4")]
+
+
+@pytest.mark.parametrize("holder", ["n2", "n3"])
+@pytest.mark.parametrize(("answers", "seconds"), [(True, 1), (False, 5)])
+async def test_status_awaits_the_first_holder_of_a_new_cluster(tmp_path, holder, answers, seconds):
+    async with standby_of_n2(tmp_path) as node:
+        node.report(Following())
+        await sleep(6)
+        node.report(Following(leader=holder, cause=Cause(why="first", kind="first")))
+        await sleep(0.8)
+        assert node.status().vips[0].holder is None
+        node.announcer.has_answered = lambda vip, since: answers
+        await sleep(seconds)
+        assert node.status().vips[0].holder == holder
+
+
+async def test_own_partition_is_no_outage_of_the_first_holder(tmp_path):
+    async with standby_of_n2(tmp_path) as node:
+        node.report(Following())
+        await sleep(6)
+        node.report(Following(leader="n2", cause=Cause(why="first", kind="first")))
+        await sleep(0.5)
+        node.lead(silent())
+        await sleep(1)
+        assert node.status().vips[0].last_outage.milliseconds < 100
+
+
+@pytest.mark.parametrize(("named", "seconds", "is_known"), [(None, 0.2, False), ("n2", 2, False), ("n2", 0.2, True)])
+async def test_node_states_no_outage_that_preceded_its_start(tmp_path, named, seconds, is_known):
+    """The election has heard n2 until `seconds` ago, but has had no quorum since the start."""
+    async with standby_of_n2(tmp_path, leader=None) as node:
+        node.report(Following(leader=named))
+        await sleep(0.01)
+        node.lead(Cause(why="n2 is silent", kind="lost", silent_since=current_time() - seconds))
+        await sleep(1)
+        assert (node.moves(), bool(node.status().vips[0].last_outage)) == ([("failover", "n1")], is_known)
 
 
 async def test_fault_stays_the_cause_if_its_successor_is_skipped(tmp_path):

@@ -6,9 +6,11 @@ import logging
 from typing import Any
 
 import pytest
-from anyio import create_task_group, sleep
+from anyio import sleep
+from tests.daemon.process.holder_rig import logging_holders
 
-from kubevip_daemon._process.events.unheld_groups import LOST_SECONDS, UNKNOWN_SECONDS, UnheldGroupsLog
+from kubevip._runtime.reports.holder_state import LOST_SECONDS, UNKNOWN_SECONDS
+from kubevip._runtime.reports.moves import Loss
 
 pytestmark = pytest.mark.anyio
 
@@ -20,11 +22,9 @@ def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[s
     return virtual_time
 
 
-def log_of(addresses) -> UnheldGroupsLog:
-    async def look():
-        return addresses
-
-    return UnheldGroupsLog(look)
+def lose(log, group, explain, cause=""):
+    log.elect(group, "n1")
+    log.elect(group, None, explain=explain, loss=Loss(why_not_candidate=cause))
 
 
 def alone() -> str:
@@ -36,81 +36,68 @@ def well() -> str:
 
 
 def told(caplog: pytest.LogCaptureFixture) -> list[str]:
-    lines = [f"{record.levelname} {record.getMessage()}" for record in caplog.records]
+    lines = [f"{it.levelname} {it.getMessage()}" for it in caplog.records if it.name == "kubevip.leadership"]
     caplog.clear()
     return lines
 
 
 async def test_holder_says_what_it_gave_up_and_why(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO)
-    log = log_of(ADDRESSES)
-    async with create_task_group() as tg:
-        tg.start_soon(log.run)
-        log.follow("api", "n1", well)
-        log.follow("api", None, alone, is_lost=True)
+    async with logging_holders("n1", ADDRESSES) as log:
+        lose(log, "api", alone)
         await sleep(LOST_SECONDS + 0.3)
         assert told(caplog) == [
             "WARNING group api: gave up 192.168.0.75: only 1 of 3 members is reachable, and a quorum needs 2"
         ]
         await sleep(11.2)
-        log.follow("api", "n2", well)
+        log.elect("api", "n2", explain=well)
         await sleep(1)
         assert told(caplog) == ["INFO group api: n2 holds 192.168.0.75 now, after 12 s"]
-        tg.cancel_scope.cancel()
 
 
 async def test_holder_says_who_has_it_when_another_was_faster(caplog: pytest.LogCaptureFixture) -> None:
-    log = log_of(ADDRESSES)
-    async with create_task_group() as tg:
-        tg.start_soon(log.run)
-        log.follow("web", None, well, is_lost=True)
-        log.follow("web", "n2", well)
+    async with logging_holders("n1", ADDRESSES) as log:
+        lose(log, "web", well)
+        log.elect("web", "n2", explain=well)
         await sleep(60)
         assert told(caplog) == [
             "WARNING group web: gave up 192.168.0.76, 192.168.0.77, n2 has it now: its lease expired before it was "
             "renewed"
         ]
-        tg.cancel_scope.cancel()
 
 
 async def test_takeover_elsewhere_is_no_vacancy(caplog: pytest.LogCaptureFixture) -> None:
-    log = log_of(ADDRESSES)
-    async with create_task_group() as tg:
-        tg.start_soon(log.run)
-        log.follow("api", None, well)
+    async with logging_holders("n1", ADDRESSES) as log:
+        log.elect("api", None, explain=well)
         await sleep(UNKNOWN_SECONDS - 0.1)
-        log.follow("api", "n2", well)
+        log.elect("api", "n2", explain=well)
         await sleep(60)
         assert told(caplog) == []
-        tg.cancel_scope.cancel()
 
 
 async def test_follower_says_when_no_holder_is_known(caplog: pytest.LogCaptureFixture) -> None:
-    log = log_of(ADDRESSES)
-    async with create_task_group() as tg:
-        tg.start_soon(log.run)
-        log.follow("api", None, alone)
-        log.follow("gone", None, alone)
-        log.forget("gone")
+    async with logging_holders("n1", ADDRESSES) as log:
+        log.elect("api", None, explain=alone)
+        log.elect("gone", None, explain=alone)
+        log.holders.end_candidacy("gone")
         await sleep(60)
         assert told(caplog) == [
             "WARNING group api: no node is known to hold 192.168.0.75: only 1 of 3 members is reachable, "
             "and a quorum needs 2"
         ]
-        tg.cancel_scope.cancel()
 
 
 async def test_thousand_groups_share_one_line(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO)
     groups = [f"g{number:03}" for number in range(1000)]
-    log = log_of({group: [f"10.0.{int(group[1:]) // 250}.{int(group[1:]) % 250}"] for group in groups})
-    async with create_task_group() as tg:
-        tg.start_soon(log.run)
+    async with logging_holders(
+        "n1", {group: [f"10.0.{int(group[1:]) // 250}.{int(group[1:]) % 250}"] for group in groups}
+    ) as log:
         for group in groups:
-            log.follow(group, None, alone, is_lost=True)
+            lose(log, group, alone)
         await sleep(10)
         for group in groups:
-            log.follow(group, "n3", well)
+            log.elect(group, "n3", explain=well)
         await sleep(1)
         assert told(caplog) == [
             "WARNING groups g000, g001, g002 and 997 more: gave up 10.0.0.0, 10.0.0.1, 10.0.0.2 and 997 more: "
@@ -118,16 +105,12 @@ async def test_thousand_groups_share_one_line(caplog: pytest.LogCaptureFixture) 
             "INFO groups g000, g001, g002 and 997 more: n3 holds 10.0.0.0, 10.0.0.1, 10.0.0.2 and 997 more "
             "now, after 10 s",
         ]
-        tg.cancel_scope.cancel()
 
 
 async def test_groups_with_different_reasons_share_a_line(caplog):
-    log = log_of({})
-    async with create_task_group() as tg:
-        tg.start_soon(log.run)
+    async with logging_holders("n1", {}) as log:
         for number in range(1000):
-            log.follow(f"g{number}", None, well, is_lost=True, cause=f"vip v{number}: no link")
+            lose(log, f"g{number}", well, cause=f"vip v{number}: no link")
         await sleep(1)
         (line,) = told(caplog)
         assert line.endswith(": vip v0: no link; vip v1: no link; vip v2: no link; and 997 more")
-        tg.cancel_scope.cancel()

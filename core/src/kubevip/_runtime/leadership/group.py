@@ -29,7 +29,7 @@ from kubevip._contract.toolbox.sizes import FEW
 from kubevip._plugins.abilities import supports
 from kubevip._runtime.leadership.campaign import Campaign
 from kubevip._runtime.leadership.fitness import Fitness
-from kubevip._runtime.reports.moves import CandidacyEnded, HolderChanged, LeadershipEnded
+from kubevip._runtime.reports.moves import Elected, Loss
 from kubevip._runtime.supervise import describe_error, supervise
 from kubevip.abc import SupportsFitness, SupportsReasons
 
@@ -193,7 +193,6 @@ class GroupTask:
         self._report_changes()
         if self._store.groups.pop(self._group.name, None) is not None:
             self._holders.end_candidacy(self._group.name)
-            self._observers.report_move(CandidacyEnded(self._group.name))
             self._store.touch()
 
     async def _wait_until_ready(self) -> None:
@@ -370,13 +369,11 @@ class GroupTask:
         if isinstance(now, Following) and self._group.withdraws_when_unfit:
             holder = None  # see `_confirm_holders`
         is_planned = isinstance(now, Following) and math.isfinite(now.valid_until)
-        if isinstance(before, Leading):
-            self._report_end(is_planned=is_planned)
-        is_lost = isinstance(before, Leading) and not is_planned
-        self._report_holder(holder, now.cause, is_lost=is_lost, why_left=why_left)
+        loss = self._describe_loss(why_left, is_planned=is_planned) if isinstance(before, Leading) else None
+        self._report_holder(holder, now.cause, loss)
 
-    def _report_end(self, *, is_planned: bool) -> None:
-        """Report why this node has stopped leading, because most elections tell the cause only to the next holder."""
+    def _describe_loss(self, why_left: str, *, is_planned: bool) -> Loss:
+        """Return why this node has stopped leading."""
         fitness = self._state.fitness
         own_fault = "" if fitness.is_drained.value else fitness.reason
         cause = None
@@ -384,21 +381,11 @@ class GroupTask:
             cause = Cause(why=f"{self._store.node} was drained", kind="drained")
         elif is_planned and not own_fault:
             cause = Cause(why=f"{self._store.node} handed it over", kind="moved")
-        self._observers.report_move(LeadershipEnded(self._group.name, own_fault, cause))
+        return Loss(is_planned, own_fault, cause, why_left)
 
-    def _report_holder(
-        self, holder: str | None, cause: Cause | None = None, *, is_lost: bool = False, why_left: str = ""
-    ) -> None:
-        event = HolderChanged(
-            group=self._group.name,
-            holder=holder,
-            explain=self._why_nobody_leads,
-            cause=cause,
-            withdraws_when_unfit=self._group.withdraws_when_unfit,
-            is_lost=is_lost,
-            why_not_candidate=why_left,
-        )
-        self._holders.note_elected(event)
+    def _report_holder(self, holder: str | None, cause: Cause | None = None, loss: Loss | None = None) -> None:
+        elected = Elected(holder, self._why_nobody_leads, cause, self._group.withdraws_when_unfit, loss)
+        self._holders.note_elected(self._group.name, elected)
 
     async def _confirm_holders(self) -> None:
         """Report another node as the holder when it has kept the group for a while, until cancelled.
@@ -441,11 +428,12 @@ class GroupTask:
         reason = fitness.unexpected_reason if is_held_elsewhere or self._group.has_many_holders else fitness.reason
         if self._must_withdraw and reason:
             reason += _WITHDRAWN
+        is_awaited = self._holders.is_awaited(self._group.name)
         return GroupStatus(
             name=self._group.name,
             election=self._group.election,
             is_leading=tenure is not None,
-            leader=now.leader if isinstance(now, Following) else None,
+            leader=now.leader if isinstance(now, Following) and not is_awaited else None,
             term=tenure.term if tenure is not None else 0,
             lease_seconds_left=tenure.remaining_seconds if tenure is not None else None,
             fitness=fitness.value.value,

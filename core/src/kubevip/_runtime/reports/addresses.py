@@ -17,7 +17,6 @@ from attrs import evolve
 from kubevip._contract.health import Health
 from kubevip._contract.snapshot import Outage, VipStatus
 from kubevip._runtime.leadership.address_health import Origin
-from kubevip._runtime.reports.moves import AddressAnnounced
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -28,14 +27,9 @@ if TYPE_CHECKING:
     from kubevip._runtime.leadership.address_health import Finding
     from kubevip._runtime.leadership.campaign import Campaign
     from kubevip._runtime.leadership.fitness import Fitness
-    from kubevip._runtime.reports.holders import GroupRecord
     from kubevip.abc import SupportsOutages
 
 logger = logging.getLogger("kubevip.vip")
-
-#: A group counts as unheld before a failover only if that has lasted this long. Any election names no holder for a
-#: moment, and may notice the loss of the holder much later than the clients.
-_MIN_UNHELD_SECONDS = 0.5
 
 
 class AddressReports:
@@ -71,7 +65,7 @@ class AddressReports:
         if not self.is_retired:
             self._fitness.forget(self.part)
         self.is_retired = True
-        self._holders.set_address(self._vip.group, self, None)
+        self._holders.remove_address(self._vip.group, self)
 
     def remove_status(self) -> None:
         """Remove the address from the status."""
@@ -91,8 +85,8 @@ class AddressReports:
         """Report that the address is up; `announced_at` has the time at which each announcing plugin was done."""
         vip = self._vip
         self._campaign.flush_reports()
-        record = self._holders.note_up(tenure.group)
-        start = _presume_outage_start(tenure, record)
+        state = self._holders.note_up(tenure.group)
+        start = state.presume_outage_start(tenure.cause, tenure.began_at)
         for watcher in self.watchers:
             start = watcher.end_outage(vip, start)
         # An address that was added or restarted during the tenure was not part of the failover.
@@ -101,12 +95,13 @@ class AddressReports:
         outage = _measure_outage(tenure, start, announced_at) if ends_outage and not was_frozen else None
         outage_ms = outage.parts if outage is not None else ()
         if not self.is_retired:
-            why = cause.why if (cause := record.cause or tenure.cause) else ""
+            cause = state.move.change.cause if state.move and tenure.cause else tenure.cause
+            why = cause.why if cause else ""
             row = self._store.vips[vip.name]
             self._store.vips[vip.name] = evolve(row, why=why, last_outage=outage if ends_outage else row.last_outage)
             self._fitness.note_up(self.part)
         self._last_announced_in = tenure
-        self._observers.report_move(AddressAnnounced(tenure.group, outage_ms, was_frozen))
+        state.note_outage(outage_ms, was_frozen=was_frozen)
         self._log("announced vip=%s address=%s group=%s term=%d", vip.name, vip.address, tenure.group, tenure.term)
         message = f"{vip.address} announced"
         self._observers.notify("announced", message, vip=vip.name, group=tenure.group, outage_ms=outage_ms)
@@ -186,16 +181,6 @@ class AddressReports:
             health=row.health if row is not None else Health(),
         )
         self._store.touch()
-
-
-def _presume_outage_start(tenure: Tenure, record: GroupRecord) -> float | None:
-    """Return since when the group had no holder, as far as the election has shown; None if it has not."""
-    silent_since = None if tenure.cause is None else tenure.cause.silent_since
-    if silent_since is not None:  # after a partition, the last contact with a holder may be older than its tenure
-        silent_since = max(silent_since, record.answered_after)
-    if record.unheld_since is None or record.unheld_since > tenure.began_at - _MIN_UNHELD_SECONDS:
-        return silent_since
-    return record.unheld_since if silent_since is None else min(silent_since, record.unheld_since)
 
 
 def _measure_outage(tenure: Tenure, start: float | None, announced_at: Sequence[float]) -> Outage | None:

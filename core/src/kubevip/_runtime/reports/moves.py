@@ -1,8 +1,7 @@
 """The events that the runtime reports while groups of virtual IPs move between nodes.
 
-The tasks of groups and addresses send these events to the core's own loggers (`_daemon/events`), which turn them into
-log lines and into the events that plugins see. The events are tuples, because a large failover reports thousands of
-them.
+`HolderState` gets `Elected`, and emits `Move` and `Vacancy`. The daemon turns those, and each `MoveEvent`, into log
+lines and into the events that plugins see. All are tuples, because a large failover reports thousands of them.
 """
 
 from __future__ import annotations
@@ -15,44 +14,68 @@ if TYPE_CHECKING:
     from kubevip._contract.tenure import Cause
 
 
-class HolderChanged(NamedTuple):
-    """The holder of a group has changed; `holder` is None if this node knows of no holder."""
+class Loss(NamedTuple):
+    """How this node's leadership of a group has ended. Most elections tell the cause only to the next holder."""
 
-    group: str
+    is_planned: bool = False
+    own_fault: str = ""
+    """Why this node is less fit, if it is and is not drained."""
+    cause: Cause | None = None
+    """Set if this node gave the group away on purpose."""
+    why_not_candidate: str = ""
+    """Why this node has ended its candidacy, if it has."""
+
+
+class Elected(NamedTuple):
+    """The election names a holder for a group, or none."""
+
     holder: str | None
     explain: Callable[[], str]
     """Returns why no holder is known."""
     cause: Cause | None = None
     withdraws_when_unfit: bool = False
     """Whether the group has `whenUnfit: withdraw`, so that a failed health check ends a candidacy."""
-    is_lost: bool = False
-    """Whether this node held the group until now, and did not mean to give it away."""
-    why_not_candidate: str = ""
-    """Why this node has ended its candidacy, if it has."""
+    loss: Loss | None = None
+    """Set if this node led the group until now."""
 
 
-class LeadershipEnded(NamedTuple):
-    """This node no longer leads a group; `own_fault` is why it is less fit, if it is and is not drained."""
+class Change(NamedTuple):
+    """What groups that move together share. `previous` and `cause` are None if this node does not know them."""
 
-    group: str
-    own_fault: str
-    cause: Cause | None = None
-    """Set if this node gave the group away on purpose."""
+    previous: str | None
+    holder: str
+    cause: Cause | None
 
-
-class CandidacyEnded(NamedTuple):
-    """This node no longer takes part in the election of a group."""
-
-    group: str
+    @property
+    def is_planned(self) -> bool:
+        """Whether the cause is known to be no fault."""
+        return self.cause is not None and self.cause.is_planned
 
 
-class AddressAnnounced(NamedTuple):
-    """An address of a group is up on this node; `outage_ms` has the phases of its outage, if there was one."""
+class Move(NamedTuple):
+    """A group got a holder at the time `at`."""
 
     group: str
-    outage_ms: tuple[float, ...]
+    change: Change
+    at: float
+    own_fault: str = ""
+    """Why this node was less fit, if it is the previous holder."""
+    outage_ms: tuple[float, ...] = ()
+    """The phases of the longest outage of the group's addresses, if this node is the new holder."""
     was_frozen: bool = False
-    """Whether the outage began while this node was frozen, so that its length is unknown."""
+    """Whether an outage began while this node was frozen, so that the longest is unknown."""
+
+
+class Vacancy(NamedTuple):
+    """A group has been without a holder. `holder` has it now, if any node is known to."""
+
+    group: str
+    holder: str | None
+    is_lost: bool = False
+    """Whether this node held the group, and did not mean to give it away."""
+    reason: str = ""
+    seconds: int | None = None
+    """How long the group had no holder, if this record ends an earlier one."""
 
 
 class GroupQueued(NamedTuple):
@@ -72,11 +95,11 @@ class BatchMoved(NamedTuple):
     """True if the addresses came to this node, False if they left it."""
 
 
-MoveEvent = HolderChanged | LeadershipEnded | CandidacyEnded | AddressAnnounced | GroupQueued | BatchMoved
+MoveEvent = GroupQueued | BatchMoved
 
 
 class MoveObserver(Protocol):
-    """Receives the events of this module."""
+    """Receives each `MoveEvent`."""
 
     def notify(self, event: MoveEvent) -> None:
         """Receive `event`. Must not block or raise."""

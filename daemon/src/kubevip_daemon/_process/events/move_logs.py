@@ -1,7 +1,6 @@
 """Starts and stops the three loggers that report how groups of virtual IPs move between nodes.
 
-The runtime sends its events to all three, through `Observers.move_observers`. They log each failover, each group that
-no node holds, and a summary when many addresses move at once.
+They log each failover, each group that no node holds, and a summary when many addresses move at once.
 """
 
 from __future__ import annotations
@@ -11,9 +10,10 @@ from typing import TYPE_CHECKING
 
 from anyio import CancelScope, create_task_group
 
-from kubevip_daemon._process.events.failovers import FailoverLog
+from kubevip._runtime.reports.moves import Move, Vacancy
+from kubevip_daemon._process.events.failovers import log_moves
 from kubevip_daemon._process.events.summary import Summary
-from kubevip_daemon._process.events.unheld_groups import UnheldGroupsLog
+from kubevip_daemon._process.events.unheld_groups import log_vacancies
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator
@@ -24,12 +24,8 @@ if TYPE_CHECKING:
 @asynccontextmanager
 async def logging_moves(context: Context) -> AsyncGenerator[None]:
     """Log failovers, groups without a holder, and summaries of large moves, while the body runs."""
-    store = context.store
-    observers = context.observers
-    failovers = FailoverLog(store.node, observers.notify, context.holders.may_have_answered)
-    unheld_groups = UnheldGroupsLog(store.addresses, store.node, observers.notify)
     summary = Summary()
-    observers.move_observers = (failovers, unheld_groups, summary)
+    context.observers.move_observers = (summary,)
 
     # The summary outlives a cancellation, because a stopping node still gives up its addresses. The failover log must
     # end at once instead, so that it writes its last event while the plugin that keeps the history is still open.
@@ -40,11 +36,24 @@ async def logging_moves(context: Context) -> AsyncGenerator[None]:
             await summary.run()
 
     async with create_task_group() as tg:
-        tg.start_soon(failovers.run)
-        tg.start_soon(unheld_groups.run)
+        tg.start_soon(_log_records, context)
         tg.start_soon(summarize)
         try:
             yield
         finally:
             summary_scope.cancel()
             tg.cancel_scope.cancel()
+
+
+async def _log_records(context: Context) -> None:
+    """Log the records of `Holders` until cancelled, and then the last failovers."""
+    node = context.store.node
+    notify = context.observers.notify
+    try:
+        while True:
+            records = await context.holders.wait_for_records()
+            log_moves((it for it in records if isinstance(it, Move)), node, notify)
+            if vacancies := [it for it in records if isinstance(it, Vacancy)]:
+                log_vacancies(vacancies, await context.store.addresses(), node, notify)
+    finally:
+        log_moves((it for it in context.holders.finish() if isinstance(it, Move)), node, notify)

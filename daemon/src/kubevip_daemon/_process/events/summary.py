@@ -12,7 +12,7 @@ import math
 from anyio import Event, current_time, sleep
 
 from kubevip._contract.toolbox.sizes import FEW
-from kubevip._runtime.reports.moves import BatchMoved, GroupQueued, MoveEvent
+from kubevip._runtime.reports.moves import GroupQueued, MoveEvent
 from kubevip.status import list_some
 
 logger = logging.getLogger("kubevip.takeover")
@@ -38,7 +38,7 @@ class Summary:
         if isinstance(event, GroupQueued):
             self._continue_failover(event.is_taking)
             self._groups.append(event.group)
-        elif isinstance(event, BatchMoved) and event.addresses:
+        elif event.addresses:
             self._continue_failover(event.is_taking)
             self._addresses += event.addresses
             self._began = min(self._began, event.began)
