@@ -67,5 +67,5 @@ if __name__ == "__main__":
     parser.add_argument("--timing", choices=("default", "relaxed"), default="default")
     parser.add_argument("--kubevip", action="append", default=[], metavar="PROGRAM", help="default: this checkout")
     options = parser.parse_args()
-    given = [(program,) for program in options.kubevip]
+    given: list[tuple[str, ...]] = [(program,) for program in options.kubevip]
     publish(run(given or [THIS_INSTALLATION], options.rounds, options.timing), options.json)
