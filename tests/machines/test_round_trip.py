@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 from tests.machines.conftest import fresh
 from tests.machines.fleet import BALANCER, NODES, Fleet, copy_last_release
-from tests.machines.machines import VIP, documented
+from tests.machines.machines import VIP, documented, eventually
 from tests.machines.test_first_day import join, say, wait_until_healthy
 from tests.machines.test_later_days import check_apply, under_pings
 from tests.machines.test_package import install
@@ -87,18 +87,19 @@ def test_wheels_upgrade_all_nodes_and_go_back(fleet, tmp_path_factory):
     released = pack_wheels(copy_last_release(tmp_path_factory.mktemp("released")))
     current = pack_wheels(copy_as_release(tmp_path_factory.mktemp("current"), __version__))
     (installation,) = documented("2. Install kubevip on each machine")
+    install_beside, *switch, verify = documented("With wheels", page="upgrade")[0].splitlines()
     for node in NODES:
         fleet.at_desk(f"scp {released} root@{node}:")
         fleet.sh(node, "cat >/etc/pip.conf", PIP_CONF)
         fleet.sh(node, installation.replace(__version__, "released"))
         fleet.sh(node, *documented("3. Install the systemd unit"))
+        # pip runs before the daemon starts, because it stalls an emulated machine for longer than a lease lasts.
+        fleet.at_desk(f"scp {current} root@{node}:")
+        fleet.sh(node, f"rm -r dist; tar xf kubevip.tar; {install_beside}")
 
     def upgrade(node):
-        fleet.at_desk(f"scp {current} root@{node}:")
-        fleet.sh(node, "rm -r dist; tar xf kubevip.tar")
-        (script,) = documented("With wheels", page="upgrade")
-        # `change_all` waits for that check. The reload of a follower may return before it has heard the leader.
-        fleet.sh(node, script.removesuffix("kubevip status --check"))
+        fleet.sh(node, "\n".join(switch))
+        eventually(partial(fleet.sh, node, verify), "the check")  # a follower may not have heard the leader yet
 
     def go_back(node):
         fleet.sh(node, "ln -sfn /opt/kubevip/released /opt/kubevip/current; systemctl reload kubevip")
