@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import logging
+import math
 import socket
+import time
 from collections.abc import AsyncGenerator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 from ipaddress import ip_address
@@ -238,6 +240,20 @@ async def test_next_version_keeps_addresses_only_with_a_fence(wire, shell, tmp_p
     state["fence"]["layout"] = layout
     async with ADDRESS.open(AddressConfig(probes=0), evolve(host, handed_over=Handover(state=state))):
         assert await on_device(shell) == staying
+
+
+@pytest.mark.parametrize(("own_seconds", "open_seconds"), [(20, 20), (50, 40), (math.inf, 40)])
+async def test_handover_covers_a_group_with_an_end_of_its_own(wire, tmp_path, own_seconds, open_seconds):
+    """raft renews a group in this way while a restarted voter still refuses it."""
+    lease = Lease(anyio.current_time() + 60)
+    tenure = Tenure("g0", 1, lease.valid_until, lease=lease)
+    async with ADDRESS.open(AddressConfig(probes=0), make_host(tmp_path)) as address, address.prepare(VIPS[0]):
+        await address.raise_all([(VIPS[0], tenure)])
+        began = time.monotonic()
+        tenure._move(anyio.current_time() + own_seconds)
+        async with address.hand_over(40) as describe:
+            open_until = max(group["open_until"] for group in describe().state["fence"]["groups"].values())
+        assert began + 0.8 * open_seconds < open_until <= tenure.valid_until
 
 
 async def test_announcer_raises_nothing_in_a_silenced_tenure(wire: Any, shell: Any, tmp_path: Any) -> None:

@@ -108,6 +108,10 @@ class World:
             self.wanted, self.is_woken, self.is_working = set(), False, True
             self.thread.steps.append(partial(self.thread.carry_out, turn, done))
 
+    def hand_over(self):
+        if not self.is_working:
+            self.thread.steps.append(partial(self.thread.keys.update, self.held_groups.find_gate_limits()))
+
     def step(self):
         if self.thread.steps:
             self.thread.steps.popleft()()
@@ -131,7 +135,7 @@ async def test_fence_follows_tenures_in_any_schedule():
         for _ in range(150):
             of_group = (world.take, world.take, world.limit, world.lift_limit, world.silence, world.plan)
             actions = [partial(action, rng.choice(GROUPS)) for action in of_group]
-            rng.choice([*actions, world.renew, world.renew, world.plan, *[world.step] * 5])()
+            rng.choice([*actions, world.renew, world.renew, world.plan, world.hand_over, *[world.step] * 5])()
             assert not world.open_too_long(), seed
             if rng.random() < 0.1:
                 await sleep(rng.choice((0.01, 0.03, 0.1)))

@@ -285,6 +285,21 @@ class HeldGroups:
                 held.fence_key.resting += 1
         self._renew_open_keys(now)
 
+    def find_gate_limits(self) -> dict[str, float]:
+        """Return until when each gate with a given-up group may be open now, by time.monotonic().
+
+        The thread learns that only from the next plan, which a handover does not wait for. Such a group need not be
+        leaving: raft gives a group an end of its own while any voter refuses it, and keeps moving that end.
+        """
+        ends: dict[str, float] = {}
+        for name in self._given_up & self._groups.keys():
+            held = self._groups[name]
+            gate = held.fence_key.name
+            end = held.tenure.valid_until if held.is_planned else -math.inf
+            ends[gate] = min(end, ends.get(gate, math.inf))
+        now = current_time()
+        return {gate: end + self._offset for gate, end in ends.items() if end > now}
+
     @property
     def shut(self) -> frozenset[str]:
         """The groups that this node holds, but that the fence blocks because it could not be opened in time."""

@@ -40,16 +40,22 @@ class KernelThread:
         self._queue.put(lambda: from_thread.run_sync(done, self._kernel.carry_out(work)))
 
     def hand_over(
-        self, seconds: float, done: Callable[[Mapping[str, object] | str], None], *, keeps_prefixes: bool
+        self,
+        seconds: float,
+        limits: Mapping[str, float],
+        done: Callable[[Mapping[str, object] | str], None],
+        *,
+        keeps_prefixes: bool,
     ) -> Callable[[], None]:
         """Keep the open groups open for `seconds`, and stop renewing. Return a function that resumes renewing.
 
+        :param limits: newer end times than those of `set_renewing`, also for groups that it has left out.
         :param done: gets the state for the next process, or the reason for a failure.
         :param keeps_prefixes: as in `Kernel.hand_over`.
         """
         renewing = self._renewing
         self._renewing = {}
-        until = {name: lasts_until() for name, lasts_until in renewing.items()}
+        until = {name: lasts_until() for name, lasts_until in renewing.items()} | dict(limits)
         hand_over = partial(self._kernel.hand_over, until, seconds, keeps_prefixes=keeps_prefixes)
         self._queue.put(lambda: from_thread.run_sync(done, hand_over()))
         return lambda: self.set_renewing(renewing)

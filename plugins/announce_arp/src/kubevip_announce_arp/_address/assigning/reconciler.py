@@ -311,7 +311,8 @@ class AddressReconciler:
         """
         async with self._jobs.paused():
             answer: Latest[Mapping[str, object] | str | None] = Latest(None)
-            renew_again = self._thread.hand_over(seconds, answer.set, keeps_prefixes=keeps_prefixes)
+            limits = self._groups.find_gate_limits()
+            renew_again = self._thread.hand_over(seconds, limits, answer.set, keeps_prefixes=keeps_prefixes)
             try:
                 state = await answer.wait_until(lambda value: value is not None)
                 if not isinstance(state, Mapping):
