@@ -41,6 +41,7 @@ from kubevip_election_raft._consensus.values.messages import (
 )
 from kubevip_election_raft._consensus.values.ready import Ready, Role
 from kubevip_election_raft._consensus.values.timing import DEFAULT
+from kubevip_election_raft._report import status
 from kubevip_election_raft._report.notices import Notices, describe_others, describe_wait
 from kubevip_election_raft._report.status import count_voters_heard
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
@@ -130,6 +131,17 @@ def test_status_counts_a_late_member_once_its_disk_is_logged() -> None:
     assert count_voters_heard(node, silent=[]) == 2
     node.meet(process("n2"), Introduction(members=born("n1", "n2", "n3"), members_index=2), P)
     assert count_voters_heard(node, silent=[]) == 3
+
+
+def test_status_names_a_late_member_that_the_quorum_lacks(monkeypatch) -> None:
+    node = newcomer()
+    node.meet(process("n2"), FRESH, 0.01)
+    save(node, node.tick(P), P)
+    node.meet(process("n3"), FRESH, P)
+    monkeypatch.setattr(status, "silent_members", lambda *_: ["n2"])
+    transport = SimpleNamespace(links={"n2": SimpleNamespace(problem="")})
+    described = status.describe_waiting(node, transport, {it.name: it for it in THREE}, P)
+    assert [member["name"] for member in described["missing"]["members"]] == ["n2", "n3"]
 
 
 def test_status_of_a_late_member_does_not_count_its_own_vote() -> None:

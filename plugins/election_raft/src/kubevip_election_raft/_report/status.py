@@ -76,7 +76,7 @@ def describe_waiting(
     """Return the fields that say what this member waits for; nothing if it does not wait.
 
     `waiting` says that the member waits to be added or replaced, or was removed. Without a quorum, it names the voters
-    that do not answer, and why. `missing` has those voters as data, and how many of them a quorum needs.
+    that do not answer or cannot vote. `missing` has those voters as data, and how many of them a quorum needs.
     """
     advice = describe_wait(node, endpoints[node.process.name], is_from_init=is_from_init)
     if advice:
@@ -86,10 +86,10 @@ def describe_waiting(
     missing = len(node.members) // 2 + 1 - count_voters_heard(node, silent)
     if node.state.role is Role.LEADER or node.state.leader is not None or missing <= 0:
         return {}
-    lacking = [
-        {"name": name, "address": str(endpoints[name]), "why": transport.links[name].problem or "no answer"}
-        for name in silent
-    ]
+    reasons = {name: transport.links[name].problem or "no answer" for name in silent}
+    for name in _list_unable_to_vote(node):
+        reasons.setdefault(name, "cannot vote yet")
+    lacking = [{"name": name, "address": str(endpoints[name]), "why": why} for name, why in reasons.items()]
     peers = ", ".join("{name} at {address} ({why})".format_map(it) for it in lacking)
     return {"waiting": f"waiting for {missing} of {peers}", "missing": {"for": missing, "members": lacking}}
 
@@ -180,9 +180,14 @@ def silent_members(node: Node, transport: Transport, now: float) -> list[str]:
 
 
 def count_voters_heard(node: Node, silent: Sequence[str]) -> int:
-    """Return how many voters answer and can vote, this one included. A reinstalled machine has lost its vote."""
+    """Return how many voters answer and can vote, this one included."""
+    return len({*node.members} - {*silent, *_list_unable_to_vote(node)})
+
+
+def _list_unable_to_vote(node: Node) -> list[str]:
+    """Return the voters whose disk is not in the log: those that came late, and those that were reinstalled."""
     unrecorded = [it.name for it in node.records if not it.disk_id and _waits_for_vote(node, it.name)]
-    return len({*node.members} - {*silent, *unrecorded, *node.lost_disks.list_reinstalled()})
+    return [*unrecorded, *node.lost_disks.list_reinstalled()]
 
 
 def _waits_for_vote(node: Node, name: str) -> bool:
