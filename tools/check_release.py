@@ -40,6 +40,7 @@ CHECKS = {
 IGNORED_VARIABLES = (
     *("MAKEFLAGS", "ARGS", "TESTS", "LONG", "SEEDS", "FIRST"),
     *("PYTEST_ADDOPTS", "PYTHONPATH", "KUBEVIP_REWRITE", "MACHINES_FIRST", "MACHINES_PACKAGES"),
+    *("KUBEVIP_SEEDS", "KUBEVIP_STEPS", "KUBEVIP_FUZZ", "KUBEVIP_SOAK_SECONDS", "KEEP_CLUSTER", "KEEP_MACHINES"),
 )
 
 #: An interrupted check has this long to take down its machines and clusters.

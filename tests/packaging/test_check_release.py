@@ -62,10 +62,11 @@ def test_check_without_its_program_fails():
     assert run({"a": "./missing"}) == (1, [("failed", "")])
 
 
-def test_check_may_neither_skip_nor_leave_out_tests(monkeypatch):
-    monkeypatch.setenv("TESTS", "one")
+@pytest.mark.parametrize("name", ["TESTS", "KUBEVIP_SEEDS", "KUBEVIP_FUZZ", "KEEP_CLUSTER"])
+def test_check_may_neither_skip_nor_leave_out_tests(monkeypatch, name):
+    monkeypatch.setenv(name, "1")
     monkeypatch.setenv("KUBEVIP_TEST_PROGRAMS", "")
-    assert run({"a": '[ "$TESTS$KUBEVIP_TEST_PROGRAMS" = require ]'}) == (0, [PASSED])
+    assert run({"a": f'[ "${name}$KUBEVIP_TEST_PROGRAMS" = require ]'}) == (0, [PASSED])
 
 
 def test_dirty_tree_is_refused():
