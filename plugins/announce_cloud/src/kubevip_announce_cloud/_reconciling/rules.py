@@ -11,8 +11,8 @@ causes an outage, but never a split brain. Therefore:
 - If another machine keeps taking the address, the holder waits longer and longer before it takes the address back.
 - Reads may lag behind a move. A stale read causes a needless correction, so only lasting corrections prove a rival.
 - A failed move lowers the fitness, so that another node tries. If no node does better, the address is at fault. Its
-  group then stays, because each failover would interrupt the other addresses. The first node that tries never draws
-  that conclusion, because the other nodes may be down.
+  group then stays, because each failover would interrupt the other addresses. The first node that tries keeps
+  offering the group, because the other nodes may be down, unless it lacks room for an address that it never saw in use.
 - The longer a move has failed, the rarer are its retries, because all addresses share the provider's rate limit.
 """
 

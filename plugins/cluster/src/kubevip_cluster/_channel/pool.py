@@ -28,7 +28,7 @@ class Pool:
         """Send a request that is quick, and safe to repeat; see `Session.ask`."""
         idle = self._idle.pop((endpoint, context), None)
         if idle is not None:
-            # The member may have restarted. It also refuses a connection from before a change of members or keys.
+            # The member may have restarted. It also refuses a connection from before a change of keys.
             with suppress(KubevipError):
                 return await self._ask_and_keep(idle, context, verb, args, CONNECT_SECONDS)
         session = await open_session(endpoint, context)

@@ -8,7 +8,7 @@ lease. Keys are written by *orders*: control packets on `lo` that make a rule ch
 The guarantee: no group is open after the `valid_until` that it was renewed for, however long the process stops.
 `keys.py` explains how. A group may close earlier: by `MARGIN_SECONDS`, plus up to a fifteenth of its lifetime (a
 seventh if the lifetime exceeds a second). If another program removes the tables or loads a saved copy of them, nothing
-is fenced until `check` or the next renewal has restored them.
+is fenced until `check` has restored them. The next renewal does so too, unless the copy was added to the original.
 
 All methods block, so `assigning/kernel.py` calls them in a thread of its own.
 """
