@@ -99,12 +99,27 @@ def test_outage_excludes_the_partition_of_the_next_holder() -> None:
     group = with_holder_n3(5)
     group.cut_off("n2")
     group.advance(3.0)
+    group.offer("n2", 99)  # another fitness is no new candidacy
     group.crash("n3")
     began = group.now
     group.heal()
     group.advance(1.0)
     cause = _cause_of(group["n2"].state.holdings["g"].failover, 0.0)
     assert (cause.kind, cause.silent_since) == ("lost", pytest.approx(began, abs=2 * P))
+
+
+def test_outage_includes_the_time_without_a_candidate() -> None:
+    group = with_holder_n3(3)
+    group.offer("n1", None)
+    group.offer("n2", None)
+    group.advance(1.0)
+    group.crash("n3")
+    began = group.now
+    group.advance(30.0)
+    group.offer("n2", 100)
+    group.advance(1.0)
+    cause = _cause_of(group["n2"].state.holdings["g"].failover, 0.0)
+    assert (cause.kind, cause.silent_since) == ("lost", pytest.approx(began, abs=P))
 
 
 def test_outage_includes_a_pause_of_the_leader() -> None:

@@ -26,7 +26,7 @@ from kubevip_election_raft._consensus.state.third_vote import ThirdVote
 from kubevip_election_raft._consensus.state.voter import Voter
 from kubevip_election_raft._consensus.values.addresses import Line
 from kubevip_election_raft._consensus.values.entries import Entry, Grant, GroupState, Placement, Process
-from kubevip_election_raft._consensus.values.messages import Claim, PromiseRequest, PromiseResponse, Release
+from kubevip_election_raft._consensus.values.messages import Claim, Offer, PromiseRequest, PromiseResponse, Release
 from kubevip_election_raft._consensus.values.ready import Failover
 from kubevip_election_raft._consensus.values.timing import ALONE_PROMISE_SECONDS, Timing
 
@@ -95,6 +95,7 @@ class Leases:
         self._own_answer: PromiseResponse | None = None  # of this voter to this holder, while it waits for the disk
         self._term_began_at = -math.inf  # when the first entries of the current leader arrived
         self._decided_at = -math.inf  # when entries last arrived while all earlier ones were committed
+        self._candidate_at = -math.inf  # when this member last became a candidate for a group
 
     @property
     def holding_timing(self) -> Timing:
@@ -180,6 +181,11 @@ class Leases:
         if self._log.commit == self._log.last_index:
             self._decided_at = now
 
+    def note_offers(self, offers: Iterable[Offer], now: float) -> None:
+        """Note this member's offers, before the roster has them. Only reports depend on their time."""
+        if {offer.group for offer in offers} - {offer.group for offer in self._roster.offers.offers}:
+            self._candidate_at = now
+
     def apply_commit(self, before: GroupState, groups: Collection[str], now: float) -> None:
         """Apply a newly committed state, in which the placement of `groups` may differ from `before`."""
         self._promises.require_evaluation(groups)
@@ -258,11 +264,12 @@ class Leases:
         """Return when a holder fell silent. This member's last contact is too early if only this member was cut off.
 
         A leader moves the groups of a silent holder within one promise. So the holder was alive shortly before that
-        decision, unless the leader is new. A margin of a second promise leaves the usual, exact time as it is.
+        decision, unless the leader is new or has waited for this member to become a candidate. A margin of a second
+        promise leaves the usual, exact time as it is.
         """
         failed_at = peer.find_failure_time(holder, now)
         alive_at = self._decided_at - 2 * max(self._timing.promise_seconds, peer.promise_seconds)
-        if failed_at is None or alive_at <= self._term_began_at:
+        if failed_at is None or alive_at <= self._term_began_at or failed_at < self._candidate_at:
             return failed_at
         return max(failed_at, alive_at)
 

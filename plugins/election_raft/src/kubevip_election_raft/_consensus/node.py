@@ -354,6 +354,7 @@ class Node:
             self.overload.forget()
             self._note_lateness(0.0, now)
         self.leases.holder.ask_for_at_least(promise_seconds, now)
+        self.leases.note_offers(marked, now)
         self._set_offers(evolve(roster.offers, offers=marked, is_leaving=is_leaving, lists_addresses=bool(marked)))
         was_candidate = raft.timer.is_candidate
         raft.timer.fitness = roster.own_fitness
