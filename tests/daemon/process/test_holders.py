@@ -17,6 +17,7 @@ from kubevip.testing import FakeAnnouncer, ManualElection, Recorder, running_app
 pytestmark = pytest.mark.anyio
 
 DOWN = Health(down_reason="no machine answers on eth0")
+FIRST = Cause(why="first", kind="first")
 
 
 @pytest.fixture
@@ -43,13 +44,13 @@ class Watching(FakeAnnouncer):
 
 
 @asynccontextmanager
-async def standby_of_n2(directory, leader="n2"):
+async def standby_of_n2(directory, leader="n2", **group_options):
     """Yield n1, which has followed `leader` for a while."""
     election = ManualElection()
     announcer = Watching()
     events = []
     desired = Desired(
-        groups=(Group(name="api", election="manual"),),
+        groups=(Group(name="api", election="manual", **group_options),),
         vips=(evolve(API, announcers=("address",)),),
         instances=(Instance(kind=Kind.OBSERVER, name="events", section=Section(provider="events")),),
     )
@@ -69,6 +70,7 @@ async def standby_of_n2(directory, leader="n2"):
         await sleep(10)
         yield SimpleNamespace(
             announcer=announcer,
+            election=election,
             report=report,
             lead=lambda cause: report(Leading(term=1, valid_until=current_time() + 1000, cause=cause)),
             status=app.status,
@@ -240,6 +242,58 @@ async def test_status_awaits_the_first_holder_of_a_new_cluster(tmp_path, holder,
         node.announcer.has_answered = lambda vip, since: answers
         await sleep(seconds)
         assert node.status().vips[0].holder == holder
+
+
+@pytest.mark.parametrize(
+    ("holder", "restarts", "named"), [("n2", False, "n2"), ("n2", True, None), ("n3", False, None)]
+)
+async def test_returning_node_names_an_unchanged_holder_at_once(tmp_path, holder, restarts, named):
+    async with standby_of_n2(tmp_path) as node:
+        node.report(Following(cause=Cause(why="", silent_since=current_time())))
+        await sleep(1)
+        if restarts:  # as a member does that joins a new cluster
+            node.election.fail("api")
+        await sleep(10)
+        node.report(Following(leader=holder, cause=FIRST))
+        await sleep(0.01)
+        assert node.status().groups[0].leader == named
+        await sleep(5)
+        assert node.status().groups[0].leader == holder
+
+
+@pytest.mark.parametrize(("health", "is_reported"), [(Health(), False), (DOWN, True)])
+async def test_awaited_holder_is_reported_only_if_it_is_down(tmp_path, health, is_reported):
+    async with standby_of_n2(tmp_path) as node:
+        node.report(Following())
+        await sleep(4.3)
+        node.report(Following(leader="n2", cause=FIRST))
+        await sleep(2)
+        node.announcer.health.set(health)
+        await sleep(8)
+        assert any(event.name == "unheld" for event in node.events) == is_reported
+
+
+async def test_status_keeps_the_holder_of_a_withdrawing_group(tmp_path):
+    async with standby_of_n2(tmp_path, withdraws_when_unfit=True) as node:
+        node.report(Following())
+        await sleep(10)
+        node.report(Following(leader="n3", cause=FIRST))
+        for _ in range(60):
+            await sleep(0.1)
+            assert node.status().vips[0].holder == "n3"
+
+
+async def test_group_that_comes_back_at_once_keeps_its_cause(tmp_path):
+    async with standby_of_n2(tmp_path) as node:
+        node.announcer.has_answered = lambda vip, since: None
+        node.lead(silent())
+        await sleep(5)
+        node.report(Following(leader="n3", valid_until=current_time() + 1, cause=Cause(why="", kind="unfit")))
+        await sleep(0.6)
+        node.lead(Cause(why="n3 stopped", kind="stopped"))
+        await sleep(3)
+    event = [event for event in node.events if "previous" in event.fields][-1]
+    assert (event.name, event.fields["previous"], event.fields["cause"]) == ("move", "n3", "stopped")
 
 
 async def test_own_partition_is_no_outage_of_the_first_holder(tmp_path):

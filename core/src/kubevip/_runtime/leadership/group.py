@@ -234,6 +234,7 @@ class GroupTask:
         An election with `SupportsFitness` moves the group itself. Then this node steps down only if it may not hold it.
         """
         self._problem = ""
+        self._holders.note_election_opened(self._group.name)
         fitness = self._state.fitness
         campaign = partial(
             self._state.campaign.run,

@@ -13,7 +13,7 @@ addresses. So a `Move` is emitted only when the new holder is confirmed, and no 
 | AWAITED  | The same.                                                          | HELD, a `Move`  |
 | any      | The election names another node or none, or all addresses go down. | UNHELD          |
 
-A group that stays UNHELD or AWAITED, or that this node has lost, emits a `Vacancy`, and another when that is over.
+A group that stays UNHELD, or that this node has lost, emits a `Vacancy`, and another when that is over.
 """
 
 from __future__ import annotations
@@ -92,6 +92,8 @@ class HolderState:
     """The reason for each address that is known to be down."""
     elected: Elected | None = None
     """The election's last report; None while this node is no candidate."""
+    still_elected: str | None = None
+    """The node of that report, or of the one before if this node has only lost contact with the others."""
     state: State = State.UNHELD
     move: Move | None = None
     """How the holder got the group; None while UNHELD."""
@@ -124,6 +126,9 @@ class HolderState:
             self._vacate(elected, now)
         self._loss = elected.loss or self._loss
         self.follow(now)
+        is_cut_off = elected.holder is None and elected.cause is not None and elected.cause.silent_since is not None
+        if not is_cut_off:
+            self.still_elected = elected.holder
 
     def follow(self, now: float, *, is_up_here: bool = False) -> None:
         """Change the state after `elected` or `down` has changed, or an address has come up on this node."""
@@ -168,9 +173,12 @@ class HolderState:
         if self.state is State.AWAITED and self._down_since is None:
             self.state = State.PRESUMED
         self._follow_gap(now)
-        if self._gap is not None and self._gap.due_at <= now:
-            self._report_gap(self._gap)
-        due_at = math.inf if self._gap is None else self._gap.due_at
+        gap = self._gap
+        due_at = math.inf
+        if gap is not None and (gap.is_lost or self.state is not State.AWAITED):  # an awaited holder may be serving
+            if gap.due_at <= now:
+                self._report_gap(gap)
+            due_at = gap.due_at
         if self.move is None or self.state is State.HELD:
             return due_at
         seconds = now - self.move.at  # the intervals grow once the holder is overdue
@@ -222,7 +230,9 @@ class HolderState:
         """Leave UNHELD."""
         previous = self._previous
         is_forgotten = previous is not None and elected.cause is not None and elected.cause.kind == "first"
-        is_awaited = is_forgotten and holder != self.node and self._down_since is not None
+        # With `whenUnfit: withdraw`, this report comes late, and the status has named the node already.
+        is_new = holder not in (self.node, self.still_elected) and not elected.withdraws_when_unfit
+        is_awaited = is_forgotten and is_new and self._down_since is not None
         self.state = State.AWAITED if is_awaited else State.PRESUMED
         loss = self._loss if previous == self.node else None
         self.move = Move(self.group, self._describe_change(elected, holder, loss), now, loss.own_fault if loss else "")
@@ -242,8 +252,8 @@ class HolderState:
             cause = Cause(why=f"{previous} failed its health check or stopped", kind="stopped", may_be_fault=True)
         elif previous is not None and cause.kind == "first":
             cause = evolve(cause, why="the group had lost its holder", may_be_fault=True)
-        elif skipped is not None and holder == self.node and cause.kind == "lost":  # the cause names that node
-            previous = skipped.holder
+        elif skipped is not None and holder == self.node and (cause.kind == "lost" or previous == holder):
+            previous = skipped.holder  # the cause names that node
         elif skipped is not None and cause.is_planned and not skipped.is_planned:  # that fault began the outage
             cause = skipped.cause or cause
         return Change(previous, holder, cause)

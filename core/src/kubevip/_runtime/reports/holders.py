@@ -39,6 +39,11 @@ class Holders:
         """Note that the election names another holder, or none."""
         self._change(group).note_elected(elected, current_time())
 
+    def note_election_opened(self, group: str) -> None:
+        """Note that the election starts again, perhaps in a new cluster that elects the same node."""
+        if group in self._groups:
+            self._groups[group].still_elected = None
+
     def note_up(self, group: str) -> HolderState:
         """Note that an address of the group has come up on this node."""
         state = self._change(group)
