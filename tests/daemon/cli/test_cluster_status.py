@@ -1,6 +1,19 @@
 """`kubevip status` with the answers of the other members."""
 
-from kubevip.status import BackendRow, ElectionRow, ListenerRow, MemberRow, OutageRow, Status, VipRow, row_to_json
+from kubevip.status import (
+    BackendRow,
+    ElectionRow,
+    GroupRow,
+    HealthRow,
+    ListenerRow,
+    MemberRow,
+    MissingRow,
+    OutageRow,
+    Status,
+    VipRow,
+    problems_of,
+    row_to_json,
+)
 from kubevip_daemon._cli.cluster_status import Others, list_problems
 from kubevip_daemon._cli.status import render
 
@@ -36,6 +49,28 @@ def test_dead_backend_is_one_problem_in_any_words():
     other = HOLDER._replace(node="n3", listeners=(listener,))
     assert list_problems(other, answers(n1=HOLDER)) == []
     assert len(list_problems(STANDBY, answers(n1=HOLDER, n3=other))) == 1
+
+
+def test_dead_backend_is_a_problem_of_each_listener():
+    (site,) = HOLDER.listeners
+    with_spare = site._replace(backends=(*site.backends, BackendRow(name="b2:80", is_up=True)))
+    for listener in (site._replace(name="shop"), with_spare):
+        other = STANDBY._replace(node="n3", listeners=(listener,))
+        assert len(list_problems(other, answers(n1=HOLDER))) == 1
+        assert len(list_problems(STANDBY, answers(n1=HOLDER, n3=other))) == 2
+
+
+def test_members_that_miss_different_voters_share_no_line():
+    n1 = Status(elections=(ElectionRow(name="raft", waiting=MissingRow(members=MEMBERS[1:])),))
+    n3 = Status(elections=(ElectionRow(name="raft", waiting=MissingRow(members=MEMBERS[:2])),))
+    assert len(list_problems(STANDBY, answers(n1=n1, n3=n3))) == 2
+
+
+def test_fault_of_an_address_hides_only_that_of_its_group():
+    vip = WEB._replace(health=HealthRow(level="failed", reason="timeout"))
+    groups = (GroupRow(name="web", problem="timeout"), GroupRow(name="db", problem="timeout"))
+    problems = problems_of(Status(vips=(vip,), groups=groups))
+    assert [(it.kind, it.objects) for it in problems] == [("vip-failed", ("web",)), ("group-unfit", ("db",))]
 
 
 def test_member_without_answer_is_a_problem_once(transcript):

@@ -239,10 +239,11 @@ def describe_down_backends(listener: ListenerRow, now: float | None) -> dict[str
 def _of_groups(status: Status) -> Iterator[ProblemDetail]:
     """Yield the groups for which this node is less fit, and the groups that no other node could take over."""
     # A group's problem is often that of one of its addresses, which is listed already.
-    listed = {text for it in status.vips for text in (it.health.reason, f"vip {it.name}: {it.health.reason}")}
+    # No field says which part has lowered a group's fitness, so only the same text shows that.
+    listed = {(it.group, prefix + it.health.reason) for it in status.vips for prefix in ("", f"vip {it.name}: ")}
     by_problem: defaultdict[str, list[str]] = defaultdict(list)
     for it in status.groups:
-        if it.problem and it.problem not in listed:
+        if it.problem and (it.name, it.problem) not in listed:
             by_problem[it.problem].append(it.name)
     for problem, names in by_problem.items():
         message = f"{_name_some(names, 'group')}: {problem}"
