@@ -24,7 +24,12 @@ def test_other_records_merge_only_with_the_same_message():
     assert [nodes for _, nodes in merged] == [["n1"], ["n2"], ["n1", "n2"]]
 
 
-def test_missing_holder_is_one_event_in_any_words():
-    unheld = HistoryRow(time=1.0, kind="unheld", message="old words", groups=("web",))
-    histories = {"n1": [unheld], "n2": [unheld._replace(message="new words")], "n3": [unheld._replace(groups=("db",))]}
-    assert [nodes for _, nodes in merge(histories)] == [["n1", "n2"], ["n3"]]
+def test_each_node_keeps_its_reason_for_a_missing_holder():
+    drained = HistoryRow(time=1.0, kind="unheld", message="this node is drained", groups=("web",))
+    unfit = drained._replace(message="this node is unfit")
+    assert merge({"n1": [drained], "n2": [unfit], "n3": [drained]}) == [(drained, ["n1", "n3"]), (unfit, ["n2"])]
+
+
+def test_same_words_about_other_groups_stay_apart():
+    web = HistoryRow(time=1.0, kind="unheld", message="a and 1 more", groups=("a", "web"))
+    assert len(merge({"n1": [web], "n2": [web._replace(groups=("a", "db"))]})) == 2

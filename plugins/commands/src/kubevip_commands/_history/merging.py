@@ -41,9 +41,8 @@ def _identify(record: HistoryRow) -> object:
     """Return what the records of one event share. Each node describes a change of the holder in its own words."""
     if record.holder is not None:
         return frozenset(record.groups), record.holder
-    if record.kind == "unheld":
-        return frozenset(record.groups), None
-    return record.kind, record.message  # no other field tells these events apart, such as a start from a stop
+    # Only the message has a node's own reason, or tells a start from a stop.
+    return record.kind, frozenset(record.groups), record.member, record.message
 
 
 def _is_same(known: Merged, record: HistoryRow, node: str) -> bool:
