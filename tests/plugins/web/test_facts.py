@@ -196,15 +196,34 @@ def test_page_shows_the_failovers_of_the_history() -> None:
     past = History(began_at=NOW, records=lambda: records).past()
     assert past.began_at == NOW - 9
     assert past.failovers == (
-        Failover(at=NOW - 5, holder="n1", why="n3 died", groups=groups[:3], count=5, outage_ms=(5.0,) * 4),
+        Failover(at=NOW - 5, holder="n1", why="n3 died", groups=groups[:3], count_=5, outage_ms=(5.0,) * 4),
     )
+
+
+def test_holder_has_the_time_of_the_record() -> None:
+    history = History(began_at=NOW)
+    history.notify(event("following", group="g", leader="n2"), NOW)
+    history.notify(event("failover", groups=("g",), holder="n2", time=NOW), NOW + 3)
+    assert history.past().holdings == {"g": Holding(holder="n2", since=NOW)}
+
+
+@pytest.mark.parametrize(
+    "first", [event("following", group="g", leader="n2"), event("move", groups=("g",), holder="n2", time=NOW)]
+)
+def test_holder_without_a_record_replaces_an_earlier_one(first: Event) -> None:
+    history = History(began_at=NOW)
+    history.notify(first, NOW)
+    for seconds in (5, 9):
+        history.notify(event("following", group="g", leader="n3"), NOW + seconds)
+    assert history.past().holdings == {"g": Holding(holder="n3", since=NOW + 5, is_older=True)}
 
 
 def test_history_has_bounds() -> None:
     history = History(began_at=NOW, records=lambda: [HistoryRow(kind="move")] * 2 * MAX_FAILOVERS)
     for number in range(2 * MAX_FAILOVERS):
-        history.notify(event("move", groups=("g",), holder="n2"), NOW + number)
+        history.notify(event("move", groups=("g",), holder="n2", time=NOW + number), NOW + number)
         history.notify(event("following", group="g", leader="never-answers"), NOW + number)
+        history.notify(event("following", group="g", leader="n2"), NOW + number + 0.5)
         history.connections = history.connections.with_sample(read_status(status()))
     past = history.past()
     assert len(past.failovers) == MAX_FAILOVERS

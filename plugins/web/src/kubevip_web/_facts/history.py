@@ -4,18 +4,14 @@
 `HistorySnapshot`.
 """
 
-from __future__ import annotations
-
+from collections.abc import Callable, Mapping, Sequence
 from itertools import islice
-from typing import TYPE_CHECKING, cast
+from typing import NamedTuple, Self, cast
 
 from attrs import define, field, frozen
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
-
-    from kubevip import Event
-    from kubevip.status import HistoryRow, Status
+from kubevip import Event
+from kubevip.status import HistoryRow, Status, number
 
 MAX_FAILOVERS = 200
 MAX_SAMPLES = 120
@@ -24,8 +20,7 @@ MAX_LISTENERS = 1000  # further listeners have no samples of their own
 MAX_GROUP_NAMES = 3  # how many group names are kept per failover
 
 
-@frozen(kw_only=True)
-class Failover:
+class Failover(NamedTuple):
     """A failover or move: groups that got a new holder at the same time.
 
     `at` is a wall-clock time in seconds. `outage_ms` has the duration of each phase (detect, elect, add, announce) for
@@ -37,19 +32,19 @@ class Failover:
     holder: str
     why: str = ""
     groups: tuple[str, ...] = ()  # the names of the first few groups
-    count: int = 1  # the number of all groups that moved
+    count_: int = 1  # the number of all groups that moved
     outage_ms: tuple[float, ...] = ()
     is_planned: bool = False  # a move, or the first start
 
     @classmethod
-    def of(cls, record: HistoryRow) -> Failover:
+    def of(cls, record: HistoryRow) -> Self:
         """Convert a record of the node's history."""
         return cls(
             at=record.time,
             holder=record.holder or "",
             why=record.why or "",
             groups=record.groups[:MAX_GROUP_NAMES],
-            count=len(record.groups),
+            count_=len(record.groups),
             outage_ms=record.outage_ms,
             is_planned=record.kind == "move",
         )
@@ -80,7 +75,7 @@ class Samples:
     total: tuple[int, ...] = ()
     by_listener: Mapping[tuple[str, str], tuple[int, ...]] = field(factory=dict[tuple[str, str], tuple[int, ...]])
 
-    def with_sample(self, status: Status) -> Samples:
+    def with_sample(self, status: Status) -> "Samples":
         """Return a copy with one more sample from `status`. Listeners that no longer exist are dropped."""
         now = {(it.name, it.on): it.connections for it in status.listeners}
         return Samples(
@@ -110,18 +105,23 @@ class History:
     began_at: float
     records: Callable[[], Sequence[HistoryRow]] = tuple
     connections: Samples = field(factory=Samples)
-    _holdings: dict[str, Holding] = field(factory=dict[str, Holding], init=False)
+    _recorded: dict[str, Holding] = field(factory=dict[str, Holding], init=False)
+    # Elected nodes without a record. The core records no move to the first holder that it finds for a group.
+    _unrecorded: dict[str, Holding] = field(factory=dict[str, Holding], init=False)
 
     def notify(self, event: Event, now: float) -> None:
-        """Record an event that happened at `now`."""
+        """Record an event that arrives at `now`."""
         if event.name in ("failover", "move"):
-            holding = Holding(holder=str(event.fields["holder"]), since=now)
+            holding = Holding(holder=str(event.fields["holder"]), since=number(event.fields, "time") or now)
             for group in cast("Sequence[str]", event.fields["groups"]):
-                self._keep(group, holding)
+                self._unrecorded.pop(group, None)
+                _keep(self._recorded, group, holding)
         elif event.name == "following" and (leader := event.fields.get("leader")):
             group = str(event.fields["group"])
-            if group not in self._holdings:  # the core records no move to the holder that it finds at its start
-                self._keep(group, Holding(holder=str(leader), since=now, is_older=True))
+            if group in self._recorded and self._recorded[group].holder == leader:
+                self._unrecorded.pop(group, None)
+            elif group not in self._unrecorded or self._unrecorded[group].holder != leader:
+                _keep(self._unrecorded, group, Holding(holder=str(leader), since=now, is_older=True))
 
     def past(self) -> HistorySnapshot:
         """Return a snapshot of the history."""
@@ -130,14 +130,15 @@ class History:
         return HistorySnapshot(
             began_at=min(self.began_at, records[0].time) if records else self.began_at,
             failovers=tuple(map(Failover.of, moves)),
-            holdings=dict(self._holdings),
+            holdings=self._recorded | self._unrecorded,
             connections=self.connections,
         )
 
-    def _keep(self, group: str, holding: Holding) -> None:
-        self._holdings[group] = holding
-        if len(self._holdings) > MAX_GROUPS:
-            del self._holdings[next(iter(self._holdings))]
+
+def _keep(holdings: dict[str, Holding], group: str, holding: Holding) -> None:
+    holdings[group] = holding
+    if len(holdings) > MAX_GROUPS:
+        del holdings[next(iter(holdings))]
 
 
 def count_failovers(failovers: tuple[Failover, ...], now: float, *, periods: int, seconds: float) -> list[int]:

@@ -180,7 +180,7 @@ def _merge_problems(reports: Sequence[Report], unheld: Sequence[Problem]) -> tup
         for it in report.problems:
             nodes.setdefault(it, []).append(report.node)
     nodes |= {it: [] for it in unheld}
-    reported = (evolve(it, nodes=tuple(dict.fromkeys(names))) for it, names in nodes.items())
+    reported = (it._replace(nodes=tuple(dict.fromkeys(names))) for it, names in nodes.items())
     return tuple(sorted(reported, key=lambda it: not it.is_urgent))
 
 

@@ -52,7 +52,7 @@ def failovers(found: Sequence[Failover], now: float, pages: Mapping[str, str]) -
     longest = max((it.total_ms or 0 for it in found), default=0)
 
     def row_of(it: Failover) -> Row:
-        more = it.count - len(it.groups)
+        more = it.count_ - len(it.groups)
         groups = join(element("b", ", ".join(it.groups)), f" and {more:,} more" if more else None)
         waited = outage(it.outage_ms, it.total_ms, longest)
         return [ago(it.at, now, suffix=" ago"), groups, node(it.holder, pages), it.why or None, waited], False
