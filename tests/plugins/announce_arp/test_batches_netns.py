@@ -256,6 +256,19 @@ async def test_handover_covers_a_group_with_an_end_of_its_own(wire, tmp_path, ow
         assert began + 0.8 * open_seconds < open_until <= tenure.valid_until
 
 
+async def test_handover_is_refused_while_a_group_is_closing(wire, tmp_path):
+    """The gate of the other groups cannot be kept open before that group has left it."""
+    led = tenures_of_one_lease()
+    async with prepared(tmp_path) as (address, _, _):
+        await address.raise_all([(vip, led[vip.group]) for vip in VIPS[:2]])
+        led["g0"]._move(-math.inf)
+        with pytest.raises(AnnounceError):
+            await address.hand_over(10).__aenter__()
+        await address.silence_all([led["g0"]])
+        async with address.hand_over(10) as describe:
+            assert describe().state["fence"]["groups"]["g0"]["gate"] is None
+
+
 async def test_announcer_raises_nothing_in_a_silenced_tenure(wire: Any, shell: Any, tmp_path: Any) -> None:
     """Neither a batch nor `announce` does, although the lease goes on."""
     vip, tenure = VIPS[0], make_tenure(group="g0", seconds=60)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict, deque
+from contextlib import suppress
 from functools import partial
 from random import Random
 
@@ -11,6 +12,7 @@ import pytest
 from anyio import current_time, sleep
 
 from kubevip import Lease, Tenure
+from kubevip.errors import AnnounceError
 from kubevip_announce_arp._address.assigning.held_groups import HeldGroups
 
 pytestmark = pytest.mark.anyio
@@ -110,7 +112,8 @@ class World:
 
     def hand_over(self):
         if not self.is_working:
-            self.thread.steps.append(partial(self.thread.keys.update, self.held_groups.find_gate_limits()))
+            with suppress(AnnounceError):
+                self.thread.steps.append(partial(self.thread.keys.update, self.held_groups.find_gate_limits()))
 
     def step(self):
         if self.thread.steps:

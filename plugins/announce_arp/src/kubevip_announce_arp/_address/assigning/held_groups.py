@@ -51,6 +51,7 @@ from typing import TYPE_CHECKING
 from anyio import current_time
 from attrs import define, frozen
 
+from kubevip.errors import AnnounceError
 from kubevip_announce_arp._address.fence.fence import GATE_NAMES
 from kubevip_announce_arp._address.fence.keys import LONGEST_SECONDS
 
@@ -290,6 +291,8 @@ class HeldGroups:
 
         The thread learns that only from the next plan, which a handover does not wait for. Such a group need not be
         leaving: raft gives a group an end of its own while any voter refuses it, and keeps moving that end.
+
+        :raises AnnounceError: when a gate cannot be renewed before the next plan.
         """
         ends: dict[str, float] = {}
         for name in self._given_up & self._groups.keys():
@@ -297,8 +300,9 @@ class HeldGroups:
             gate = held.fence_key.name
             end = held.tenure.valid_until if held.is_planned else -math.inf
             ends[gate] = min(end, ends.get(gate, math.inf))
-        now = current_time()
-        return {gate: end + self._offset for gate, end in ends.items() if end > now}
+        if any(end <= current_time() for end in ends.values()):
+            raise AnnounceError("the addresses cannot be handed over while a group starts or stops here; try again")
+        return {gate: end + self._offset for gate, end in ends.items()}
 
     @property
     def shut(self) -> frozenset[str]:
