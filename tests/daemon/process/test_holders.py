@@ -283,9 +283,12 @@ async def test_status_keeps_the_holder_of_a_withdrawing_group(tmp_path):
             assert node.status().vips[0].holder == "n3"
 
 
-async def test_group_that_comes_back_at_once_keeps_its_cause(tmp_path):
+@pytest.mark.parametrize(
+    ("answer", "expected"), [(None, ("move", "n3", "stopped")), (False, ("failover", "n1", "unfit"))]
+)
+async def test_brief_holder_is_named_only_if_it_may_have_served(tmp_path, answer, expected):
     async with standby_of_n2(tmp_path) as node:
-        node.announcer.has_answered = lambda vip, since: None
+        node.announcer.has_answered = lambda vip, since: answer
         node.lead(silent())
         await sleep(5)
         node.report(Following(leader="n3", valid_until=current_time() + 1, cause=Cause(why="", kind="unfit")))
@@ -293,7 +296,7 @@ async def test_group_that_comes_back_at_once_keeps_its_cause(tmp_path):
         node.lead(Cause(why="n3 stopped", kind="stopped"))
         await sleep(3)
     event = [event for event in node.events if "previous" in event.fields][-1]
-    assert (event.name, event.fields["previous"], event.fields["cause"]) == ("move", "n3", "stopped")
+    assert (event.name, event.fields["previous"], event.fields["cause"]) == expected
 
 
 async def test_own_partition_is_no_outage_of_the_first_holder(tmp_path):

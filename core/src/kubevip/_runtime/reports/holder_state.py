@@ -235,11 +235,12 @@ class HolderState:
         is_awaited = is_forgotten and is_new and self._down_since is not None
         self.state = State.AWAITED if is_awaited else State.PRESUMED
         loss = self._loss if previous == self.node else None
-        self.move = Move(self.group, self._describe_change(elected, holder, loss), now, loss.own_fault if loss else "")
+        change = self._describe_change(elected, holder, loss, now)
+        self.move = Move(self.group, change, now, loss.own_fault if loss else "")
         self._previous = previous or holder
         self._known_since = min(self._known_since, now)
 
-    def _describe_change(self, elected: Elected, holder: str, loss: Loss | None) -> Change:
+    def _describe_change(self, elected: Elected, holder: str, loss: Loss | None, now: float) -> Change:
         """Add to the election's cause what the election cannot know."""
         previous = self._previous
         skipped = self._skipped
@@ -252,8 +253,10 @@ class HolderState:
             cause = Cause(why=f"{previous} failed its health check or stopped", kind="stopped", may_be_fault=True)
         elif previous is not None and cause.kind == "first":
             cause = evolve(cause, why="the group had lost its holder", may_be_fault=True)
-        elif skipped is not None and holder == self.node and (cause.kind == "lost" or previous == holder):
+        elif skipped is not None and holder == self.node and cause.kind == "lost":
             previous = skipped.holder  # the cause names that node
+        elif skipped is not None and previous == holder == self.node and self._has_answered(now) is None:
+            previous = skipped.holder  # it may have served, because this node cannot watch the addresses
         elif skipped is not None and cause.is_planned and not skipped.is_planned:  # that fault began the outage
             cause = skipped.cause or cause
         return Change(previous, holder, cause)
