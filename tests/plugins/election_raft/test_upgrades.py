@@ -11,11 +11,15 @@ import pytest
 from attrs import evolve
 
 from kubevip import Latest
+from kubevip.errors import ElectionError
+from kubevip_election_raft import _handover
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.continuation import Continuation
+from kubevip_election_raft._consensus.values.ready import Lease
 from kubevip_election_raft._handover import handing_over
 from kubevip_election_raft._serialization import parse, to_plain
 
+from .group import Group
 from .simulator import ViolationError, World
 from .test_driver import VOTE, Rig
 from .weather import HARMS, Machine, draw_weather
@@ -78,6 +82,23 @@ async def test_refused_upgrade_keeps_promises_of_the_unfenced() -> None:
     async with handing_over(rig.driver, Latest(rig.node.state), rig.clock, b"s", 8.0, partial(max, 0.5)):
         assert rig.node.leases.holder.promise_seconds > 8.0
     assert rig.node.leases.holder.promise_seconds == 0.5
+
+
+@pytest.mark.anyio
+async def test_upgrade_waits_for_a_group_outside_the_shared_lease(monkeypatch) -> None:
+    monkeypatch.setattr(_handover, "PROMISE_SECONDS", 0.05)
+    rig = Rig()
+    group = Group(3)
+    group.elect()
+    group.advance(0.1)
+    holding = group["n1"].state.holdings["g"]
+    long = Lease(until=rig.clock.now() + 9.0, is_shared=True)
+    short = Lease(until=rig.clock.now() + 0.1)
+    holdings = {"g": evolve(holding, lease=long), "refused": evolve(holding, lease=short)}
+    state = Latest(evolve(rig.node.state, holdings=holdings, until=long.until))
+    with pytest.raises(ElectionError, match="too few members have promised"):
+        async with handing_over(rig.driver, state, rig.clock, b"s", 8.0, float):
+            pass
 
 
 def test_upgrades_break_no_invariant() -> None:

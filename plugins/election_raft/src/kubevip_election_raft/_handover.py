@@ -92,7 +92,8 @@ async def handing_over(
 
     def lasts(state: SoftState) -> bool:
         """Return whether no group is on its way to another member, and nobody else can hold the groups of this one."""
-        return not state.leaving and (not state.holdings or state.until >= clock.now() + seconds)
+        needed = clock.now() + seconds
+        return not state.leaving and all(holding.until >= needed for holding in state.holdings.values())
 
     def describe() -> Handover:
         if driver.is_busy:  # the next version would count entries on its disk as committed that are being replaced
