@@ -209,9 +209,12 @@ def why_nobody_leads(node: Node, silent: Sequence[str]) -> str:
     """
     if node.roster.membership in (Membership.STRANGER, Membership.REPLACED, Membership.REMOVED):
         return f"{node.process.name} is not a member of the cluster"
-    if len(node.members) - len(silent) > len(node.members) // 2:
-        return ""
-    return f"only {count_heard(len(node.members), len(silent))}"
+    quorum = len(node.members) // 2 + 1
+    if len(node.members) - len(silent) < quorum:
+        return f"only {count_heard(len(node.members), len(silent))}"
+    if node.state.leader is None and count_voters_heard(node, silent) < quorum:
+        return f"the cluster has no quorum, because {', '.join(_list_unable_to_vote(node))} cannot vote yet"
+    return ""
 
 
 def _silence_limit(node: Node, name: str) -> float:
