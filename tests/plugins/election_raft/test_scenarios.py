@@ -81,6 +81,21 @@ def test_outage_counts_from_the_failure_of_a_returned_holder() -> None:
     assert (cause.kind, cause.silent_since) == ("lost", pytest.approx(began, abs=P))
 
 
+def test_outage_counts_from_the_cut_of_a_holder_that_returns_unfit() -> None:
+    group = Group(3)
+    group.elect()
+    group.crash("n3")
+    group.advance(1.0)
+    group.cut_off("n1")
+    group.offer("n1", 0)
+    began = group.now
+    group.advance(2.0)
+    group.heal()
+    group.advance(1.0)
+    cause = _cause_of(group["n2"].state.holdings["g"].failover, 0.0)
+    assert (cause.kind, cause.silent_since) == ("unfit", pytest.approx(began, abs=P))
+
+
 def with_holder_n3(size: int) -> Group:
     """Return a cluster in which n1 leads, n3 holds, and n2 is the next holder."""
     group = Group(size)

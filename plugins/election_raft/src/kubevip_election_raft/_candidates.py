@@ -203,7 +203,8 @@ class Candidate:
 def _cause_of(failover: Failover, offset: float) -> Cause:
     """Return the cause of a failover in the time of the event loop, which is `offset` ahead of the node's clock."""
     cause = _decode_cause(failover.why)
-    began = failover.failed_at if cause.kind == "lost" else failover.silent_since
+    was_silent = cause.kind == "lost" or (cause.kind == "unfit" and failover.has_returned)
+    began = failover.failed_at if was_silent else failover.silent_since
     silent_since = None if began is None else began + offset
     return evolve(cause, silent_since=silent_since, stood_at=failover.stood_at + offset)
 

@@ -183,7 +183,8 @@ class Leases:
 
     def note_offers(self, offers: Iterable[Offer], now: float) -> None:
         """Note this member's offers, before the roster has them. Only reports depend on their time."""
-        if {offer.group for offer in offers} - {offer.group for offer in self._roster.offers.offers}:
+        known = self._roster.offers.by_group
+        if any(offer.group not in known for offer in offers):
             self._candidate_at = now
 
     def apply_commit(self, before: GroupState, groups: Collection[str], now: float) -> None:
@@ -251,13 +252,16 @@ class Leases:
     ) -> None:
         """Ask for `groups`, which are placed here by the committed state or by this leader's newest decision."""
         for previous, run in groupby(groups, before.get):
-            peer = previous and self._roster.peers.get(previous.process.name)
+            peer = self._roster.peers.get(previous.process.name) if previous else None
             silent_since = peer.find_last_contact(previous.process) if peer and previous else None
             failed_at = self._find_failure_time(peer, previous.process, now) if peer and previous else None
             stood_at = now
             if self.stood_at is not None and silent_since is not None and self.stood_at >= silent_since:
                 stood_at = self.stood_at  # the election was a part of this failover
-            failover = Failover(why=by.why, silent_since=silent_since, stood_at=stood_at, failed_at=failed_at)
+            has_returned = peer is not None and peer.has_just_returned(now)
+            failover = Failover(
+                why=by.why, silent_since=silent_since, stood_at=stood_at, failed_at=failed_at, has_returned=has_returned
+            )
             self.holder.place([*run], by.grant, failover, is_committed=is_committed, now=now)
 
     def _find_failure_time(self, peer: Peer, holder: Process, now: float) -> float | None:

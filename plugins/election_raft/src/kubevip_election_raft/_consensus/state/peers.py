@@ -107,9 +107,13 @@ class Peer:
 
     def find_failure_time(self, process: Process, now: float) -> float | None:
         """Return when that run fell silent, even if it has just returned; None if that is not known."""
-        began, ended = self._last_silence
-        has_just_returned = process == self.process and now < ended + self.promise_seconds
-        return began if has_just_returned else self.find_last_contact(process)
+        began, _ = self._last_silence
+        return began if process == self.process and self.has_just_returned(now) else self.find_last_contact(process)
+
+    def has_just_returned(self, now: float) -> bool:
+        """Return whether a silence that was longer than a promise has ended within the last promise."""
+        _, ended = self._last_silence
+        return now < ended + self.promise_seconds
 
     def learn(self, offers: Offers) -> bool:
         """Record the peer's offers, unless newer ones are known; return whether it is new."""

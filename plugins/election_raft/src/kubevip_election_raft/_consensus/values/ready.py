@@ -33,13 +33,15 @@ class Failover:
     `silent_since` is when the previous holder was last heard from or released the group; None if that is unknown.
     `stood_at` is when this member started to request the votes or promises that it needed.
     `failed_at` replaces `silent_since` if the leader has taken the holder for dead. Such a holder may return just in
-    time to release the group, long after it has stopped serving.
+    time to release the group, long after it has stopped serving. The same applies to a holder that `has_returned`
+    unfit, as after the loss of its carrier, before the others had a quorum to replace it.
     """
 
     why: str
     silent_since: float | None
     stood_at: float
     failed_at: float | None = None
+    has_returned: bool = False
 
 
 @define(kw_only=True, eq=False)
