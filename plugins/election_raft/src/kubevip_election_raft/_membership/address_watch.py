@@ -41,19 +41,22 @@ async def watch_address(
     thread = CapacityLimiter(1)
     before = await in_background(read_machine, thread)
     is_confirmed = str(own) == saved
+
+    async def choose_address(changes: AddressChanges) -> IPAddress | None:
+        if not has_address(own):
+            return await in_background(lambda: find_new_address(before, read_machine(), near, own), thread)
+        if not is_confirmed or (str(own) != saved and str(find_route_source(near)) == saved):
+            return await in_background(lambda: read_own_address(read_machine(), near, saved), thread)
+        if saved in ("", str(own)):  # otherwise a new route matters too
+            await changes.wait()
+        return own
+
     with AddressChanges() as changes:
         while True:
             await sleep(POLL_SECONDS)
             is_confirmed = is_confirmed or has_leader()
             try:
-                if not has_address(own):
-                    new = await in_background(lambda: find_new_address(before, read_machine(), near, own), thread)
-                elif not is_confirmed or (str(own) != saved and str(find_route_source(near)) == saved):
-                    new = await in_background(lambda: read_own_address(read_machine(), near, saved), thread)
-                else:
-                    if saved in ("", str(own)):  # otherwise a new route matters too
-                        await changes.wait()
-                    continue
+                new = await choose_address(changes)
             except OSError:  # out of descriptors, which must not end the member
                 continue
             if new not in (None, own):
