@@ -1,4 +1,4 @@
-"""What a node costs when nothing happens: the CPU time, context switches and memory of all its processes.
+"""Measures the CPU time, context switches and memory of all processes of an idle node.
 
 `make bench-idle`, or python benchmarks/idle.py [--json FILE] [--rounds N] [--timing NAME] [--kubevip PROGRAM]...
 Each round makes a cluster of three nodes with `kubevip init`, `join` and `apply`. It has one virtual IP with a TCP load

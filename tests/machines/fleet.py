@@ -160,12 +160,12 @@ def build_released_package(folder):
     return only(build_copy(copy_last_release(folder), "--formats deb"), "*.deb")
 
 
-def copy_last_release(folder):
+def copy_last_release(directory):
     """Fill a directory with the source of the last release and this environment, and return it."""
     commit = re.search(r"^RELEASED := (\w+)", (ROOT / "Makefile").read_text(), re.MULTILINE)[1]
-    subprocess.run(f"git -C {ROOT} archive {commit} | tar -x", shell=True, cwd=folder, check=True)
-    (folder / ".venv").symlink_to(ROOT / ".venv")
-    return folder
+    subprocess.run(f"git -C {ROOT} archive {commit} | tar -x", shell=True, cwd=directory, check=True)
+    (directory / ".venv").symlink_to(ROOT / ".venv")
+    return directory
 
 
 def find_mirror() -> str:

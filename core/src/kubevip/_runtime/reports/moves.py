@@ -40,7 +40,7 @@ class Elected(NamedTuple):
 
 
 class Change(NamedTuple):
-    """What groups that move together share. `previous` and `cause` are None if this node does not know them."""
+    """A change of holder, equal for all groups that move together. `previous` and `cause` are None if unknown."""
 
     previous: str | None
     holder: str
