@@ -75,6 +75,21 @@ def refuse_if_needed(node: Node, silent: Collection[str]) -> None:
             )
 
 
+def _refuse_if_interrupted(node: Node, tenures: Mapping[str, int]) -> None:
+    """Refuse an upgrade if a group is still placed here, but its tenure has ended.
+
+    A voter saves the length of a long promise before it answers, so a slow disk lets the lease expire. The addresses
+    would then stay down until the next version runs.
+    """
+    state = node.state
+    for group, tenure in tenures.items():
+        placement = state.agreed.placements.get(group)
+        holding = state.holdings.get(group)
+        is_placed_here = placement is not None and placement.process == node.process
+        if is_placed_here and (holding is None or holding.tenure != tenure):
+            raise ElectionError(f"the lease of group {group} expired, perhaps because a disk is busy; try again")
+
+
 @asynccontextmanager
 async def handing_over(
     driver: Driver,
@@ -89,6 +104,7 @@ async def handing_over(
     :param ask_for: records the promise length for the handover, and returns the length to request overall.
     :raises ElectionError: when the voters do not give such promises in time.
     """
+    tenures = {group: holding.tenure for group, holding in state.value.holdings.items()}
 
     def lasts(state: SoftState) -> bool:
         """Return whether no group is on its way to another member, and nobody else can hold the groups of this one."""
@@ -100,6 +116,7 @@ async def handing_over(
             raise BlockingIOError("the election waits for its disk")
         if driver.node.state.leaving:
             raise ElectionError("a group is on its way to another member; try again")
+        _refuse_if_interrupted(driver.node, tenures)
         return Handover(state={"member": to_plain(driver.node.continuation(clock.now())), "secret": secret.hex()})
 
     if driver.node.has_successor(clock.now()):
