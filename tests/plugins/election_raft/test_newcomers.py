@@ -142,7 +142,7 @@ def test_status_names_a_late_member_that_the_quorum_lacks(monkeypatch) -> None:
     transport = SimpleNamespace(links={"n2": SimpleNamespace(problem="")})
     described = status.describe_waiting(node, transport, {it.name: it for it in THREE}, P)
     assert [member["name"] for member in described["missing"]["members"]] == ["n2", "n3"]
-    assert status.why_nobody_leads(node, ["n2"]) == "the cluster has no quorum, because n3 cannot vote yet"
+    assert status.why_nobody_leads(node, ["n2"]) == "there is no quorum: n2 does not answer, n3 cannot vote yet"
 
 
 def test_status_of_a_late_member_does_not_count_its_own_vote() -> None:

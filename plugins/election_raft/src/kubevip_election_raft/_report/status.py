@@ -213,7 +213,9 @@ def why_nobody_leads(node: Node, silent: Sequence[str]) -> str:
     if len(node.members) - len(silent) < quorum:
         return f"only {count_heard(len(node.members), len(silent))}"
     if node.state.leader is None and count_voters_heard(node, silent) < quorum:
-        return f"the cluster has no quorum, because {', '.join(_list_unable_to_vote(node))} cannot vote yet"
+        reasons = [f"{name} does not answer" for name in silent]
+        reasons += [f"{name} cannot vote yet" for name in _list_unable_to_vote(node) if name not in silent]
+        return f"there is no quorum: {', '.join(reasons)}"
     return ""
 
 
