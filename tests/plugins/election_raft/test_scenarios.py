@@ -110,6 +110,21 @@ def with_holder_n3(size: int) -> Group:
     return group
 
 
+def test_outage_excludes_the_idle_time_of_a_brief_holder() -> None:
+    group = Group(3)
+    group.elect()
+    group.do("n3", lambda node, now: node.check_readiness(now))
+    group.advance(1.0)
+    group.do("n1", lambda node, now: node.placing.move("g", "n3", now) or Ready())
+    group.advance(0.05)
+    group.offer("n1", 0)
+    group.offer("n3", 0)
+    began = group.now
+    group.advance(1.0)
+    cause = _cause_of(group["n2"].state.holdings["g"].failover, 0.0)
+    assert (cause.kind, cause.silent_since) == ("unfit", pytest.approx(began, abs=P / 2))
+
+
 def test_outage_excludes_the_partition_of_the_next_holder() -> None:
     group = with_holder_n3(5)
     group.cut_off("n2")

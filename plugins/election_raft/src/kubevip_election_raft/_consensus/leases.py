@@ -258,7 +258,7 @@ class Leases:
             stood_at = now
             if self.stood_at is not None and silent_since is not None and self.stood_at >= silent_since:
                 stood_at = self.stood_at  # the election was a part of this failover
-            has_returned = peer is not None and peer.has_just_returned(now)
+            has_returned = peer is not None and peer.has_returned_as_holder(now)
             failover = Failover(
                 why=by.why, silent_since=silent_since, stood_at=stood_at, failed_at=failed_at, has_returned=has_returned
             )
@@ -303,6 +303,7 @@ class Leases:
         before = listings.get(sender.name)
         peer = self._roster.peers[sender.name]
         peer.unheld = request.unheld
+        peer.claims_since = min(peer.claims_since, now) if request.claims else math.inf
         if request.claims:
             peer.promise_seconds = request.seconds
         response = self._voter.promise(sender, request, self._log.agreed.placements, now)

@@ -60,6 +60,7 @@ class Peer:
     - `here_since`: since when it has responded without a break.
     - `promise_seconds`: the length of the promises that it requests; 0 if it never did.
     - `placed_at`: when a group was last placed on it. From then on it is expected to request promises.
+    - `claims_since`: since when it has requested promises for any group; infinity if it requests none.
     - `unheld`: the groups for which it gets no lease, according to its last request.
     - `process`: the newest run that has sent a raft message.
     - `offers`: the last offers of that run. `offers_version` is the newest version known to exist.
@@ -73,6 +74,7 @@ class Peer:
     here_since: float = math.inf
     promise_seconds: float = 0.0
     placed_at: float = -math.inf
+    claims_since: float = math.inf
     unheld: tuple[str, ...] = ()
     process: Process | None = None
     offers: Offers | None = None
@@ -108,10 +110,14 @@ class Peer:
     def find_failure_time(self, process: Process, now: float) -> float | None:
         """Return when that run fell silent, even if it has just returned; None if that is not known."""
         began, _ = self._last_silence
-        return began if process == self.process and self.has_just_returned(now) else self.find_last_contact(process)
+        return began if process == self.process and self._has_just_returned(now) else self.find_last_contact(process)
 
-    def has_just_returned(self, now: float) -> bool:
-        """Return whether a silence that was longer than a promise has ended within the last promise."""
+    def has_returned_as_holder(self, now: float) -> bool:
+        """Return whether the peer fell silent as a holder, and has just returned. An idle follower is often silent."""
+        began, _ = self._last_silence
+        return self.claims_since <= began and self._has_just_returned(now)
+
+    def _has_just_returned(self, now: float) -> bool:
         _, ended = self._last_silence
         return now < ended + self.promise_seconds
 
