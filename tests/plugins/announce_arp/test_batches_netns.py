@@ -269,6 +269,19 @@ async def test_handover_is_refused_while_a_group_is_closing(wire, tmp_path):
             assert describe().state["fence"]["groups"]["g0"]["gate"] is None
 
 
+async def test_handover_is_refused_while_a_group_is_closed_early(wire, tmp_path):
+    """The group's long promise has come after that of the others. It would stay closed until the next version runs."""
+    led = tenures_of_one_lease()
+    async with prepared(tmp_path) as (address, _, _):
+        await address.raise_all([(vip, led[vip.group]) for vip in VIPS[:2]])
+        led["g0"]._move(anyio.current_time() + 20)
+        await address.raise_all([(VIPS[2], led["g2"])])  # waits for the next plan
+        led["g0"]._move(led["g0"].lease.valid_until - 0.001)
+        with pytest.raises(AnnounceError):
+            async with address.hand_over(10):
+                pass
+
+
 async def test_announcer_raises_nothing_in_a_silenced_tenure(wire: Any, shell: Any, tmp_path: Any) -> None:
     """Neither a batch nor `announce` does, although the lease goes on."""
     vip, tenure = VIPS[0], make_tenure(group="g0", seconds=60)

@@ -292,7 +292,7 @@ class HeldGroups:
         The thread learns that only from the next plan, which a handover does not wait for. Such a group need not be
         leaving: raft gives a group an end of its own while any voter refuses it, and keeps moving that end.
 
-        :raises AnnounceError: when a gate cannot be renewed before the next plan.
+        :raises AnnounceError: when a gate cannot be renewed before the next plan, or a held group would stay closed.
         """
         ends: dict[str, float] = {}
         for name in self._given_up & self._groups.keys():
@@ -300,7 +300,11 @@ class HeldGroups:
             gate = held.fence_key.name
             end = held.tenure.valid_until if held.is_planned else -math.inf
             ends[gate] = min(end, ends.get(gate, math.inf))
-        if any(end <= current_time() for end in ends.values()):
+        now = current_time()
+        is_closed_early = any(
+            held.was_blocking and held.users and now < held.tenure.ends_at < math.inf for held in self._awake.values()
+        )
+        if is_closed_early or any(end <= now for end in ends.values()):
             raise AnnounceError("the addresses cannot be handed over while a group starts or stops here; try again")
         return {gate: end + self._offset for gate, end in ends.items()}
 
