@@ -133,8 +133,8 @@ def measure_away(cluster: Cluster, pinger: Pinger, how: str, options: argparse.N
             pinger.pause(max(now + 1 - time.monotonic(), 0))
         lost = before - holdings(cluster)
         SHOW.report_progress(f"{title}: {len(silent)} addresses missed a round, {len(lost)} were given up")
+        # No address returns to a restarted node while the API is away, so later faults move more addresses.
         for fault in options.rounds * list(FAULTS):
-            wait_until_spread(cluster, pinger)
             moves.append(move_addresses(cluster.lab, SHOW, pinger, fault, START_SECONDS))
             SHOW.report_progress(f"{title}: {moves[-1]}")
     rows = [
