@@ -25,6 +25,7 @@ from kubevip_lab._network import sandbox
 from kubevip_lab._network.lab import Lab, open_lab
 from kubevip_lab._network.lab import plan as lab_plan
 from kubevip_lab._programs.record import CLOSED, REFUSED
+from kubevip_lab._rounds.faults import FAULTS
 from kubevip_lab._rounds.round import wait_until_ready
 from kubevip_lab._subjects.kubevip import Kubevip, prepare_kubevip
 from kubevip_lab._watch.measure import longest_silence
@@ -282,3 +283,36 @@ def test_old_version_goes_on_when_the_new_one_cannot(tmp_path: Path) -> None:
         [0, "1.1.0", 0, True],
         [1, True],
     ]
+
+
+@pytest.mark.long
+@pytest.mark.timed
+def test_holder_answers_in_the_pause_although_disks_were_slow(tmp_path):
+    """The lease expires while the voters save the long promise. The address has to return before the pause."""
+    is_slow, paused = tmp_path / "is-slow", tmp_path / "paused"
+    additions = {
+        "old": f"os.fdatasync = lambda file: time.sleep(1.6 * os.path.exists('{is_slow}'))",
+        "new": f"if {HANDOVER_VARIABLE!r} in os.environ: os.symlink(str(time.monotonic()), '{paused}'); time.sleep(2)",
+    }
+    for name, version in (("old", "1.0.0"), ("new", "1.1.0")):
+        install(tmp_path / name, version)
+        with (tmp_path / name / "kubevip" / "_version.py").open("a") as module:
+            module.write(f"import os, time\n{additions[name]}\n")
+
+    def body():
+        with lab_of(3, tmp_path) as (lab, subject), open_watch(lab, 0.01) as watch:
+            holder = wait_until_ready(lab, watch, READY_SECONDS)
+            if status(subject, holder)["elections"][0]["leader"] == holder:  # an election would need more saves
+                FAULTS["move"].inject(lab, holder)
+                eventually(lambda: not status(subject, holder)["vips"][0]["is_held"], "the move")
+                holder = wait_until_ready(lab, watch, READY_SECONDS)
+            use(tmp_path / "current", tmp_path / "new")
+            is_slow.touch()
+            done = reload(lab, subject, holder)
+            assert (done.returncode, done.stderr) == (0, "")
+            watch.pump(0.2)
+            began = float(paused.readlink().name)
+            assert any(answer.received < began + 1 for answer in watch.probers["icmp"].since(began))
+            return subject.daemons[holder].log.read_text()
+
+    assert "lease had expired" in sandbox.call(body)

@@ -6,7 +6,6 @@ import json
 import os
 from functools import partial
 from random import Random
-from types import SimpleNamespace
 
 import pytest
 from attrs import evolve
@@ -16,7 +15,7 @@ from kubevip.errors import ElectionError
 from kubevip_election_raft import _handover
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.continuation import Continuation
-from kubevip_election_raft._consensus.values.ready import Lease, Ready
+from kubevip_election_raft._consensus.values.ready import Lease
 from kubevip_election_raft._handover import handing_over
 from kubevip_election_raft._serialization import parse, to_plain
 
@@ -100,30 +99,6 @@ async def test_upgrade_waits_for_a_group_outside_the_shared_lease(monkeypatch) -
     with pytest.raises(ElectionError, match="too few members have promised"):
         async with handing_over(rig.driver, state, rig.clock, b"s", 8.0, float):
             pass
-
-
-@pytest.mark.anyio
-@pytest.mark.parametrize("is_back", [False, True])
-async def test_upgrade_is_refused_if_a_lease_has_expired_meanwhile(is_back) -> None:
-    group = Group(3)
-    group.elect()
-    group.advance(0.1)
-    group.do("n1", lambda node, now: node.placing.move("g", "n2", now) or Ready())
-    group.advance(0.1)
-    group.offer("n1", None)
-    group.offer("n3", None)
-    driver = SimpleNamespace(node=group["n2"], is_busy=False, do=lambda action: None)
-    clock = SimpleNamespace(now=lambda: group.now)
-    async with handing_over(driver, Latest(driver.node.state), clock, b"s", 0.0, float) as describe:
-        describe()
-        group.cut_off("n2")
-        group.advance(0.5)
-        if is_back:
-            group.heal()
-            group.advance(0.5)
-        assert group.holders == (["n2"] if is_back else [])
-        with pytest.raises(ElectionError, match="expired"):
-            describe()
 
 
 def test_upgrades_break_no_invariant() -> None:

@@ -33,6 +33,8 @@ from kubevip_netfilter.clock import Clock
 #: How long to wait for a new leader, and for the long promises.
 LEADER_SECONDS = 1.0
 PROMISE_SECONDS = 3.0
+#: The core gets this long to assign the addresses of a new tenure, including their conflict probes.
+ASSIGN_SECONDS = 1.0
 
 #: After an upgrade a node needs a few seconds to report itself fit again. Until then its previous fitness applies.
 READY_SECONDS = 5.0
@@ -75,21 +77,6 @@ def refuse_if_needed(node: Node, silent: Collection[str]) -> None:
             )
 
 
-def _refuse_if_interrupted(node: Node, tenures: Mapping[str, int]) -> None:
-    """Refuse an upgrade if a group is still placed here, but its tenure has ended.
-
-    A voter saves the length of a long promise before it answers, so a slow disk lets the lease expire. The addresses
-    would then stay down until the next version runs.
-    """
-    state = node.state
-    for group, tenure in tenures.items():
-        placement = state.agreed.placements.get(group)
-        holding = state.holdings.get(group)
-        is_placed_here = placement is not None and placement.process == node.process
-        if is_placed_here and (holding is None or holding.tenure != tenure):
-            raise ElectionError(f"the lease of group {group} expired, perhaps because a disk is busy; try again")
-
-
 @asynccontextmanager
 async def handing_over(
     driver: Driver,
@@ -101,6 +88,9 @@ async def handing_over(
 ) -> AsyncGenerator[Callable[[], Handover]]:
     """While the body runs, keep leases that let this process pause for `seconds` without losing its groups.
 
+    A voter saves the length of a long promise before it answers, so a slow disk lets the current lease expire. The body
+    then starts only when the groups are back. Otherwise their addresses would stay down for the whole pause.
+
     :param ask_for: records the promise length for the handover, and returns the length to request overall.
     :raises ElectionError: when the voters do not give such promises in time.
     """
@@ -109,14 +99,16 @@ async def handing_over(
     def lasts(state: SoftState) -> bool:
         """Return whether no group is on its way to another member, and nobody else can hold the groups of this one."""
         needed = clock.now() + seconds
-        return not state.leaving and all(holding.until >= needed for holding in state.holdings.values())
+        unheld = map(state.agreed.placements.get, tenures.keys() - state.holdings.keys())
+        if state.leaving or any(it is not None and it.process == driver.node.process for it in unheld):
+            return False
+        return all(holding.until >= needed for holding in state.holdings.values())
 
     def describe() -> Handover:
         if driver.is_busy:  # the next version would count entries on its disk as committed that are being replaced
             raise BlockingIOError("the election waits for its disk")
         if driver.node.state.leaving:
             raise ElectionError("a group is on its way to another member; try again")
-        _refuse_if_interrupted(driver.node, tenures)
         return Handover(state={"member": to_plain(driver.node.continuation(clock.now())), "secret": secret.hex()})
 
     if driver.node.has_successor(clock.now()):
@@ -131,6 +123,8 @@ async def handing_over(
             raise ElectionError(
                 f"too few members have promised to leave this node its groups for {seconds:.0f} s; try again"
             )
+        if any(holding.tenure != tenures.get(group) for group, holding in state.value.holdings.items()):
+            await sleep(ASSIGN_SECONDS)
         yield describe
     finally:
         driver.do(lambda node, now: node.lengthen(ask_for(0.0), now))
