@@ -281,6 +281,13 @@ async def test_handover_is_refused_while_a_group_is_closed_early(wire, tmp_path)
             async with address.hand_over(10):
                 pass
 
+        led["g0"]._move(math.inf)
+        await address.raise_all([(VIPS[5], led["g2"])])
+        led["g0"]._move(led["g0"].lease.valid_until - 0.001)
+        await address.raise_all([(VIPS[8], led["g2"])])
+        async with address.hand_over(10) as describe:
+            assert describe().state["fence"]["groups"]["g0"]["gate"] is not None
+
 
 async def test_announcer_raises_nothing_in_a_silenced_tenure(wire: Any, shell: Any, tmp_path: Any) -> None:
     """Neither a batch nor `announce` does, although the lease goes on."""

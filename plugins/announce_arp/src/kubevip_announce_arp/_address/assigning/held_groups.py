@@ -199,6 +199,7 @@ class HeldGroups:
             live.pop(name).was_blocking = True
         for held in live.values():
             held.is_planned = True
+            held.was_blocking = False
 
         changed = self._changed
         self._changed = set()
