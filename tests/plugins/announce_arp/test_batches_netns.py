@@ -282,6 +282,10 @@ async def test_handover_is_refused_while_a_group_is_closed_early(wire, tmp_path)
                 pass
 
         led["g0"]._move(math.inf)
+        with pytest.raises(AnnounceError):  # only the next plan opens it
+            async with address.hand_over(10):
+                pass
+
         await address.raise_all([(VIPS[5], led["g2"])])
         led["g0"]._move(led["g0"].lease.valid_until - 0.001)
         await address.raise_all([(VIPS[8], led["g2"])])

@@ -303,7 +303,7 @@ class HeldGroups:
             ends[gate] = min(end, ends.get(gate, math.inf))
         now = current_time()
         is_closed_early = any(
-            held.was_blocking and held.users and now < held.tenure.ends_at < math.inf for held in self._awake.values()
+            held.was_blocking and held.users and now < held.tenure.ends_at for held in self._awake.values()
         )
         if is_closed_early or any(end <= now for end in ends.values()):
             raise AnnounceError("the addresses cannot be handed over while a group starts or stops here; try again")
