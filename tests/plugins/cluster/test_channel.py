@@ -77,6 +77,28 @@ async def test_only_members_may_ask(open_n1, keys):
                     await ask(evolve(n1, name=""), context, verb)
 
 
+async def test_former_member_is_refused_on_its_open_connection(keys, tmp_path, monkeypatch):
+    members = [{"name": name, "address": "127.0.0.1:1"} for name in ("n1", "n2")]
+
+    async def status():
+        return {"elections": [{"members": members}]}
+
+    monkeypatch.setattr("kubevip_cluster._member.peers.CACHE_FACTOR", 0)
+    config = ClusterConfig(port=free_port(), pki=keys / "n1")
+    n1 = Endpoint(name="n1", address="127.0.0.1", port=config.port)
+    async with open_member(config, evolve(make_host(tmp_path), node_name="n1", status=status)):
+        with closing(await open_session(n1, load_member_context(keys / "n2"))) as session:
+            assert "n2" in await session.ask("members")
+            n2 = members.pop()
+            assert "n2" not in await ask(n1, load_member_context(keys / "n1"), "members")
+            for verb in VERBS:
+                with pytest.raises(RefusedError, match="does not know the caller"):
+                    await session.ask(verb)
+
+            members.append(n2)
+            assert "n2" in await session.ask("members")
+
+
 async def test_certificate_of_another_ca_is_refused(open_n1, keys, tmp_path):
     other = make_keys(tmp_path / "other", "n2") / "n2"
     async with open_n1() as n1:

@@ -148,7 +148,7 @@ class Member:
             return await self._admission.admit(caller.address, args)
         if verb == "rejoin":
             return await self._admission.readmit(caller.address, args)
-        if not caller.name or self._rotation.may_have_old_key(caller):
+        if not await self._is_known(caller):
             raise ControlError(f"{self._host.node_name} does not know the caller as a member")
         if caller.name not in self._peers.removed:
             return await self._answer_member(caller, verb, args)
@@ -156,6 +156,14 @@ class Member:
             await self.removals.note_return(caller.name, args)
             return self.removals.to_json()
         raise ControlError(explain_removal(caller.name))
+
+    async def _is_known(self, caller: Caller) -> bool:
+        """Return whether the caller's certificate still counts. A connection can outlast a key, or a membership."""
+        if not caller.name or self._rotation.may_have_old_key(caller):
+            return False
+        if self._config.ca_key is not None:
+            return True
+        return await self._peers.identify([caller.name], caller.address) == caller.name
 
     async def _answer_member(self, caller: Caller, verb: str, args: Message) -> Message:
         match verb:
