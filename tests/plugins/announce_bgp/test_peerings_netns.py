@@ -126,9 +126,10 @@ def test_router_gets_routes_by_every_kind_of_peering(lab, tmp_path):
         "2001:db8::3": {link_local},
     }
     node.wait_for(lambda: router.routes() == expected, explain=router.routes)
+    # The routes are demoted until the last session is up. Each session then updates its routes at its own pace.
     communities = {"65000:1", "65000:100", "65001:1:2", "65535:65281"}
     node.wait_for(lambda: router.paths("192.0.2.1/32") == {"10.0.1.2": (None, communities, 100)})
-    assert router.paths("192.0.2.3/32")["10.0.1.4"].local_preference == 250
+    node.wait_for(lambda: router.paths("192.0.2.3/32") == {"10.0.1.4": (None, {"65000:1"}, 250)})
     node.wait_for(lambda: router.count_bfd_up() == 4 and [it["bfd"] for it in node.peers().values()].count("up") == 4)
     node.wait_for(lambda: [it["routes_sent"] for it in node.peers().values()] == [3, 1, 1, 1, 1, 1, 2])
     node.wait_for(lambda: not node.status()["problem_details"])
