@@ -126,7 +126,7 @@ def test_router_gets_routes_by_every_kind_of_peering(lab, tmp_path):
         "2001:db8::3": {link_local},
     }
     node.wait_for(lambda: router.routes() == expected, explain=router.routes)
-    # The routes are demoted until the last session is up. Each session then updates its routes at its own pace.
+    # The node demotes its routes while any address lacks a session. Later it restores them one session at a time.
     communities = {"65000:1", "65000:100", "65001:1:2", "65535:65281"}
     node.wait_for(lambda: router.paths("192.0.2.1/32") == {"10.0.1.2": (None, communities, 100)})
     node.wait_for(lambda: router.paths("192.0.2.3/32") == {"10.0.1.4": (None, {"65000:1"}, 250)})
@@ -193,6 +193,8 @@ def test_router_gets_the_routes_again_when_it_asks(lab):
     node, router = lab
     configure(node, [MAIN], [vip("192.0.2.1")])
     node.wait_for(lambda: router.routes() == {"192.0.2.1": {"10.0.1.2"}} and len(router.connections()) == 1)
+    # The end of a demotion is an update too, and must not count as the answer.
+    node.wait_for(lambda: router.paths("192.0.2.1/32") == {"10.0.1.2": (None, set(), 100)})
     before, updates = router.connections(), router.count_updates()
     router.ask_for_routes()
     node.wait_for(lambda: router.count_updates() > updates)
@@ -386,8 +388,11 @@ def test_router_keeps_routes_for_a_graceful_restart(lab):
         node.wait_for(lambda: not before & router.connections())
         assert router.next_hops("192.0.2.1") == {"10.0.1.8"}
     node.wait_for(lambda: states(node) == {"calm": "established"})
+    since = node.peers()["calm"]["since"]
     with watching_routes(router.host) as changes:
         configure(node, [peer("calm", "10.0.1.8", gracefulRestart="40s")], [vip("192.0.2.1"), vip("192.0.2.2")])
+        # The edit restarts the session, but the old session may still carry the new route.
+        node.wait_for(lambda: node.peers()["calm"]["since"] != since and states(node) == {"calm": "established"})
         node.wait_for(lambda: len(router.routes()) == 2)
         # The session's restart may demote the routes for a moment, and a stop withdraws demoted routes.
         node.wait_for(lambda: not router.paths("192.0.2.2/32")["10.0.1.8"].communities)
