@@ -38,12 +38,13 @@ call(body)
 """
 
 
-def processes_in(pid_namespace: str) -> list[str]:
-    found = []
+def processes_in(pid_namespace: str) -> dict[Path, str]:
+    """Return the command line of each process, by its directory in /proc."""
+    found = {}
     for path in Path("/proc").glob("[0-9]*"):
         try:
             if (path / "ns/pid").readlink() == Path(pid_namespace):
-                found.append((path / "cmdline").read_text())
+                found[path] = (path / "cmdline").read_text()
         except OSError:
             continue
     return found
@@ -125,15 +126,19 @@ def test_sandbox_is_gone_when_its_caller_is_killed(number: signal.Signals) -> No
     with subprocess.Popen([sys.executable, "-c", STUBBORN], stdout=subprocess.PIPE, text=True) as caller:
         assert caller.stdout is not None
         namespace = caller.stdout.readline().strip()
-        assert len(processes_in(namespace)) >= 4
+        processes = processes_in(namespace)
+        assert len(processes) >= 4
 
-        caller.send_signal(number)
-        caller.wait(PATIENCE_SECONDS)
+        # The kernel gives the number of a freed namespace to the next new one, which may be another test's lab.
+        sleeper = next(path for path, command in processes.items() if command.startswith("sleep"))
+        with (sleeper / "ns/pid").open():
+            caller.send_signal(number)
+            caller.wait(PATIENCE_SECONDS)
 
-        end = time.monotonic() + PATIENCE_SECONDS
-        while processes_in(namespace) and time.monotonic() < end:
-            time.sleep(0.02)  # noqa: TID251
-        assert processes_in(namespace) == []
+            end = time.monotonic() + PATIENCE_SECONDS
+            while processes_in(namespace) and time.monotonic() < end:
+                time.sleep(0.02)  # noqa: TID251
+            assert processes_in(namespace) == {}
 
 
 def refuse(refused: int, number: int, monkeypatch: pytest.MonkeyPatch) -> None:
