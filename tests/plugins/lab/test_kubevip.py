@@ -180,7 +180,7 @@ def test_ctrl_c_ends_the_demo_and_leaves_no_files(tmp_path: Path) -> None:
 )
 def test_keeper_releases_what_a_killed_holder_held(election: str, will: str, tmp_path: Path) -> None:
     logs = tmp_path / "logs"
-    faults = ("--fault", "kill", "--rounds", "1", "--interval", "10ms", "--nodes", "2")
+    faults = ("--fault", "kill", "--rounds", "1", "--interval", "10ms", "--nodes", "2", "--timeout", "60s")
     done = lab("failover", *faults, "--election", election, "--json", "--logs", str(logs), directory=tmp_path)
 
     assert done.returncode == 0, done.stdout + done.stderr
