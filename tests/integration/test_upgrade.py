@@ -155,6 +155,36 @@ def test_no_client_notices_an_upgrade_of_the_holder(tmp_path: Path) -> None:
     }
 
 
+@pytest.mark.long
+@pytest.mark.timed
+def test_holder_answers_during_its_upgrade_beside_a_restarted_voter(tmp_path: Path) -> None:
+    """The first upgrade makes the voters save a long promise, so one that restarts does not vote during the second."""
+    for name, version in (("old", "1.0.0"), ("new", "1.1.0")):
+        install(tmp_path / name, version)
+    with (tmp_path / "old" / "kubevip" / "_version.py").open("a") as module:
+        module.write(SLOW_START.replace("1.5", "4"))
+
+    def body() -> float:
+        with lab_of(3, tmp_path) as (lab, subject), open_watch(lab, 0.01) as watch:
+            holder = wait_until_ready(lab, watch, READY_SECONDS)
+            use(tmp_path / "current", tmp_path / "new")
+            assert reload(lab, subject, holder).returncode == 0
+            voter = next(node for node in lab.nodes if node != holder)
+            FAULTS["killall"].inject(lab, voter)
+            watch.pump(15.0)  # until then, the first upgrade's promise would keep the fence open
+            FAULTS["killall"].repair(lab, voter)
+            assert wait_until_ready(lab, watch, READY_SECONDS) == holder
+            use(tmp_path / "current", tmp_path / "old")
+            began = time.monotonic()
+            assert reload(lab, subject, holder).returncode == 0
+            ended = time.monotonic()
+            watch.pump(0.5)
+            assert status(subject, holder)["version"] == "1.0.0"
+            return longest_silence(watch.probers["icmp"].since(0), began, ended).seconds
+
+    assert sandbox.call(body) < 2.0  # a fence that closes stays closed until the new version has started
+
+
 @pytest.mark.timed
 @pytest.mark.parametrize(("nodes", "vips"), [(1, 1), (3, 20)], ids=["own chains", "shared chains"])
 def test_fence_of_9db9d400_stays_open_in_an_upgrade(tmp_path: Path, nodes: int, vips: int) -> None:
