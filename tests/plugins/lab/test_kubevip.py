@@ -180,11 +180,14 @@ def test_ctrl_c_ends_the_demo_and_leaves_no_files(tmp_path: Path) -> None:
 )
 def test_keeper_releases_what_a_killed_holder_held(election: str, will: str, tmp_path: Path) -> None:
     logs = tmp_path / "logs"
+    # The killed node needs more than the default time to import its API client again while other tests run.
     faults = ("--fault", "kill", "--rounds", "1", "--interval", "10ms", "--nodes", "2", "--timeout", "60s")
     done = lab("failover", *faults, "--election", election, "--json", "--logs", str(logs), directory=tmp_path)
 
     assert done.returncode == 0, done.stdout + done.stderr
-    assert [each["two_holders_ms"] for each in json.loads(done.stdout)["rounds"]] == [0]
+    (measured,) = json.loads(done.stdout)["rounds"]
+    assert measured["two_holders_ms"] == 0
+    assert max(measured["outage_ms"], measured["tcp_outage_ms"]) < 15_000
     said = "".join(file.read_text() for file in logs.glob("n?.log"))
     assert f"the process is dead: done function={will}" in said
 
