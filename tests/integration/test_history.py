@@ -9,6 +9,7 @@ from attrs import evolve
 from tests.integration.looking import eventually
 from tests.integration.test_serving import kubevip
 
+from kubevip._runtime.reports import pauses
 from kubevip.control import Client
 from kubevip_commands._history.file import FILE_NAME, read_records
 from kubevip_lab._network import sandbox
@@ -18,6 +19,10 @@ from kubevip_lab._subjects.kubevip import prepare_kubevip
 from kubevip_lab._subjects.nginx import open_nginx
 
 pytestmark = [pytest.mark.netns, pytest.mark.slow, pytest.mark.timeout(300)]
+
+#: A node states no length for an outage that begins this soon after a pause of its event loop. On a busy machine, the
+#: start of a node is such a pause.
+CATCH_UP_SECONDS = pauses._CATCH_UP_SECONDS + pauses.POLL_SECONDS
 
 DRAIN = Fault(
     name="drain",
@@ -29,7 +34,6 @@ DRAIN = Fault(
 
 #: For each fault: the start of the log line, and the cause. A group leaves an unfit or drained node at most once in ten
 #: seconds, so those two faults are far apart.
-#: The freeze is last, because a node that has just resumed does not know the length of an outage.
 EXPECTED = {
     "nginx": ("WARNING failover", "{} is unfit"),
     "move": ("INFO failover planned move", "an operator ran `kubevip move`"),
@@ -67,6 +71,7 @@ def test_log_and_history_name_the_cause_of_each_fault(tmp_path):
             for name, (label, cause) in EXPECTED.items():
                 fault = FAULTS.get(name, DRAIN)
                 holder = holders[name] = eventually(partial(find_ready_holder, lab), f"a holder before {name}")
+                time.sleep(CATCH_UP_SECONDS)  # noqa: TID251 -- the status does not show when a node has caught up
                 since = time.time()  # noqa: TID251
                 fault.inject(lab, holder)
                 record = eventually(partial(find_failover, lab, holder, since), f"a record of {name}")
