@@ -39,15 +39,20 @@ KEPT = 10
 #: Old and new workers share the sockets, so it is milliseconds; but other tests may keep all processors busy.
 LONGEST_SILENCE_SECONDS = 5.0
 #: The pause of an upgrade outlasts a lease of the relaxed timing, which no stall of a busy machine does.
-SLOW_START = f"import os, time\nif {HANDOVER_VARIABLE!r} in os.environ:\n    time.sleep(1.5)\n"
+SLOW_START_SECONDS = 1.5
 
 
-def install(folder: Path, version: str) -> None:
-    """Have every package of kubevip in a directory, as pip would put it there."""
+def install(folder: Path, version: str, pause_seconds: float = 0.0) -> None:
+    """Have every package of kubevip in a directory, as pip would put it there.
+
+    An upgrade to this version takes `pause_seconds` longer.
+    """
     for source in (source for part in PARTS for source in list_sources(part)):
         shutil.copytree(source, folder, dirs_exist_ok=True)
     with (folder / "kubevip" / "_version.py").open("a") as module:
         module.write(f'__version__ = "{version}"\n')
+        if pause_seconds:
+            module.write(f"import os, time\nif {HANDOVER_VARIABLE!r} in os.environ:\n    time.sleep({pause_seconds})\n")
 
 
 def use(current: Path, folder: Path) -> None:
@@ -94,9 +99,7 @@ def test_no_client_notices_an_upgrade_of_the_holder(tmp_path: Path) -> None:
     Then a member refuses whose vote is needed, and the keeper cleans up after the new version as after the old one.
     """
     install(tmp_path / "old", "1.0.0")
-    install(tmp_path / "new", "1.1.0")
-    with (tmp_path / "new" / "kubevip" / "_version.py").open("a") as module:
-        module.write(SLOW_START)
+    install(tmp_path / "new", "1.1.0", SLOW_START_SECONDS)
 
     def body() -> dict[str, Any]:
         with lab_of(3, tmp_path) as (lab, subject), open_watch(lab, 0.01) as watch:
@@ -159,10 +162,9 @@ def test_no_client_notices_an_upgrade_of_the_holder(tmp_path: Path) -> None:
 @pytest.mark.timed
 def test_holder_answers_during_its_upgrade_beside_a_restarted_voter(tmp_path: Path) -> None:
     """The first upgrade makes the voters save a long promise, so one that restarts does not vote during the second."""
-    for name, version in (("old", "1.0.0"), ("new", "1.1.0")):
-        install(tmp_path / name, version)
-    with (tmp_path / "old" / "kubevip" / "_version.py").open("a") as module:
-        module.write(SLOW_START.replace("1.5", "4"))
+    pause_seconds = 4.0
+    install(tmp_path / "old", "1.0.0", pause_seconds)
+    install(tmp_path / "new", "1.1.0")
 
     def body() -> float:
         with lab_of(3, tmp_path) as (lab, subject), open_watch(lab, 0.01) as watch:
@@ -182,7 +184,7 @@ def test_holder_answers_during_its_upgrade_beside_a_restarted_voter(tmp_path: Pa
             assert status(subject, holder)["version"] == "1.0.0"
             return longest_silence(watch.probers["icmp"].since(0), began, ended).seconds
 
-    assert sandbox.call(body) < 2.0  # a fence that closes stays closed until the new version has started
+    assert sandbox.call(body) < pause_seconds / 2  # a fence that closes stays closed for the whole pause
 
 
 @pytest.mark.timed
@@ -238,10 +240,9 @@ def test_fence_of_9db9d400_stays_open_in_an_upgrade(tmp_path: Path, nodes: int, 
 @pytest.mark.long
 def test_no_client_of_the_kernel_notices_an_upgrade(tmp_path: Path) -> None:
     """With `proxy: nft`. A version that could not go on with the table is refused, and a crash leaves no table."""
-    for name in ("old", "new", "earlier"):
-        install(tmp_path / name, "1.0.0")
-    with (tmp_path / "new" / "kubevip" / "_version.py").open("a") as module:
-        module.write(SLOW_START)
+    install(tmp_path / "old", "1.0.0")
+    install(tmp_path / "new", "1.0.0", SLOW_START_SECONDS)
+    install(tmp_path / "earlier", "1.0.0")
     with (tmp_path / "earlier" / "kubevip_daemon" / "_process" / "handover.py").open("a") as module:
         module.write("FORMATS = (1,)\n")
 
