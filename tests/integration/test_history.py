@@ -20,8 +20,8 @@ from kubevip_lab._subjects.nginx import open_nginx
 
 pytestmark = [pytest.mark.netns, pytest.mark.slow, pytest.mark.timeout(300)]
 
-#: A node states no length for an outage that begins this soon after a pause of its event loop. On a busy machine, the
-#: start of a node is such a pause.
+#: A node states no length for an outage that begins soon after a pause of its event loop. On a busy machine, the start
+#: of a node is such a pause. The second term is a margin, because the outage is dated from the last heartbeat.
 CATCH_UP_SECONDS = pauses._CATCH_UP_SECONDS + pauses.POLL_SECONDS
 
 DRAIN = Fault(
@@ -70,8 +70,9 @@ def test_log_and_history_name_the_cause_of_each_fault(tmp_path):
             holders = {}
             for name, (label, cause) in EXPECTED.items():
                 fault = FAULTS.get(name, DRAIN)
-                holder = holders[name] = eventually(partial(find_ready_holder, lab), f"a holder before {name}")
+                eventually(partial(find_ready_holder, lab), f"ready nodes before {name}")
                 time.sleep(CATCH_UP_SECONDS)  # noqa: TID251 -- the status does not show when a node has caught up
+                holder = holders[name] = eventually(partial(find_ready_holder, lab), f"a holder before {name}")
                 since = time.time()  # noqa: TID251
                 fault.inject(lab, holder)
                 record = eventually(partial(find_failover, lab, holder, since), f"a record of {name}")
