@@ -42,22 +42,22 @@ LONGEST_SILENCE_SECONDS = 5.0
 SLOW_START_SECONDS = 1.5
 
 
-def install(folder: Path, version: str, pause_seconds: float = 0.0) -> None:
+def install(directory: Path, version: str, pause_seconds: float = 0.0) -> None:
     """Have every package of kubevip in a directory, as pip would put it there.
 
     An upgrade to this version takes `pause_seconds` longer.
     """
     for source in (source for part in PARTS for source in list_sources(part)):
-        shutil.copytree(source, folder, dirs_exist_ok=True)
-    with (folder / "kubevip" / "_version.py").open("a") as module:
+        shutil.copytree(source, directory, dirs_exist_ok=True)
+    with (directory / "kubevip" / "_version.py").open("a") as module:
         module.write(f'__version__ = "{version}"\n')
         if pause_seconds:
             module.write(f"import os, time\nif {HANDOVER_VARIABLE!r} in os.environ:\n    time.sleep({pause_seconds})\n")
 
 
-def use(current: Path, folder: Path) -> None:
+def use(current: Path, directory: Path) -> None:
     """Have daemons and commands that look there find another version."""
-    current.with_suffix(".new").symlink_to(folder)
+    current.with_suffix(".new").symlink_to(directory)
     current.with_suffix(".new").replace(current)
 
 
@@ -72,15 +72,15 @@ def status(subject: Kubevip, node: str) -> Any:
 
 
 @contextmanager
-def lab_of(nodes: int, folder: Path, vips: int = 1, proxy: str = "tcp") -> Generator[tuple[Lab, Kubevip]]:
-    """Run nodes with the version that `folder / "current"` leads to: "old" at first."""
-    use(folder / "current", folder / "old")
-    os.environ["PYTHONPATH"] = str(folder / "current")
+def lab_of(nodes: int, directory: Path, vips: int = 1, proxy: str = "tcp") -> Generator[tuple[Lab, Kubevip]]:
+    """Run nodes with the version that `directory / "current"` leads to: "old" at first."""
+    use(directory / "current", directory / "old")
+    os.environ["PYTHONPATH"] = str(directory / "current")
     subject: list[Kubevip] = []
 
     def make(network: Any, plan: Any) -> Kubevip:
-        subject.append(prepare_kubevip(network, plan, folder, "native", timing="relaxed"))
-        for file in folder.glob("n?.yaml"):
+        subject.append(prepare_kubevip(network, plan, directory, "native", timing="relaxed"))
+        for file in directory.glob("n?.yaml"):
             file.write_text(file.read_text() + "  drain: 10m\n" + ("  proxy: nft\n" if proxy == "nft" else ""))
         for name, daemon in subject[0].daemons.items() if proxy == "nft" else ():
             daemon.arguments = [it.replace(",tcp", ",nft") for it in daemon.arguments]
