@@ -42,7 +42,7 @@ class TcpConfig:
 
     workers: int | Literal["auto"] = 1
     """The number of worker processes that carry the traffic, from 1 to 256. `auto` starts one for each CPU. One worker
-    relays about 10,000 short connections a second, and uses about 12 MB of memory.
+    relays several thousand short connections a second, and uses about 12 MB of memory.
     """
 
     def __attrs_post_init__(self) -> None:
