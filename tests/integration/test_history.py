@@ -21,7 +21,7 @@ from kubevip_lab._subjects.nginx import open_nginx
 pytestmark = [pytest.mark.netns, pytest.mark.slow, pytest.mark.timeout(300)]
 
 #: A node states no length for an outage that begins soon after a pause of its event loop. On a busy machine, the start
-#: of a node is such a pause. The second term is a margin, because the outage is dated from the last heartbeat.
+#: of a node is such a pause. `POLL_SECONDS` is a margin, because the outage is dated from the last heartbeat.
 CATCH_UP_SECONDS = pauses._CATCH_UP_SECONDS + pauses.POLL_SECONDS
 
 DRAIN = Fault(
