@@ -13,23 +13,26 @@ import yaml
 pytestmark = pytest.mark.process
 
 ROOT = Path(__file__).parents[2]
+ANSWERS = 'case $* in *version) exit;; esac; '
 PROGRAMS = {
     "ssh": 'export NODE=$2; shift 2; [ $NODE != off ] && PATH=$HERE/$NODE:$PATH ${LOGIN:-sh} -c "$*"',
     "uname": "echo x86_64",
     "id": "echo 0",
-    "ctr": 'echo "$NODE ctr $*" >>$HERE/calls; cmp - $ARCHIVE',
+    "ctr": ANSWERS + """[ $1 != namespaces ] || exec echo ${NAMESPACE:-moby}
+        echo "$NODE ctr $*" >>$HERE/calls; cmp - $ARCHIVE""",
     "pi/uname": "echo aarch64",
     "getconf": "echo 64",
     "pi32/uname": "echo aarch64",
     "pi32/getconf": "echo 32",
     "agent/id": "echo 1000",
-    "agent/sudo": 'echo "$NODE sudo" >>$HERE/calls; shift; "$@"',
+    "agent/sudo": ANSWERS + 'echo "$NODE sudo" >>$HERE/calls; shift; "$@"',
     "agent/k3s": 'echo "$NODE k3s $*" >>$HERE/calls; cmp - $ARCHIVE',
-    "zero/k0s": 'echo "$NODE k0s $*" >>$HERE/calls; cmp - $ARCHIVE',
-    "micro/microk8s": 'echo "$NODE microk8s $*" >>$HERE/calls; cmp - $ARCHIVE',
+    "zero/k0s": ANSWERS + 'echo "$NODE k0s $*" >>$HERE/calls; cmp - $ARCHIVE',
+    "micro/microk8s": ANSWERS + 'echo "$NODE microk8s $*" >>$HERE/calls; cmp - $ARCHIVE',
+    "external/k0s": "exit 1",
     "rancher/rke2": "exit 1",
     "rancher/id": "echo 1000",
-    "rancher/sudo": 'shift; echo "$NODE $*" >>$HERE/calls; cmp - $ARCHIVE',
+    "rancher/sudo": ANSWERS + 'shift; echo "$NODE $*" >>$HERE/calls; cmp - $ARCHIVE',
     # The checksum of the applied manifest stands for the generation of the DaemonSet.
     "kubectl": """cat >$HERE/$1.yaml
         if [ $1 != get ]; then echo "$1 $2" >>$HERE/calls
@@ -85,7 +88,12 @@ def test_image_reaches_each_node_with_any_login_shell(make, shell, tmp_path):
 )
 def test_image_goes_to_the_installers_own_containerd(make, node, call):
     """Each node also has the `ctr` of Docker's containerd."""
-    assert make("load-image", f"NODES={node}") == (0, [f"{node} {call}"])
+    assert make("load-image", f"NODES={node}", "NAMESPACE=k8s.io") == (0, [f"{node} {call}"])
+
+
+@pytest.mark.parametrize(("namespace", "result"), [("k8s.io", (0, [f"external {IMPORT}"])), ("moby", (2, []))])
+def test_external_containerd_gets_the_image_if_a_kubelet_uses_it(make, namespace, result):
+    assert make("load-image", "NODES=external", f"NAMESPACE={namespace}") == result
 
 
 @pytest.mark.parametrize("node", ["off", "pi"])
