@@ -17,8 +17,10 @@ import pytest
 from tests.checkout import PARTS, list_sources
 from tests.integration import looking
 from tests.integration.looking import eventually
+from tests.waiting import wait_until
 
 from kubevip.control import Client
+from kubevip.errors import KubevipError
 from kubevip_commands._history.file import FILE_NAME, read_records
 from kubevip_keeper._protocol import HANDOVER_VARIABLE
 from kubevip_lab._network import sandbox
@@ -175,7 +177,8 @@ def test_holder_answers_during_its_upgrade_beside_a_restarted_voter(tmp_path: Pa
             FAULTS["killall"].inject(lab, voter)
             watch.pump(15.0)  # until then, the first upgrade's promise would keep the fence open
             FAULTS["killall"].repair(lab, voter)
-            assert wait_until_ready(lab, watch, READY_SECONDS) == holder
+            wait_until(lambda: subject.read_status(voter).elections[0].voters_heard == 3, ignoring=(KubevipError, IndexError))
+            assert subject.read_status(voter).elections[0].silent_seconds_left > pause_seconds
             use(tmp_path / "current", tmp_path / "old")
             began = time.monotonic()
             assert reload(lab, subject, holder).returncode == 0
