@@ -57,7 +57,7 @@ BURST = 20
 
 
 class Counts(NamedTuple):
-    """What went wrong with the requests of one frontend in one round."""
+    """Counts the requests of one frontend that went wrong in one round."""
 
     lost: int
     repeated: int

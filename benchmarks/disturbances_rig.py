@@ -32,7 +32,7 @@ TICK_SECONDS = 0.005
 
 @frozen(kw_only=True)
 class Condition:
-    """What a cable does to frames. Only frames from the node are delayed, as by the queue of a full uplink."""
+    """A cable's effect on frames. Only frames from the node are delayed, as by the queue of a full uplink."""
 
     loss: float = 0.0
     delay_seconds: float = 0.0

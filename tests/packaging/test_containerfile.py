@@ -67,13 +67,13 @@ def test_image_has_every_extra_but_the_lab() -> None:
     assert f"'{everything.replace(',lab', '')}'" in (ROOT / "Containerfile").read_text()
 
 
-def make_image(folder: Path, *options: str) -> None:
-    """Run a copy of tools/image with the builders in `folder`."""
+def make_image(directory: Path, *options: str) -> None:
+    """Run a copy of tools/image with the builders in `directory`."""
     for file in ("Containerfile", "tools/image", "tools/project.py", "core/src/kubevip/_version.py"):
-        (folder / file).parent.mkdir(parents=True, exist_ok=True)
-        shutil.copy(ROOT / file, folder / file)
-    variables = {"PATH": f"{folder}:{Path(sys.executable).parent}:/usr/bin:/bin", "KUBEVIP_COMMIT": "0123abcd"}
-    subprocess.run([folder / "tools/image", "", *options], env=variables, check=True, timeout=60)
+        (directory / file).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(ROOT / file, directory / file)
+    variables = {"PATH": f"{directory}:{Path(sys.executable).parent}:/usr/bin:/bin", "KUBEVIP_COMMIT": "0123abcd"}
+    subprocess.run([directory / "tools/image", "", *options], env=variables, check=True, timeout=60)
 
 
 @pytest.mark.parametrize(
@@ -155,11 +155,11 @@ def test_image_holds_an_address_on_a_read_only_root(tmp_path: Path) -> None:
     name = f"kubevip-test-{os.getpid()}"
     capabilities = [f"--cap-add={it}" for it in CAPABILITIES]
     confined = ["--read-only", "--cap-drop=ALL", *capabilities, "--security-opt=no-new-privileges", "--network=none"]
-    folders = ["--tmpfs=/var/lib/kubevip:mode=0700", f"--volume={tmp_path}:/etc/kubevip:ro"]
+    directorys = ["--tmpfs=/var/lib/kubevip:mode=0700", f"--volume={tmp_path}:/etc/kubevip:ro"]
     try:
         built = run(tool, "build", "--tag", name, "--file", str(ROOT / "Containerfile"), str(ROOT), seconds=300)
         assert built.returncode == 0, built.stderr
-        started = run(tool, "run", "--detach", "--name", name, *confined, *folders, name)
+        started = run(tool, "run", "--detach", "--name", name, *confined, *directorys, name)
         assert started.returncode == 0, started.stderr
         deadline = time.monotonic() + 30
         while (status := run(tool, "exec", name, "kubevip", "status", "--check")).returncode:

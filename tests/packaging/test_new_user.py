@@ -1,4 +1,4 @@
-"""What an ordinary user meets in a checkout. `make check-readme` tries the same in whole systems."""
+"""A checkout works for an ordinary user. `make check-readme` tries the same in whole systems."""
 
 import os
 import runpy

@@ -103,8 +103,8 @@ def test_wrong_release_stops_before_the_first_part(outline, spoiler):
 
 
 @contextmanager
-def serve(command, client, folder, variables):
-    log = folder / "server.log"
+def serve(command, client, directory, variables):
+    log = directory / "server.log"
     with client, log.open("w") as file, subprocess.Popen(command, env=variables, stdout=file, stderr=file) as server:
         try:
             wait_until(lambda: client.get("/").is_success, ignoring=httpx.TransportError, explain=log.read_text)
@@ -118,30 +118,30 @@ def registry(tmp_path_factory):
     for program in ("docker-registry", "buildah", "dpkg", HELM or "helm"):
         if not shutil.which(program):
             pytest.skip(f"{program} is not installed")
-    folder = tmp_path_factory.mktemp("registry")
+    directory = tmp_path_factory.mktemp("registry")
     host = f"127.0.0.1:{free_port()}"
-    key = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-keyout", folder / "key")
+    key = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-keyout", directory / "key")
     names = ("-subj", "/CN=registry", "-addext", "subjectAltName=IP:127.0.0.1")
-    run("openssl", "req", "-x509", *key, *names, "-out", folder / "crt")
-    (folder / "users").write_text(f"{USER}:{PASSWORD_BCRYPT}\n")
-    (folder / "config.yml").write_text(f"""\
+    run("openssl", "req", "-x509", *key, *names, "-out", directory / "crt")
+    (directory / "users").write_text(f"{USER}:{PASSWORD_BCRYPT}\n")
+    (directory / "config.yml").write_text(f"""\
 version: 0.1
-storage: {{filesystem: {{rootdirectory: {folder}/data}}}}
-auth: {{htpasswd: {{realm: test, path: {folder}/users}}}}
-http: {{addr: "{host}", tls: {{certificate: {folder}/crt, key: {folder}/key}}}}
+storage: {{filesystem: {{rootdirectory: {directory}/data}}}}
+auth: {{htpasswd: {{realm: test, path: {directory}/users}}}}
+http: {{addr: "{host}", tls: {{certificate: {directory}/crt, key: {directory}/key}}}}
 """)
-    trust = ssl.create_default_context(cafile=folder / "crt")
+    trust = ssl.create_default_context(cafile=directory / "crt")
     client = httpx.Client(base_url=f"https://{host}/v2", auth=(USER, PASSWORD), verify=trust, trust_env=False)
-    variables = {"SSL_CERT_FILE": str(folder / "crt"), "IMAGE_USER": USER, "IMAGE_PASSWORD": PASSWORD}
-    with serve(["docker-registry", "serve", folder / "config.yml"], client, folder, make_environment(folder)):
+    variables = {"SSL_CERT_FILE": str(directory / "crt"), "IMAGE_USER": USER, "IMAGE_PASSWORD": PASSWORD}
+    with serve(["docker-registry", "serve", directory / "config.yml"], client, directory, make_environment(directory)):
         yield SimpleNamespace(host=host, client=client, variables=variables)
 
 
 @pytest.fixture(scope="module")
 def pypiserver(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("pypiserver")
-    run(sys.executable, "-m", "pip", "install", "--no-compile", "--target", folder, "pypiserver[passlib]==2.4.3")
-    return folder
+    directory = tmp_path_factory.mktemp("pypiserver")
+    run(sys.executable, "-m", "pip", "install", "--no-compile", "--target", directory, "pypiserver[passlib]==2.4.3")
+    return directory
 
 
 @pytest.fixture

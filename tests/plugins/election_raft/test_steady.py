@@ -1,4 +1,4 @@
-"""What the long promise of `steady` costs in everyday operations, on virtual time."""
+"""The cost of the long promise of `steady` in everyday operations, on virtual time."""
 
 from random import Random
 
