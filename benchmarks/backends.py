@@ -47,6 +47,9 @@ from kubevip_lab._network.network import open_network
 PEERS = {"tcp": "haproxy-tcp", "nft": "haproxy-tcp", "http": "haproxy-http"}
 #: Each kind of traffic sends one request in this time. The fault comes after the warm-up.
 INTERVAL_SECONDS = 0.2
+#: The end of each interval has no requests, and the fault begins in the middle of that gap. A backend that stops loses
+#: the request that it is reading, which would always hit the proxy whose turn it is.
+GAP_SECONDS = 0.06
 WARM_UP_SECONDS = 2.0
 FAULT_SECONDS = 10.0
 PATIENCE_SECONDS = 6.0
@@ -149,7 +152,7 @@ async def send_through_fault(rig: Rig, fault: str, traffic: Sequence[Traffic]) -
     async def send_all(seconds: float) -> None:
         async with create_task_group() as senders:
             for index, one in enumerate(traffic):
-                senders.start_soon(one.send, seconds, INTERVAL_SECONDS * index / len(traffic))
+                senders.start_soon(one.send, seconds, (INTERVAL_SECONDS - GAP_SECONDS) * index / len(traffic))
 
     for one in traffic:
         await one.send_burst()
@@ -158,7 +161,7 @@ async def send_through_fault(rig: Rig, fault: str, traffic: Sequence[Traffic]) -
         raise KubevipError("requests were lost before the fault; run the benchmark on an idle machine")
     async with create_task_group() as tg:
         tg.start_soon(send_all, FAULT_SECONDS)
-        await sleep(INTERVAL_SECONDS / 2)
+        await sleep(INTERVAL_SECONDS - GAP_SECONDS / 2)
         await FAULTS[fault](rig)
 
 
