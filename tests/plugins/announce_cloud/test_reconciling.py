@@ -148,6 +148,16 @@ async def test_holder_takes_back_only_after_two_renewals(cloud, renewals, holder
         assert cloud.holders[ADDRESS] == holder
 
 
+async def test_holder_of_an_endless_lease_takes_back(cloud):
+    async with running(cloud, "n1") as n1:
+        n1.is_renewing = False
+        await n1.take()
+        n1.tenure.renew(float("inf"))
+        await sleep(5)
+        cloud.holders[ADDRESS] = "n2"
+        await until(lambda: cloud.holders[ADDRESS], "n1")
+
+
 async def test_standby_never_tries_to_move(cloud, monkeypatch):
     monkeypatch.setattr(Driver, "move_here", lambda *_: pytest.fail("a standby has started a move"))
     async with running(cloud, "n1"):

@@ -310,6 +310,8 @@ async def _wait_for_renewals(tenure: Tenure) -> None:
     The clock of a paused virtual machine may stop. The machine then resumes with the rest of its lease, although
     another node holds the address by now. One renewal proves nothing, because it may date from before the pause.
     """
+    if tenure.valid_until == math.inf:  # such a lease has no renewals
+        return
     valid_until = Latest(tenure.valid_until)
     stop_following = tenure.follow(valid_until.set)
     try:
