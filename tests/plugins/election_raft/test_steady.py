@@ -7,6 +7,7 @@ import pytest
 from kubevip_election_raft._consensus.values.messages import Goodbye
 from kubevip_election_raft._consensus.values.timing import STEADY
 from kubevip_election_raft._election import STEADY_VOTE_SECONDS
+from kubevip_election_raft._report.remedies import describe_lease_failures
 
 from .group import Group
 
@@ -83,6 +84,17 @@ def test_voter_of_two_passes_its_vote_in_time(was_just_elected, seconds):
     until_first_change = time_until(group, lambda: has_voters("n1", "n2"))
     between_changes = time_until(group, lambda: has_voters("n2"))
     assert PROMISE - 0.02 <= between_changes <= seconds - until_first_change
+
+
+def test_stopping_voter_does_not_warn_of_its_successor():
+    """It has not asked the new voter for a promise yet."""
+    group = start(1, max_voters=5)
+    group.invite("n2")
+    group.advance(10)
+    group.offer("n1", is_leaving=True)
+    group.advance(1.5)
+    group.do("n1", lambda node, now: node.check_readiness(now))
+    assert not list(describe_lease_failures(group["n1"]))
 
 
 @pytest.mark.parametrize("first", [stop, kill, Group.crash])
