@@ -54,7 +54,7 @@ _RAFT = """\
 #: `steady` is written as numbers, because a member with 0.5.0 would refuse the name.
 _TIMINGS = {
     "steady": "{heartbeat: 200ms, promise: 2900ms} # steady: tolerates pauses of 2 s; fails over 3 s after a power cut",
-    "relaxed": "relaxed # tolerates a pause of 0.5 s; fails over 1.2 s after a power cut",
+    "relaxed": "relaxed # fails over 1.2 s after a power cut, but also when a machine pauses for about a second",
     "default": "default # fails over 0.2 s after a power cut, but also when a machine pauses for that long",
 }
 

@@ -185,8 +185,8 @@ def _add_cluster(parser: argparse.ArgumentParser) -> None:
         "--timing",
         choices=TIMINGS,
         help=(
-            "with raft: how quickly an unreachable node loses its addresses; choose steady for virtual or overloaded "
-            "nodes (default: default)"
+            "with raft: how quickly an unreachable node loses its addresses; choose steady for three or more "
+            "virtual or overloaded nodes (default: default)"
         ),
     )
 

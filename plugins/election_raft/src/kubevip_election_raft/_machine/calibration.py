@@ -19,7 +19,7 @@ from attrs import evolve, frozen
 from kubevip import Host
 from kubevip.errors import NotPermittedError
 from kubevip_election_raft._config import Profile, RaftConfig
-from kubevip_election_raft._consensus.values.timing import ORDINARY_LATE_SECONDS, STEADY, Timing
+from kubevip_election_raft._consensus.values.timing import ORDINARY_LATE_SECONDS, STEADY, TIMING_REMEDY, Timing
 from kubevip_election_raft._disk.storage import Storage
 
 logger = logging.getLogger("kubevip.raft")
@@ -133,8 +133,8 @@ async def measure_machine(wanted: Timing, storage: Storage) -> Calibration:
     if late > timing.slack_seconds / 2:
         warnings.append(
             f"this machine wakes up as much as {late * 1000:.0f} ms late, and this timing tolerates "
-            f"{timing.slack_seconds * 1000:.0f} ms: there may be needless failovers. Set `timing: steady`, reduce "
-            "the load on this machine, or remove its CPU quota"
+            f"{timing.slack_seconds * 1000:.0f} ms: there may be needless failovers. Reduce the load on this "
+            f"machine, remove its CPU quota, or {TIMING_REMEDY}"
         )
     return Calibration(timing=timing, warnings=tuple(warnings))
 

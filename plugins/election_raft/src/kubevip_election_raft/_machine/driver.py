@@ -21,7 +21,7 @@ from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.state.outbox import HUNG_SECONDS, PROBATION_SECONDS
 from kubevip_election_raft._consensus.values.messages import Message, Process
 from kubevip_election_raft._consensus.values.ready import Outgoing, Ready, SoftState
-from kubevip_election_raft._consensus.values.timing import Timing
+from kubevip_election_raft._consensus.values.timing import TIMING_REMEDY, Timing
 from kubevip_election_raft._disk.storage import Storage, StorageError
 from kubevip_election_raft._wire.tcp.callbacks import Alarm
 from kubevip_netfilter.clock import Clock
@@ -168,7 +168,7 @@ class Driver:
             is_vote = ready.hard_state is not None and not self.node.outbox.is_on_probation  # not a test of the disk
             if is_vote and seconds > LATE_SAVE * self.node.timing.promise_seconds:
                 logger.warning(
-                    "the disk took %.0f ms to save a vote, so elections are late: set `timing: steady`", seconds * 1e3
+                    "the disk took %.0f ms to save a vote, so elections are late: %s", seconds * 1e3, TIMING_REMEDY
                 )
             if self._has_warned:
                 logger.info("the disk works again, after %.0f s", seconds)

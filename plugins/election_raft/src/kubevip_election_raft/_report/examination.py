@@ -19,7 +19,7 @@ from kubevip import Finding, Outlook
 from kubevip.errors import ElectionError
 from kubevip.status import read_status
 from kubevip_election_raft._config import MemberConfig, RaftConfig
-from kubevip_election_raft._consensus.values.timing import Timing
+from kubevip_election_raft._consensus.values.timing import TIMING_REMEDY, Timing
 from kubevip_election_raft._machine.calibration import (
     best_of,
     describe_refusal,
@@ -130,7 +130,7 @@ def _timers(timing: Timing, late_seconds: float) -> Finding:
         fact=fact,
         consequence=f"this timing tolerates {timing.slack_seconds * 1000:.0f} ms: there may be needless failovers, "
         "each with a short outage",
-        remedy="reduce the load on this machine, remove a CPU quota, or set `timing: steady`",
+        remedy=f"reduce the load on this machine, remove a CPU quota, or {TIMING_REMEDY}",
     )
 
 

@@ -16,6 +16,7 @@ from anyio import sleep
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.state.introductions import Membership, ReceivedIntroduction
 from kubevip_election_raft._consensus.values.entries import MemberRecord
+from kubevip_election_raft._consensus.values.timing import TIMING_REMEDY
 from kubevip_election_raft._report.remedies import describe_lease_failures, describe_lost_quorum, describe_other_disks
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
 
@@ -132,7 +133,7 @@ def describe_overload(node: Node) -> str:
     return (
         f"{node.process.name} is overloaded: heartbeats were up to {late} ms late. It keeps what it holds and takes "
         f"more only as a last resort. If it is lost, it is replaced after {promise} ms. Give this machine more "
-        "CPU time, or set `timing: steady`"
+        f"CPU time, or {TIMING_REMEDY}"
     )
 
 

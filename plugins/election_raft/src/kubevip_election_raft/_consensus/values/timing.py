@@ -143,6 +143,9 @@ RELAXED = Timing(heartbeat_seconds=0.250, promise_seconds=1.200)
 #: do, because the fence rounds that lease down to 2,041 ms on a kernel with 1,000 ticks a second.
 STEADY = Timing(heartbeat_seconds=0.200, promise_seconds=2.900, max_jitter_seconds=0.020, max_reserve_seconds=3.0)
 
+#: The remedy for a slow machine. With `steady`, a Kubernetes pair would need much longer to recover from a crash.
+TIMING_REMEDY = "set `timing: steady` (`relaxed` for two Kubernetes nodes)"
+
 
 def _ms(seconds: float) -> str:
     return f"{seconds * 1000:g} ms"
