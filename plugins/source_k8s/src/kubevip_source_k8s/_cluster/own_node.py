@@ -102,7 +102,8 @@ class OwnNode:
         if taken:
             problem = (
                 f"the kubelet of node {self._node} reports the virtual IP {taken[0]} as the node's own address; start "
-                "it with --node-ip and the address that stays"
+                "it with --node-ip and the address that stays. On Talos, exclude the virtual IPs in "
+                "machine.kubelet.nodeIP.validSubnets"
             )
         if problem and problem != self.problem:
             log.warning("%s", problem)

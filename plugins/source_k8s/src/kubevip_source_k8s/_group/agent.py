@@ -20,9 +20,10 @@ from attrs import evolve
 
 from kubevip import Health, Level
 from kubevip_k8s import ApiError, Conflict, EventWriter, Forbidden, Notice, Refused
-from kubevip_k8s.fields import texts
+from kubevip_k8s.fields import text, texts
 from kubevip_source_k8s._group.files import GroupFiles
 from kubevip_source_k8s._group.nodes import NodeList
+from kubevip_source_k8s._group.own_address import choose_address
 from kubevip_source_k8s._group.secret import GroupSecret
 from kubevip_source_k8s._objects.node import OUT_OF_SERVICE_TAINT
 from kubevip_source_k8s._objects.quorum import api_lease
@@ -263,6 +264,8 @@ class GroupAgent:
             nodes = await self._nodes.fetch()  # the watch may not know of a new Node or a new taint yet
             decision = self._decide(before, member, summarize(nodes))
         node_fields = describe_nodes(nodes, self._node, self._files.fields)
+        address = await choose_address(text(node_fields, "address"), previous=text(self._files.fields, "address"))
+        node_fields = {**node_fields, "address": address}
         summary = summarize(nodes)
         decision = self._decide_lease(decision, member or MemberReport(), summary)
 
