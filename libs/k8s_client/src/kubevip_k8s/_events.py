@@ -43,8 +43,10 @@ PER_SECOND = 1.0
 #: The overall rate limit is this multiple of a namespace's limit, so that one namespace cannot starve the rest.
 SHARES = 4
 #: Sent Events are remembered to avoid repeating the request: this many, for as long as the server keeps Events.
+#: That is an hour (--event-ttl), and up to a minute more (--lease-reuse-duration-seconds). An earlier repetition would
+#: be refused as a duplicate, and a lasting problem would then have no Event for an hour.
 MAX_REMEMBERED = 10_000
-REMEMBERED_SECONDS = 3600.0
+REMEMBERED_SECONDS = 3670.0
 
 
 class EventWriter:
