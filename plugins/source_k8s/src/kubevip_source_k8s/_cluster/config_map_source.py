@@ -36,6 +36,7 @@ from kubevip_source_k8s._objects.kept import ENDPOINTS_BY, EndpointIndex, kept_c
 from kubevip_source_k8s._objects.settings import make_settings
 from kubevip_source_k8s._objects.status import was_written, writer_of
 from kubevip_source_k8s._objects.translation.translator import Translator
+from kubevip_source_k8s._reports.source_ranges import warn_of_source_ranges
 
 if TYPE_CHECKING:
     from collections.abc import Hashable, Iterator, Mapping, Sequence
@@ -87,6 +88,7 @@ class ConfigMapSource:
             rng=rng,
             holder="",
             is_held_elsewhere=lambda address: False,
+            event_writer=self._event_writer,
         )
         self._requests: dict[str, AddressRequest] = {}  # the valid entries, by uid
         self._keys_by_service: dict[Key, list[str]] = {}  # the keys of `_requests`
@@ -105,6 +107,8 @@ class ConfigMapSource:
             tg.start_soon(self._publication.run, feed, self._is_ready)
             tg.start_soon(self._publication.follow, feed.status)
             tg.start_soon(self._event_writer.run)
+            if self._config.events:
+                tg.start_soon(warn_of_source_ranges, self._list_services, self._event_writer)
             if self._config.write_status:
                 tg.start_soon(self._writer.follow, feed.status)
                 tg.start_soon(self._writer.run)
@@ -130,6 +134,10 @@ class ConfigMapSource:
         """Return the object and the kind for an Event about `owner`, or None if `owner` is not this ConfigMap."""
         config_map = self._config_map.objects.get(self._key) if owner == self._owner else None
         return (config_map, CONFIG_MAPS.kind) if config_map is not None else None
+
+    def _list_services(self) -> list[JsonObject]:
+        """Return the Services that have an entry."""
+        return list(filter(None, map(self._services.objects.get, self._keys_by_service)))
 
     def _is_ready(self) -> bool:
         """Return whether each collection has been listed once.
@@ -228,17 +236,18 @@ class _EntryStatusClient(StatusClient):
 
     async def write_addresses(
         self, key: Key, service: JsonObject, addresses: tuple[IPAddress, ...], holder: str
-    ) -> None:
+    ) -> bool:
         """Write those of `addresses` that were chosen for the Service."""
         chosen = tuple(_chosen_addresses(service))
         shown = set(ingress_addresses(service))
         if shown and shown.issubset(chosen) and writer_of(service) != self._source:
-            return
+            return False
         agreed = tuple(it for it in chosen if it in addresses)
         if not agreed:
             await self.clear(key, service)
         elif set(agreed) != shown:
-            await super().write_addresses(key, service, agreed, holder)
+            return await super().write_addresses(key, service, agreed, holder)
+        return False
 
     async def write_in_use(self, key: Key, service: JsonObject, addresses: Sequence[IPAddress]) -> None:
         """Report only new addresses. For any other, the machine that answers may be the Service's previous holder."""

@@ -1,8 +1,11 @@
-"""Sends Events about addresses without a holder, so that a Service's last Event never names a holder that is gone.
+"""Sends Events about Services that are down although they have an address, so that their last Event says why.
 
 Every node regularly reviews the addresses of the Services. Each address belongs to a group, whose election chooses its
 holder. If an address has had no holder for longer than a failover takes, the node sends the Kubernetes Event `NoHolder`
 for each Service with that address.
+
+A Service with externalTrafficPolicy Local is also down while the holder has none of its Pods, as when it shares its
+address with a Service whose Pods run elsewhere. The holder then sends `NoLocalEndpoints`.
 """
 
 from __future__ import annotations
@@ -26,6 +29,8 @@ if TYPE_CHECKING:
 #: The addresses are reviewed at this interval. An outage is reported when it has lasted longer than a failover can.
 REVIEW_SECONDS = 2.0
 OUTAGE_SECONDS = 5.0
+#: Endpoints may be away from the holder for this long, because a rollout or a drain moves Pods one after the other.
+AWAY_SECONDS = 15.0
 
 #: The number of addresses or groups that are reviewed before other tasks get to run.
 _BATCH_SIZE = 100
@@ -42,7 +47,7 @@ class _Finding:
 
 
 class OutageReports:
-    """Sends the Event `NoHolder`, and `AddressHeld` when that outage is over. Events wait for the rate limit.
+    """Sends those Events, and `AddressHeld` when an address has a holder again. Events wait for the rate limit.
 
     :param why_nobody_leads: takes the names of an election and a group, and returns why the group has no holder, or "".
     """
@@ -57,6 +62,7 @@ class OutageReports:
         self._seen = Snapshot()
         self._down: dict[str, str] = {}  # by virtual IP: why it is down, even if a node is elected
         self._reported: dict[IPAddress, dict[Hashable, str]] = {}  # the reason that each object was told last
+        self._away_since: dict[IPAddress, dict[Hashable, float]] = {}  # of the objects without endpoints on this holder
         #: The offset from the event loop's clock to the wall clock.
         self._wall_clock_ahead = datetime.now(UTC).timestamp() - current_time()
 
@@ -67,9 +73,10 @@ class OutageReports:
             await self._note_down(status.value)
             groups = await self._review_groups(status.value)
             addresses = self._translator.addresses()
-            for address in (self._outages.keys() | self._reported.keys()) - addresses.keys():
+            for address in (self._outages.keys() | self._reported.keys() | self._away_since.keys()) - addresses.keys():
                 self._outages.pop(address, None)
                 self._reported.pop(address, None)
+                self._away_since.pop(address, None)
             async for address in in_turns(addresses, _BATCH_SIZE):
                 self._review(address, groups)
 
@@ -99,11 +106,29 @@ class OutageReports:
         if finding is None:  # the core has not started the group's election yet
             return
         reason = finding.reason or (self._down.get(vip.name, "") if vip is not None else "")
+        self._review_endpoints(address, is_held=not reason and finding.holder == self._publication.node)
         if not reason:
             self._outages.pop(address, None)
             self._report_end(address, finding.holder)
         elif current_time() >= self._outages.setdefault(address, current_time()) + OUTAGE_SECONDS:
             self._report_outage(address, reason)
+
+    def _review_endpoints(self, address: IPAddress, *, is_held: bool) -> None:
+        """Warn the Services whose endpoints have been away from this node, which holds their address, for too long."""
+        before = self._away_since.pop(address, {})
+        if not is_held:
+            return
+        for key in filter(self._translator.has_only_remote_endpoints, self._translator.sharers(address)):
+            since = before.get(key, current_time())
+            self._away_since.setdefault(address, {})[key] = since
+            if current_time() >= since + AWAY_SECONDS:
+                note = (
+                    f"node {self._publication.node} holds {address} but has no ready endpoint of this Service, so it "
+                    "drops the Service's traffic; run a Pod there, give the Service an address of its own, or set "
+                    "externalTrafficPolicy to Cluster"
+                )
+                when = f"{since + AWAY_SECONDS + self._wall_clock_ahead:.3f}"  # the writer drops the repetitions
+                self._publication.try_to_send(key, "NoLocalEndpoints", note, when=when, is_warning=True)
 
     def _explain_other(self, address: IPAddress) -> str:
         """Return why an address that this node cannot hold has no holder, or "" if it may have a holder."""

@@ -139,6 +139,7 @@ class ServicesSource:
             rng=rng,
             holder=node if config.write_holder else "",
             is_held_elsewhere=lambda address: address in self._translator.held_elsewhere,
+            event_writer=self._event_writer,
         )
 
         self._own_node = OwnNode(api, node, self._translator.is_node_address)

@@ -40,13 +40,14 @@ from kubevip_source_k8s._objects.status import (
     mode_patch,
     status_patch,
 )
+from kubevip_source_k8s._reports.overwrites import OverwriteReports
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
     from random import Random
 
     from kubevip import IPAddress, Latest, PersistentMap
-    from kubevip_k8s import Api, JsonObject
+    from kubevip_k8s import Api, EventWriter, JsonObject
     from kubevip_k8s.fields import Key
 
 log = logging.getLogger("kubevip.k8s")
@@ -180,17 +181,19 @@ class StatusClient:
 
     async def write_addresses(
         self, key: Key, service: JsonObject, addresses: tuple[IPAddress, ...], holder: str
-    ) -> None:
-        """Write the addresses of a Service, and the name of their holder unless that is ""."""
+    ) -> bool:
+        """Write the addresses of a Service, and their holder unless that is "". Return whether it had others before."""
         if names_address(service):
             patch = status_patch(service, addresses, self._ip_mode, self._source, holder)
         else:
             patch = mode_patch(service, self._ip_mode)
         answer = await self._send(key, patch)
-        if answer is not None:
-            log.info("status of Service %s/%s: %s", *key, ", ".join(map(str, addresses)))
-            if not knows_ip_mode(answer):
-                self._ip_mode = ""
+        if answer is None:
+            return False
+        log.info("status of Service %s/%s: %s", *key, ", ".join(map(str, addresses)))
+        if not knows_ip_mode(answer):
+            self._ip_mode = ""
+        return set(ingress_addresses(answer)) != set(ingress_addresses(service))
 
     async def write_in_use(self, key: Key, service: JsonObject, addresses: Sequence[IPAddress]) -> None:
         """Write the condition that tells the cloud provider that another machine answers for `addresses`."""
@@ -261,6 +264,7 @@ class StatusWriter:
         rng: Random,
         holder: str,
         is_held_elsewhere: Callable[[IPAddress], bool],
+        event_writer: EventWriter,
     ) -> None:
         self.client = client
         self._service = service
@@ -272,6 +276,7 @@ class StatusWriter:
         self._assigned: PersistentMap[Key, tuple[IPAddress, ...]] | None = None
         self._local = _LocalAddresses(on_change=lambda address: self.touch(sharers(address)))
         self._group = _GroupWatch(group, on_responsible=lambda: self.touch(services()))
+        self._overwrites = OverwriteReports(event_writer)
         self._cleared: set[Key] = set()  # the Services whose status this node has already cleared
         self._dirty: dict[Key, None] = {}  # the Services to check, as an ordered set
         self._wakeup = Event()
@@ -286,7 +291,10 @@ class StatusWriter:
         if before is None:
             self.touch(self._services())
             return
-        self.touch(assigned.changed_since(before))
+        changed = list(assigned.changed_since(before))
+        for key in changed:
+            self._overwrites.forget(key)
+        self.touch(changed)
         self._wakeup.set()  # the Services that waited for their assignment are among the dirty ones
 
     async def follow(self, status: Latest[Snapshot]) -> None:
@@ -318,6 +326,7 @@ class StatusWriter:
     def _forget(self, key: Key) -> None:
         self._dirty.pop(key, None)
         self._cleared.discard(key)
+        self._overwrites.forget(key)
 
     async def _write_changes(self) -> None:
         backoff = Backoff(FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS)
@@ -376,7 +385,9 @@ class StatusWriter:
             self._cleared.discard(key)
             # Several holders would overwrite each other's name.
             holder = self._holder if self._local.holds_alone(addresses[0]) else ""
-            await self.client.write_addresses(key, service, addresses, holder)
+            has_changed = await self.client.write_addresses(key, service, addresses, holder)
+            if has_changed:
+                self._overwrites.count_write(key, service)
         elif addresses and set(shown) <= set(addresses):
             self._cleared.discard(key)
         elif role is _Role.LEADS or (role is _Role.ALONE and key not in self._cleared):

@@ -14,14 +14,12 @@ from attrs import frozen
 
 from kubevip_k8s import ENDPOINT_SLICES, ENDPOINTS, ChangeKind
 from kubevip_k8s.fields import inner, key_of, objects, text, texts
-from kubevip_k8s.options import POOL_INTERFACE
 from kubevip_k8s.pools import ALLOCATED, IN_USE, LEASED, OF_NODES, REQUEST_ANNOTATIONS, condition_of
 from kubevip_source_k8s._config import EndpointsFrom
 from kubevip_source_k8s._objects.endpoints import SERVICE_NAME, all_of, endpoints_of_endpoints, endpoints_of_slice
 from kubevip_source_k8s._objects.entries import SERVICES_KEY
 from kubevip_source_k8s._objects.request import MAX_PORTS
-from kubevip_source_k8s._objects.service import PREFIX, SOURCES_ANNOTATION
-from kubevip_source_k8s._objects.status import WRITTEN
+from kubevip_source_k8s._objects.service import OWN_PREFIX, PREFIX, SOURCES_ANNOTATION
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
@@ -48,7 +46,7 @@ def kept_service(value: JsonObject) -> JsonObject:
     spec = inner(value, "spec")
     kept = _picked(metadata, (*_IDENTITY, "creationTimestamp", "deletionTimestamp"))
     annotations = inner(metadata, "annotations")
-    prefixes = (PREFIX, WRITTEN, POOL_INTERFACE, SOURCES_ANNOTATION, *REQUEST_ANNOTATIONS)
+    prefixes = (PREFIX, OWN_PREFIX, SOURCES_ANNOTATION, *REQUEST_ANNOTATIONS)
     ours = {intern(name): annotations[name] for name in annotations if name.startswith(prefixes)}
     if ours:
         kept["annotations"] = ours

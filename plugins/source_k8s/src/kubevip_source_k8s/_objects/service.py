@@ -12,6 +12,8 @@ controller may still be running, or may write the addresses of nodes there.
 from __future__ import annotations
 
 import re
+from difflib import get_close_matches
+from functools import lru_cache
 from ipaddress import ip_network
 from typing import TYPE_CHECKING
 
@@ -25,6 +27,7 @@ from kubevip_k8s.pools import (
     BY_DHCP,
     LEASED,
     OF_NODES,
+    REQUEST_ANNOTATIONS,
     SHARING_KEY,
     allocated_addresses,
     allocation_of,
@@ -41,7 +44,7 @@ from kubevip_source_k8s._config import KUBE_VIP_CLASS
 from kubevip_source_k8s._objects.endpoints import ServicePort
 from kubevip_source_k8s._objects.firewall import EGRESS, EGRESS_ANNOTATIONS, read_egress
 from kubevip_source_k8s._objects.request import MAX_PORTS, AddressRequest, places_of, read_address
-from kubevip_source_k8s._objects.status import is_marked
+from kubevip_source_k8s._objects.status import WRITTEN, is_marked
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -52,6 +55,7 @@ if TYPE_CHECKING:
     from kubevip_source_k8s._objects.request import Egress, Network
 
 PREFIX = "kube-vip.io/"
+OWN_PREFIX = "kubevip.io/"
 #: The prefix of a Service's name in messages, as in "Service shop/web".
 OWNER = "Service "
 ADDRESSES = "loadbalancerIPs"
@@ -73,6 +77,8 @@ EXPECTED = (
 #: The annotations that cause no warning on a Service with a DHCP lease. kubevip's DHCP client reads them or does not
 #: need them.
 DHCP_ANNOTATIONS = ("hwaddr", "requestedIP", "loadbalancerHostname", "macvlanName", "dhcp-broadcast")
+_KNOWN = frozenset((*(PREFIX + it for it in EXPECTED), *REQUEST_ANNOTATIONS, POOL_INTERFACE, WRITTEN))
+_KNOWN_WITH_DHCP = _KNOWN.union(PREFIX + it for it in DHCP_ANNOTATIONS)
 #: The maximum number of unknown annotations of one Service that get a warning.
 MAX_WARNINGS = 16
 
@@ -138,6 +144,16 @@ def names_address(service: JsonObject) -> bool:
     """Return whether a user or a cloud provider has chosen addresses for the Service."""
     _, requested = find_request(service)
     return bool(requested or allocated_addresses(service))
+
+
+def find_source_ranges(service: JsonObject) -> tuple[tuple[str, ...], list[str]]:
+    """Return the path of the field or annotation that has the Service's source ranges, and the ranges as text."""
+    path: tuple[str, ...] = ("spec", "loadBalancerSourceRanges")
+    ranges = texts(service, *path)
+    if not ranges:
+        path = ("metadata", "annotations", SOURCES_ANNOTATION)
+        ranges = text(service, *path).split(",")
+    return path, [it.strip() for it in ranges if it.strip()]
 
 
 def request_of(service: JsonObject, rules: Rules) -> AddressRequest | None:
@@ -282,12 +298,7 @@ class _Reader:
 
     def sources(self, rules: Rules) -> tuple[Network, ...] | None:
         """Return the networks whose clients are admitted. Empty admits all clients, and None admits no client."""
-        path: tuple[str, ...] = ("spec", "loadBalancerSourceRanges")
-        asked = texts(self._service, *path)
-        if not asked:
-            path = ("metadata", "annotations", SOURCES_ANNOTATION)
-            asked = text(self._service, *path).split(",")
-        asked = [it.strip() for it in asked if it.strip()]
+        path, asked = find_source_ranges(self._service)
         if asked and not rules.knows_clients:
             self._problem(
                 "the configured proxy cannot tell clients apart, so all clients are refused; use proxy tcp or nft",
@@ -342,12 +353,19 @@ class _Reader:
 
     def warn_of_unsupported(self, rules: Rules) -> None:
         annotations = inner(self._service, "metadata", "annotations")
-        names = [name.removeprefix(PREFIX) for name in annotations if name.startswith(PREFIX)]
-        known = (*EXPECTED, *DHCP_ANNOTATIONS) if asks_for_dhcp(self._service) else EXPECTED
-        unknown = [name for name in names if name not in known and self._annotation(name) not in ("", "false")]
+        names = [name for name in annotations if name.startswith((PREFIX, OWN_PREFIX))]
+        known = _KNOWN_WITH_DHCP if asks_for_dhcp(self._service) else _KNOWN
+        unknown = [name for name in names if name not in known and text(annotations, name).strip() not in ("", "false")]
         for name in sorted(unknown)[:MAX_WARNINGS]:
-            message = "kubevip does not know this annotation, and ignores it"
-            self._problem(message, "metadata", "annotations", PREFIX + name, severity=Severity.WARNING)
+            self._problem(_describe_unknown(name), "metadata", "annotations", name, severity=Severity.WARNING)
         if rules.balances and not rules.knows_clients and self.wants_affinity:
             message = "the configured proxy may ignore ClientIP; kube-proxy and the proxies tcp and nft keep it"
             self._problem(message, "spec", "sessionAffinity", severity=Severity.WARNING)
+
+
+@lru_cache
+def _describe_unknown(annotation: str) -> str:
+    """Return the warning about an unknown annotation, with the name that the user has probably meant."""
+    message = "kubevip does not know this annotation, and ignores it"
+    similar = get_close_matches(annotation, _KNOWN, n=1, cutoff=0.9)
+    return f"{message}; did you mean {similar[0]}?" if similar else message

@@ -207,6 +207,14 @@ class Translator:
         """Return the endpoints of a Service on this node."""
         return self._index.local_endpoints(service, self._settings.node)
 
+    def has_only_remote_endpoints(self, key: Hashable) -> bool:
+        """Return whether an object has the policy Local, and all its ready endpoints are on other nodes."""
+        request = self._index.requests.get(key)
+        if request is None or not request.only_local:
+            return False
+        nodes = self._index.find_ready_services_by_node((request,))
+        return bool(nodes) and self._settings.node not in nodes
+
     def only_interfaces(self) -> dict[str, list[str]]:
         """Return the permitted interfaces of each IPv4 address that is restricted to certain interfaces."""
         limited = ((address, it.only_interfaces) for address, it in self._placements.items() if it.only_interfaces)
