@@ -100,9 +100,8 @@ async def test_pools_show_what_nodes_and_others_use():
 
 
 async def test_cluster_without_pools_is_told_how_to_make_one():
-    assert list(as_lines(await overview_of(cluster_with()), "kube-system/plndr")) == [
-        "There are no pools: add cidr-global, or cidr-NAMESPACE, to the ConfigMap kube-system/plndr."
-    ]
+    said = " ".join(as_lines(await overview_of(cluster_with()), "kube-system/plndr"))
+    assert all(word in said for word in ("cidr-global", "kube-system/plndr", "--namespace"))
 
 
 @pytest.mark.parametrize(

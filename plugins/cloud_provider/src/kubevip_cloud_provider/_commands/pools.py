@@ -155,6 +155,7 @@ def as_lines(found: Overview, config_maps: str) -> Iterator[str]:
         yield from aligned([("POOL", "USED", "OF", "ADDRESSES"), *pools])
     else:
         yield f"There are no pools: add cidr-global, or cidr-NAMESPACE, to the ConfigMap {config_maps}."
+        yield "If kubevip is installed in another namespace, pass --namespace. For MetalLB's pools, pass --metallb."
     uses = [(it.pool.key, use) for it in found.pools for use in it.uses]
     uses += [("outside", use) for use in found.outside]
     if uses:
