@@ -50,7 +50,7 @@ class Outcome:
     """The addresses that a Service should have.
 
     `problem` explains why they differ from the request, and `is_new_problem` whether that problem is new. `interface`
-    is the interface of the Service's pool, or "" for any. `of_nodes` are those addresses that are nodes' own.
+    is the interface for the addresses, or "" for any. `of_nodes` are those addresses that are nodes' own.
     """
 
     claim: Claim
@@ -280,7 +280,7 @@ class Allocator:
             addresses=addresses,
             problem=problem,
             is_new_problem=is_new_problem,
-            interface=self.pools.interface_of(key[0]),
+            interface=self.holdings.choose_interface(claim, addresses, self.pools),
             of_nodes=tuple(it for it in addresses if self._is_of_node(claim, it)),
         )
 

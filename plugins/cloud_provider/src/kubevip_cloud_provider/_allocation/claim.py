@@ -43,6 +43,8 @@ if TYPE_CHECKING:
 PREFIX = "kube-vip.io/"
 ADDRESSES = f"{PREFIX}loadbalancerIPs"
 INTERFACE = f"{PREFIX}serviceInterface"
+#: The annotation in which the source records the addresses that it wrote into the status: "ADDRESS,... SOURCE".
+STATUS_WRITTEN = "kubevip.io/status-written"
 #: Kubernetes' own finalizer for a cloud provider's clean-up. kube-vip's provider writes it, and earlier releases did.
 FINALIZER = "service.kubernetes.io/load-balancer-cleanup"
 
@@ -100,6 +102,8 @@ class Claim:
     :param of_nodes: allocated addresses that are nodes' own.
     :param elsewhere: the addresses that another load balancer serves for the Service.
     :param external: the Service's `externalIPs`.
+    :param follows_pool: an edit of the pool may change the Service's interface, because the Service has not been served
+        yet, and its user has chosen no interface.
     :param written: the annotations and finalizers that only kubevip has written.
     """
 
@@ -127,6 +131,7 @@ class Claim:
     of_nodes: tuple[IPAddress, ...] = ()
     elsewhere: tuple[IPAddress, ...] = ()
     external: tuple[IPAddress, ...] = ()
+    follows_pool: bool = False
     annotation: str = ""
     named_interface: str = ""
     pool_interface: str = ""
@@ -188,6 +193,8 @@ def read_claim(service: JsonObject, rules: Rules) -> Claim:
     inherited = shown if is_ours and not given else ()
     asked, request_problem = _asked(where, request, given or inherited) if is_ours else ((), "")
     in_use = read_addresses(as_text(condition_of(service, IN_USE).get("message")).split(","))
+    named_interface = as_text(annotations.get(INTERFACE)).strip()
+    was_served = bool(shown) or STATUS_WRITTEN in annotations  # another controller may have emptied the status
     return Claim(
         key=key_of(service),
         uid=as_text(metadata.get("uid")),
@@ -212,8 +219,9 @@ def read_claim(service: JsonObject, rules: Rules) -> Claim:
         of_nodes=tuple(read_addresses(as_text(condition_of(service, OF_NODES).get("message")).split(","))),
         elsewhere=() if is_ours or given else shown,
         external=tuple(read_addresses(texts(spec, "externalIPs")[:MAX_ADDRESSES])),
+        follows_pool=not was_served and (not named_interface or INTERFACE in written),
         annotation=annotation,
-        named_interface=as_text(annotations.get(INTERFACE)).strip(),
+        named_interface=named_interface,
         pool_interface=as_text(annotations.get(POOL_INTERFACE)).strip(),
         written=written,
         finalizers=tuple(texts(metadata, "finalizers")),

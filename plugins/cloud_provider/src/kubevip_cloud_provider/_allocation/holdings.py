@@ -167,6 +167,18 @@ class Holdings:
                 return address
         return None
 
+    def choose_interface(self, claim: Claim, addresses: Iterable[IPAddress], pools: Pools) -> str:
+        """Return the interface for the addresses of a Service, or "" for any.
+
+        An address has only one interface. So a Service follows its pool only if those that share its addresses can too.
+        """
+        of_pool = pools.interface_of(claim.namespace)
+        if claim.interface in ("", of_pool):
+            return of_pool
+        sharers = (it for address in addresses for it in self.services(address).values())
+        is_fixed = any(not it.follows_pool and it.interface == claim.interface for it in sharers)
+        return claim.interface if is_fixed else of_pool
+
     def clashing(self, claim: Claim, address: IPAddress) -> Iterator[Claim]:
         """Yield the other Services on an address that use a port of `claim`.
 

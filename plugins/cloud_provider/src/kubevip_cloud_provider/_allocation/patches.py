@@ -50,7 +50,7 @@ def service_patch(outcome: Outcome, *, now: str, annotates: bool = False) -> Jso
 def _annotations(outcome: Outcome, *, annotates: bool) -> dict[str, str | None]:
     """Return the changes of the annotations."""
     claim = outcome.claim
-    interface = (claim.interface or outcome.interface) if outcome.addresses else ""
+    interface = outcome.interface if outcome.addresses else ""
     # An interface that is already in kube-vip's annotation stays there, because earlier releases read only that one.
     is_named = annotates or bool(claim.named_interface)
     changes: dict[str, str | None] = {}

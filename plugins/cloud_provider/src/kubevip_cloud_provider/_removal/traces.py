@@ -18,6 +18,7 @@ from kubevip_cloud_provider._allocation.claim import (
     INTERFACE,
     MANAGER,
     SPECIFIED,
+    STATUS_WRITTEN,
     is_ours_alone,
     show_addresses,
     written_by_kubevip,
@@ -30,8 +31,6 @@ from kubevip_k8s.pools import ALLOCATED, IN_USE, LEASED, OF_NODES, condition_of,
 if TYPE_CHECKING:
     from kubevip_k8s import JsonObject
 
-#: The annotation in which the source records the addresses that it wrote into the status: "ADDRESS,... SOURCE".
-STATUS_WRITTEN = "kubevip.io/status-written"
 #: The Leases that the manifests for Services name, in any namespace.
 _LEASES = ("plndr-svcs-lock", "plunder-lock", "kubevip-cloud-provider")
 _CONDITIONS = (ALLOCATED, IN_USE, LEASED, OF_NODES)

@@ -1,0 +1,59 @@
+"""An edit of a pool's interface reaches the Services that are not served yet."""
+
+import pytest
+from anyio import sleep
+from tests.plugins.cloud_provider.running import change, cluster_with, providing, put_pools, put_service, service, show
+
+from kubevip_cloud_provider._allocation.claim import INTERFACE
+from kubevip_k8s.options import POOL_INTERFACE
+from kubevip_source_k8s._objects.service import Rules, request_of
+from kubevip_source_k8s._objects.status import WRITTEN
+
+pytestmark = pytest.mark.anyio
+
+POOL = {"range_global": "10.0.0.1-10.0.0.9"}
+
+
+@pytest.fixture
+def anyio_backend(virtual_time):
+    return virtual_time
+
+
+def list_interfaces(cluster, *names):
+    return [request_of(service(cluster, f"shop/{name}"), Rules()).interface for name in names]
+
+
+async def annotate(cluster, name, key, value):
+    await change(cluster, f"shop/{name}", {"metadata": {"annotations": {key: value}}})
+
+
+@pytest.mark.parametrize(("edit", "new"), [({"interface_global": "eth1"}, "eth1"), ({}, "auto")])
+@pytest.mark.parametrize("annotates", [False, True])
+async def test_only_a_waiting_service_follows_its_pool(edit, new, annotates):
+    cluster = cluster_with(**POOL, interface_global="eth0")
+    for name in ("served", "waiting", "wiped"):
+        put_service(cluster, f"shop/{name}")
+    put_service(cluster, "shop/with-own", annotations={INTERFACE: "eth0"})
+    async with providing(cluster, annotate=annotates):
+        show(cluster, "shop/served", "10.0.0.1")
+        await annotate(cluster, "wiped", WRITTEN, "10.0.0.3 services")  # another controller has emptied its status
+        put_pools(cluster, **POOL, **edit)
+        await sleep(5)
+        assert list_interfaces(cluster, "served", "waiting", "wiped", "with-own") == ["eth0", new, "eth0", "eth0"]
+
+        await annotate(cluster, "served", INTERFACE if annotates else POOL_INTERFACE, None)
+        assert list_interfaces(cluster, "served") == [new]
+
+
+@pytest.mark.parametrize(("is_served", "interface"), [(True, "eth0"), (False, "eth1")])
+async def test_services_with_one_address_agree(is_served, interface):
+    cluster = cluster_with(**POOL, allow_share_global="true", interface_global="eth0")
+    put_service(cluster, "shop/web")
+    put_service(cluster, "shop/mail", ports=[{"port": 25}])
+    async with providing(cluster):
+        if is_served:
+            show(cluster, "shop/web", "10.0.0.1")
+            await sleep(1)
+        put_pools(cluster, **POOL, allow_share_global="true", interface_global="eth1")
+        await sleep(5)
+    assert list_interfaces(cluster, "web", "mail") == [interface, interface]
