@@ -13,12 +13,13 @@ import yaml
 pytestmark = pytest.mark.process
 
 ROOT = Path(__file__).parents[2]
-ANSWERS = 'case $* in *version) exit;; esac; '
+ANSWERS = "case $* in *version) exit;; esac; "
 PROGRAMS = {
     "ssh": 'export NODE=$2; shift 2; [ $NODE != off ] && PATH=$HERE/$NODE:$PATH ${LOGIN:-sh} -c "$*"',
     "uname": "echo x86_64",
     "id": "echo 0",
-    "ctr": ANSWERS + """[ $1 != namespaces ] || exec echo ${NAMESPACE:-moby}
+    "ctr": ANSWERS
+    + """[ $1 != namespaces ] || exec echo ${NAMESPACE:-moby}
         echo "$NODE ctr $*" >>$HERE/calls; cmp - $ARCHIVE""",
     "pi/uname": "echo aarch64",
     "getconf": "echo 64",
@@ -130,3 +131,18 @@ def test_deploy_applies_the_pool_and_awaits_the_daemonset(make, tmp_path):
     assert yaml.safe_load((tmp_path / "rollout.yaml").read_text()) == daemon_set
     assert daemon_set["metadata"]["namespace"] == "lb"
     assert daemon_set["spec"]["template"]["spec"]["containers"][0]["image"] == "registry.example/kubevip:1"
+
+
+@pytest.mark.parametrize(
+    ("options", "uses_excluded_nodes"),
+    [
+        ("--spread", True),
+        ("--election k8s", True),
+        ("--election k8s --vip 192.0.2.75", True),
+        ("--bgp-as 65001 --bgp-peer 192.0.2.1=65000", False),
+    ],
+)
+def test_deploy_takes_the_options_of_the_manifest(make, tmp_path, capfd, options, uses_excluded_nodes):
+    assert make("deploy", "POOL=10.0.0.8/29", f"ARGS={options}") == (0, DEPLOY)
+    assert ("lastResort: false" not in (tmp_path / "apply.yaml").read_text()) == uses_excluded_nodes
+    assert ("exclude-from-external-load-balancers" not in capfd.readouterr().out) == uses_excluded_nodes
