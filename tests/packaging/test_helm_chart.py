@@ -158,6 +158,43 @@ def test_chart_writes_the_usual_pull_policy(chart, tag, policy):
     assert f"imagePullPolicy: {policy}\n" in template(chart, {"image": {"tag": tag}}).stdout
 
 
+@pytest.mark.parametrize("values", [{}, {"vip": "192.168.0.75", "metrics": True}])
+def test_values_add_to_the_pod(chart, values):
+    labels = {"team": "007"}
+    annotations = {"example.com/note": 'a: "{{ b }}"\nc', "prometheus.io/scrape": "false"}
+    preferred = {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 1, "preference": {}}]}
+    more = {
+        "podLabels": labels | {"app.kubernetes.io/name": "the selector would not match"},
+        "podAnnotations": annotations | {"kubevip.io/config-digest": "an edit would not restart the Pods"},
+        "affinity": {"nodeAffinity": preferred},
+        "podSecurityContext": {"supplementalGroups": [1000700000]},
+    }
+    usual = objects_of(template(chart, values).stdout)
+    assert objects_of(template(chart, values | dict.fromkeys(more)).stdout) == usual  # as with --reuse-values
+    (pod,) = (it["spec"]["template"] for it in usual.values() if it["kind"] == "DaemonSet")
+    pod["metadata"]["labels"] |= labels
+    pod["metadata"]["annotations"] |= annotations
+    pod["spec"].setdefault("affinity", {"nodeAffinity": {}})["nodeAffinity"] |= preferred
+    pod["spec"]["securityContext"] = more["podSecurityContext"]
+    assert objects_of(template(chart, values | more).stdout) == usual
+
+
+@pytest.mark.parametrize(
+    ("values", "warns"),
+    [
+        ("metrics=true", True),
+        ("vip=192.168.0.75,existingPools=true", True),
+        ("vip=192.168.0.75", False),
+        ("onlyServicePorts=true", False),
+        ("config.sources.k8s.onlyServicePorts=true", False),
+        ("metallb=true", False),
+    ],
+)
+def test_notes_warn_of_open_ports(chart, values, warns):
+    command = helm_command(chart.parent, "install", "kubevip", chart, "--dry-run=client", "-o", "json", "--set", values)
+    assert ("onlyServicePorts" in json.loads(subprocess.check_output(command))["info"]["notes"]) == warns
+
+
 def test_other_values_reach_the_pod_and_its_configuration(chart):
     of_pod = {"nodeSelector": {"edge": "yes"}, "tolerations": [{"key": "a"}], "imagePullSecrets": [{"name": "b"}]}
     resources = {"limits": {"memory": "1Gi"}}

@@ -7,6 +7,7 @@ become expressions, and the results are merged into templates. The other files o
 from __future__ import annotations
 
 import argparse
+import json
 import re
 from itertools import product
 from pathlib import Path
@@ -168,13 +169,41 @@ def _unmark_object(made: Any) -> Any:  # Any: YAML
         made["data"] = Verbatim('{{ include "kubevip.pools" . }}')
     elif made["kind"] == "DaemonSet":
         pod = made["spec"]["template"]
-        pod["metadata"]["annotations"][DIGEST] = Verbatim("{{ sha256sum $config | trunc 8 | quote }}")
+        _add_pod_values(pod)
         for key in ("nodeSelector", "tolerations", "imagePullSecrets"):
             _let_override(pod["spec"], key, f".Values.{key}")
         _let_override(pod["spec"]["containers"][0], "resources", ".Values.resources")
         # Helm keeps a field that it does not write, and an applied manifest may have set Never.
         pod["spec"]["containers"][0]["imagePullPolicy"] = Verbatim('{{ include "kubevip.pullPolicy" . }}')
     return _unmark(made)
+
+
+def _add_pod_values(pod: Any) -> None:  # Any: YAML
+    """Merge the values into a Pod's template. The selector needs its labels, and a rollout its digest, so those win."""
+    metadata = pod["metadata"]
+    del metadata["annotations"][DIGEST]
+    digest = f'(dict "{DIGEST}" (sha256sum $config | trunc 8))'
+    metadata["annotations"] = _merge(_constant(metadata["annotations"]), _value("podAnnotations"), digest)
+    metadata["labels"] = _merge(_value("podLabels"), _constant(metadata["labels"]))
+    spec = pod["spec"]
+    _let_override(spec, "securityContext", ".Values.podSecurityContext")
+    if "affinity" in spec:  # it keeps the Pods on the control plane
+        spec["affinity"] = _merge(_constant(spec["affinity"]), _value("affinity"))
+    else:
+        _let_override(spec, "affinity", ".Values.affinity")
+
+
+def _merge(*expressions: str) -> Verbatim:
+    """Return the expression that merges mappings. A later one wins."""
+    return Verbatim(f"{{{{ mergeOverwrite {' '.join(expressions)} | toJson }}}}")
+
+
+def _constant(mapping: object) -> str:
+    return f"(fromJson `{json.dumps(mapping)}`)"
+
+
+def _value(name: str) -> str:
+    return f"(deepCopy (.Values.{name} | default dict))"
 
 
 def _let_override(part: dict[str, object], key: str, value: str) -> None:

@@ -69,6 +69,16 @@ resources: {}
 nodeSelector: {}
 # The taints that kubevip's Pods tolerate. This value replaces the default, which tolerates all taints.
 tolerations: []
+# The affinity of the Pods. With `vip`, the chart adds a required node affinity for the control plane nodes, unless this
+# value has a required node affinity of its own.
+affinity: {}
+# Further labels of the Pods. They cannot replace the chart's own labels.
+podLabels: {}
+# Further annotations of the Pods.
+podAnnotations: {}
+# The securityContext of the Pods, such as supplementalGroups or appArmorProfile. The container keeps its own runAsUser,
+# seccompProfile and seLinuxOptions. It runs as root, so do not set runAsNonRoot.
+podSecurityContext: {}
 
 # Further settings, in the format of kubevip's configuration file. The chart merges them into the configuration that it
 # generates. A list in this value replaces the generated list instead of extending it.
