@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from kubevip import in_background
 from kubevip_netfilter.devices import read_devices
+from kubevip_source_k8s._description import IPVS_DEVICE
 
 
 async def choose_address(reported: str, previous: str) -> str:
@@ -20,14 +21,15 @@ async def choose_address(reported: str, previous: str) -> str:
     """
     if previous in ("", reported):
         return reported
-    is_virtual = await in_background(_read_addresses)
-    if reported in is_virtual:
-        return previous if is_virtual[reported] else reported
+    assigned, virtual = await in_background(_read_addresses)
     # The Node still shows a virtual IP for a while after the address has moved away, or kubevip has restarted.
-    return previous if previous in is_virtual else reported
+    is_outdated = reported not in assigned and previous in assigned
+    return previous if reported in virtual or is_outdated else reported
 
 
-def _read_addresses() -> dict[str, bool]:
-    """Return for each address of this machine whether a kubevip has assigned it, also that of the control plane."""
-    _, addresses = read_devices()
-    return {str(it.address): it.is_marked for it in addresses}
+def _read_addresses() -> tuple[set[str], set[str]]:
+    """Return this machine's addresses, and those of them that any kubevip has assigned, also for the control plane."""
+    devices, addresses = read_devices()
+    of_ipvs = {it.ifindex for it in devices if it.name == IPVS_DEVICE}
+    assigned = [it for it in addresses if it.ifindex not in of_ipvs]
+    return {str(it.address) for it in assigned}, {str(it.address) for it in assigned if it.is_marked}

@@ -19,6 +19,8 @@ from kubevip_k8s.fields import inner
 from kubevip_source_k8s._objects.quorum.group import (
     SEED_BYTES,
     GroupError,
+    addresses_of,
+    addresses_patch,
     founding_of,
     known_founding,
     new_founding,
@@ -28,7 +30,7 @@ from kubevip_source_k8s._objects.quorum.group import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Collection
 
     from kubevip_k8s import Api, JsonObject
     from kubevip_source_k8s._config import K8sGroupConfig
@@ -97,6 +99,18 @@ class GroupSecret:
         :raises Conflict: when the Secret has changed since it was read as `secret`.
         """
         await self._patch(record_patch(secret, record))
+
+    async def write_address(self, secret: JsonObject, address: str, nodes: Collection[str]) -> JsonObject:
+        """Write this node's address, drop those of others than `nodes`, and return the new Secret.
+
+        :raises Conflict: when the Secret has changed since it was read as `secret`.
+        """
+        addresses = {name: it for name, it in addresses_of(secret).items() if name in nodes}
+        addresses[self._node] = address
+        try:
+            return await self._patch(addresses_patch(secret, addresses))
+        except Forbidden:
+            return secret  # the first manifests do not allow writing annotations
 
     async def _patch(self, patch: JsonObject) -> JsonObject:
         return await self._api.request(

@@ -10,7 +10,9 @@ from __future__ import annotations
 import base64
 import binascii
 import json
+from contextlib import suppress
 from hashlib import sha256
+from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
 from attrs import frozen
@@ -34,6 +36,10 @@ KEPT = "kept"
 
 #: The annotation of the Secret that holds the `EpochRecord`, as JSON.
 RECORD = "kubevip.io/epoch"
+
+#: The annotation that says, as a JSON object, where raft listens on the nodes whose kubelets have reported a virtual
+#: IP. A new node could not find those by their Node objects.
+ADDRESSES = "kubevip.io/node-addresses"
 
 #: The PKCS #8 encoding of an Ed25519 private key, without the 32 bytes of the key itself (RFC 8410 7).
 _BEFORE_SEED = bytes.fromhex("302e020100300506032b657004220420")
@@ -175,6 +181,21 @@ def record_patch(secret: JsonObject, record: EpochRecord) -> JsonObject:
         "running": sorted(record.running),
     }
     return {"metadata": {"resourceVersion": version_of(secret), "annotations": {RECORD: json.dumps(fields)}}}
+
+
+def addresses_of(secret: JsonObject) -> dict[str, str]:
+    """Return the valid entries of the annotation `ADDRESSES`, by the name of the node."""
+    found = parse_object(text(secret, "metadata", "annotations", ADDRESSES))
+    addresses: dict[str, str] = {}
+    for name in found:
+        with suppress(ValueError):
+            addresses[name] = str(ip_address(text(found, name)))
+    return addresses
+
+
+def addresses_patch(secret: JsonObject, addresses: dict[str, str]) -> JsonObject:
+    """Return the merge patch that writes the annotation `ADDRESSES`; it fails if the Secret has changed."""
+    return {"metadata": {"resourceVersion": version_of(secret), "annotations": {ADDRESSES: json.dumps(addresses)}}}
 
 
 def parse_object(json_text: str) -> JsonObject:

@@ -18,7 +18,7 @@ from kubevip_source_k8s._objects.quorum.group import Founding, GroupError, numbe
 from kubevip_source_k8s._objects.quorum.record import EpochRecord, MemberReport, Nodes
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Mapping, Sequence
 
     from kubevip_k8s import JsonObject
 
@@ -34,12 +34,13 @@ def summarize(nodes: Sequence[NodeInfo]) -> Nodes:
     return Nodes(names=names, out_of_service=out_of_service, ready=ready)
 
 
-def describe_nodes(nodes: Sequence[NodeInfo], own_name: str, before: JsonObject) -> JsonObject:
+def describe_nodes(nodes: Sequence[NodeInfo], own_name: str, before: JsonObject, kept: Mapping[str, str]) -> JsonObject:
     """Return the fields of the group file that describe the Nodes.
 
     The file calls a Node deleted only if an earlier file listed it: an outdated list lacks the newest Nodes, too.
 
     :param before: the group file until now.
+    :param kept: by node, an address at which raft has stayed although the kubelet reported another.
     :raises GroupError: when the cluster does not know the address of this node.
     """
     by_name = {node.name: node for node in sorted(nodes, key=lambda node: node.name)}
@@ -51,7 +52,7 @@ def describe_nodes(nodes: Sequence[NodeInfo], own_name: str, before: JsonObject)
     if not address:
         raise GroupError(f"node {own_name} has no InternalIP in the cluster yet")
     version = ip_address(address).version
-    others = [node.address for node in nodes if node is not own and node.address]
+    others = {it for node in nodes if node is not own for it in (node.address, kept.get(node.name)) if it}
     return {
         "address": address,
         "join": sorted(other for other in others if ip_address(other).version == version),
