@@ -119,10 +119,18 @@ async def test_source_warns_when_the_kubelet_takes_a_virtual_ip(cluster: FakeClu
         assert running.source.status()["problems"] == []
         cluster.put(NODES, node_with("192.168.0.80"))
         await sleep(700)
-        assert running.source.status()["problems"] == [
-            "the kubelet of node n1 reports the virtual IP 192.168.0.80 (InternalIP) as the node's own address; start "
-            "it with --node-ip and the address that stays"
-        ]
+        (problem,) = running.source.status()["problems"]
+        assert all(word in problem for word in ("n1", "192.168.0.80", "--node-ip", "validSubnets"))
+
+
+async def test_warning_about_the_kubelet_comes_and_goes_soon(cluster: FakeCluster) -> None:
+    async with following(cluster) as running:
+        for held, reported, count in [(["80"], "11", 0), (["80", "7"], "7", 1), ([], "11", 0)]:
+            running.hold(*(f"192.168.0.{it}" for it in held))
+            await sleep(10)
+            cluster.put(NODES, node_with(f"192.168.0.{reported}"))
+            await sleep(21)
+            assert len(running.source.status()["problems"]) == count
 
 
 async def test_first_snapshot_has_the_endpoints(cluster: FakeCluster) -> None:

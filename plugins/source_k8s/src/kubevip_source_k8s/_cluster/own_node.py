@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING
 
-from anyio import CapacityLimiter, sleep, to_thread
+from anyio import CapacityLimiter, current_time, sleep, to_thread
 
 from kubevip_k8s import NODES, ApiError
 from kubevip_k8s.fields import objects, text
@@ -81,12 +81,16 @@ class OwnNode:
         """The number of requests for the Node."""
 
     async def follow(self, status: Latest[Snapshot]) -> None:
-        """Check the Node now and then, until cancelled."""
+        """Check the Node after this node has taken an address, while it has a problem, and now and then."""
+        before: set[str] = set()
+        due_at = 0.0
         while True:
-            await status.wait_until(lambda snapshot: any(group.is_leading for group in snapshot.groups))
+            held = {vip.name for vip in status.value.vips if vip.is_held}
             await sleep(FIRST_CHECK_SECONDS)
-            await self._check_node(status.value)
-            await sleep(CHECK_INTERVAL_SECONDS)
+            if self.problem or held - before or (held and current_time() >= due_at):
+                await self._check_node(status.value)
+                due_at = current_time() + CHECK_INTERVAL_SECONDS
+            before = held
 
     async def _check_node(self, snapshot: Snapshot) -> None:
         self.requests += 1
