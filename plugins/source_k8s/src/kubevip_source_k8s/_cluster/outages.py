@@ -47,7 +47,7 @@ class _Finding:
 
 
 class OutageReports:
-    """Sends those Events, and `AddressHeld` when an address has a holder again. Events wait for the rate limit.
+    """Sends `NoLocalEndpoints`, `NoHolder`, and `AddressHeld` after `NoHolder`. Events wait for the rate limit.
 
     :param why_nobody_leads: takes the names of an election and a group, and returns why the group has no holder, or "".
     """

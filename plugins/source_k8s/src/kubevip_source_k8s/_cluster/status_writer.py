@@ -182,7 +182,7 @@ class StatusClient:
     async def write_addresses(
         self, key: Key, service: JsonObject, addresses: tuple[IPAddress, ...], holder: str
     ) -> bool:
-        """Write the addresses of a Service, and their holder unless that is "". Return whether it had others before."""
+        """Write a Service's addresses, and their holder unless that is "". Return whether the addresses changed."""
         if names_address(service):
             patch = status_patch(service, addresses, self._ip_mode, self._source, holder)
         else:

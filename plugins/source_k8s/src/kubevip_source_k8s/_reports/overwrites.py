@@ -28,7 +28,7 @@ PERIOD_SECONDS = 3600.0
 
 _NOTE = (
     "another controller keeps overwriting the addresses in the status, which interrupts clients each time; turn it off "
-    "(k3s: --disable servicelb), or give each controller a loadBalancerClass of its own"
+    "(k3s: --disable servicelb), or create the Service again with kubevip's loadBalancerClass"
 )
 
 

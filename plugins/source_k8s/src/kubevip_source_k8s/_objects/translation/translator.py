@@ -212,6 +212,8 @@ class Translator:
         request = self._index.requests.get(key)
         if request is None or not request.only_local:
             return False
+        if not self._settings.follows_local_pods:  # `_warn_of_remote_pods` has the remedy for that
+            return False
         nodes = self._index.find_ready_services_by_node((request,))
         return bool(nodes) and self._settings.node not in nodes
 
