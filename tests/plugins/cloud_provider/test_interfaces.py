@@ -57,3 +57,20 @@ async def test_services_with_one_address_agree(is_served, interface):
         put_pools(cluster, **POOL, allow_share_global="true", interface_global="eth1")
         await sleep(5)
     assert list_interfaces(cluster, "web", "mail") == [interface, interface]
+
+
+async def test_new_key_moves_no_served_address():
+    cluster = cluster_with(**POOL, allow_share_global="true")
+    put_service(cluster, "shop/served")
+    put_service(cluster, "shop/waiting")
+    async with providing(cluster):
+        show(cluster, "shop/served", "10.0.0.1")
+        await sleep(1)
+        put_pools(cluster, **POOL, allow_share_global="true", interface_global="eth1")
+        await sleep(1)
+        put_service(cluster, "shop/sharing", ports=[{"port": 25}], loadBalancerIP="10.0.0.1")
+        await sleep(5)
+    async with providing(cluster):
+        assert list_interfaces(cluster, "served", "sharing", "waiting") == ["auto", "auto", "eth1"]
+        await annotate(cluster, "served", INTERFACE, "eth1")
+        assert list_interfaces(cluster, "served") == ["eth1"]

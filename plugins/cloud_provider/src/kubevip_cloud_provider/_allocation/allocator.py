@@ -25,7 +25,7 @@ from functools import partial
 from heapq import heappop, heappush
 from typing import TYPE_CHECKING
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from kubevip import why_unusable
 from kubevip.status import list_some
@@ -159,6 +159,8 @@ class Allocator:
         if claim is None:
             self.claims.pop(key, None)
         else:
+            if before is not None and not claim.interface and (before.interface or before.has_lost_interface):
+                claim = evolve(claim, has_lost_interface=before.was_served)
             self.claims[key] = claim
             early = self._unmatched_reservations.pop(claim.uid, None)
             if early:

@@ -102,8 +102,8 @@ class Claim:
     :param of_nodes: allocated addresses that are nodes' own.
     :param elsewhere: the addresses that another load balancer serves for the Service.
     :param external: the Service's `externalIPs`.
-    :param follows_pool: an edit of the pool may change the Service's interface, because the Service has not been served
-        yet, and its user has chosen no interface.
+    :param was_served: a load balancer has written addresses into the Service's status.
+    :param has_lost_interface: a user has removed the annotation with the interface, as `kubectl replace` does.
     :param written: the annotations and finalizers that only kubevip has written.
     """
 
@@ -131,7 +131,8 @@ class Claim:
     of_nodes: tuple[IPAddress, ...] = ()
     elsewhere: tuple[IPAddress, ...] = ()
     external: tuple[IPAddress, ...] = ()
-    follows_pool: bool = False
+    was_served: bool = False
+    has_lost_interface: bool = False
     annotation: str = ""
     named_interface: str = ""
     pool_interface: str = ""
@@ -153,6 +154,14 @@ class Claim:
     def interface(self) -> str:
         """The interface that the Service names, else the one that was noted for its pool; "" for any."""
         return self.named_interface or self.pool_interface
+
+    @property
+    def keeps_interface(self) -> bool:
+        """Whether `interface` stays, even if it is empty, whatever the pool says."""
+        if self.named_interface and INTERFACE not in self.written:  # its user has chosen it
+            return True
+        is_decided = bool(self.interface or self.given) and not self.has_lost_interface
+        return self.was_served and is_decided
 
     @property
     def namespace(self) -> str:
@@ -193,8 +202,6 @@ def read_claim(service: JsonObject, rules: Rules) -> Claim:
     inherited = shown if is_ours and not given else ()
     asked, request_problem = _asked(where, request, given or inherited) if is_ours else ((), "")
     in_use = read_addresses(as_text(condition_of(service, IN_USE).get("message")).split(","))
-    named_interface = as_text(annotations.get(INTERFACE)).strip()
-    was_served = bool(shown) or STATUS_WRITTEN in annotations  # another controller may have emptied the status
     return Claim(
         key=key_of(service),
         uid=as_text(metadata.get("uid")),
@@ -219,9 +226,9 @@ def read_claim(service: JsonObject, rules: Rules) -> Claim:
         of_nodes=tuple(read_addresses(as_text(condition_of(service, OF_NODES).get("message")).split(","))),
         elsewhere=() if is_ours or given else shown,
         external=tuple(read_addresses(texts(spec, "externalIPs")[:MAX_ADDRESSES])),
-        follows_pool=not was_served and (not named_interface or INTERFACE in written),
+        was_served=bool(shown) or STATUS_WRITTEN in annotations,  # another controller may have emptied the status
         annotation=annotation,
-        named_interface=named_interface,
+        named_interface=as_text(annotations.get(INTERFACE)).strip(),
         pool_interface=as_text(annotations.get(POOL_INTERFACE)).strip(),
         written=written,
         finalizers=tuple(texts(metadata, "finalizers")),

@@ -173,10 +173,10 @@ class Holdings:
         An address has only one interface. So a Service follows its pool only if those that share its addresses can too.
         """
         of_pool = pools.interface_of(claim.namespace)
-        if not claim.follows_pool or claim.interface in ("", of_pool):
-            return claim.interface or of_pool
+        if claim.keeps_interface or claim.interface == of_pool:
+            return claim.interface
         sharers = (it for address in addresses for it in self.services(address).values())
-        is_fixed = any(not it.follows_pool and it.interface == claim.interface for it in sharers)
+        is_fixed = any(it.keeps_interface and it.interface == claim.interface for it in sharers)
         return claim.interface if is_fixed else of_pool
 
     def clashing(self, claim: Claim, address: IPAddress) -> Iterator[Claim]:
