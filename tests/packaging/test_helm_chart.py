@@ -179,6 +179,22 @@ def test_values_add_to_the_pod(chart, values):
     assert objects_of(template(chart, values | more).stdout) == usual
 
 
+def test_required_affinity_stays_within_the_control_plane(chart):
+    required = "requiredDuringSchedulingIgnoredDuringExecution"
+
+    def list_terms(values):
+        found = objects_of(template(chart, {"vip": "192.168.0.75", **values}).stdout)
+        pod = found["DaemonSet", "kubevip-control-plane"]["spec"]["template"]["spec"]
+        return pod["affinity"]["nodeAffinity"][required]["nodeSelectorTerms"]
+
+    label = {"key": "edge", "operator": "Exists"}
+    by_name = {"matchFields": [{"key": "metadata.name", "operator": "NotIn", "values": ["n3"]}]}
+    affinity = {"nodeAffinity": {required: {"nodeSelectorTerms": [{"matchExpressions": [label]}, by_name]}}}
+    own = list_terms({})
+    with_label = [{"matchExpressions": [*it["matchExpressions"], label]} for it in own]
+    assert list_terms({"affinity": affinity}) == [*with_label, *(it | by_name for it in own)]
+
+
 @pytest.mark.parametrize(
     ("values", "warns"),
     [

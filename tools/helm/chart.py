@@ -188,7 +188,8 @@ def _add_pod_values(pod: Any) -> None:  # Any: YAML
     spec = pod["spec"]
     _let_override(spec, "securityContext", ".Values.podSecurityContext")
     if "affinity" in spec:  # it keeps the Pods on the control plane
-        spec["affinity"] = _merge(_constant(spec["affinity"]), _value("affinity"))
+        both = f"(list {_constant(spec['affinity'])} {_value('affinity')})"
+        spec["affinity"] = Verbatim(f'{{{{ include "kubevip.affinity" {both} }}}}')
     else:
         _let_override(spec, "affinity", ".Values.affinity")
 

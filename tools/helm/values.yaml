@@ -69,8 +69,7 @@ resources: {}
 nodeSelector: {}
 # The taints that kubevip's Pods tolerate. This value replaces the default, which tolerates all taints.
 tolerations: []
-# The affinity of the Pods. With `vip`, the chart adds a required node affinity for the control plane nodes, unless this
-# value has a required node affinity of its own.
+# The affinity of the Pods. With `vip`, it selects among the control plane nodes.
 affinity: {}
 # Further labels of the Pods. They cannot replace the chart's own labels.
 podLabels: {}

@@ -63,3 +63,17 @@ kubeSystem: {{ eq .Release.Namespace "kube-system" }}
 {{- end }}
 {{- toJson $data }}
 {{- end }}
+
+{{/* Takes the chart's affinity and the user's, and gives one that requires both, as JSON. A node has to match only one
+term, so each of the user's terms is combined with each of the chart's. */}}
+{{- define "kubevip.affinity" -}}
+{{- $required := "requiredDuringSchedulingIgnoredDuringExecution" }}
+{{- $terms := list }}
+{{- range $term := ((last .).nodeAffinity | default dict | dig $required "nodeSelectorTerms" nil) | default (list dict) }}
+{{- range $own := first $ | dig "nodeAffinity" $required "nodeSelectorTerms" nil }}
+{{- $expressions := concat $own.matchExpressions ($term.matchExpressions | default list) }}
+{{- $terms = append $terms (set (deepCopy $term) "matchExpressions" $expressions) }}
+{{- end }}
+{{- end }}
+{{- mergeOverwrite (last .) (dict "nodeAffinity" (dict $required (dict "nodeSelectorTerms" $terms))) | toJson }}
+{{- end }}
