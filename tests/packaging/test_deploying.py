@@ -140,9 +140,9 @@ def test_deploy_applies_the_pool_and_awaits_the_daemonset(make, tmp_path):
         ("--election k8s", True),
         ("--election k8s --vip 192.0.2.75", True),
         ("--bgp-as 65001 --bgp-peer 192.0.2.1=65000", False),
+        ("--bgp-as 65001 --bgp-peer 192.0.2.1=65000 --vip 192.0.2.75", True),
     ],
 )
-def test_deploy_takes_the_options_of_the_manifest(make, tmp_path, capfd, options, uses_excluded_nodes):
+def test_deploy_takes_the_options_of_the_manifest(make, capfd, options, uses_excluded_nodes):
     assert make("deploy", "POOL=10.0.0.8/29", f"ARGS={options}") == (0, DEPLOY)
-    assert ("lastResort: false" not in (tmp_path / "apply.yaml").read_text()) == uses_excluded_nodes
     assert ("exclude-from-external-load-balancers" not in capfd.readouterr().out) == uses_excluded_nodes

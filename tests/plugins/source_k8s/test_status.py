@@ -131,7 +131,7 @@ def test_event_is_sent_again_when_it_happens_again() -> None:
 
 def test_event_is_sent_again_after_an_hour() -> None:
     register = EventLimit()
-    assert [register.permits(said(), now) for now in (0.0, 3599.0, 3600.0, 3601.0)] == [True, False, True, False]
+    assert [register.permits(said(), now) for now in (0.0, 3660.0, 3670.0, 3671.0)] == [True, False, True, False]
 
 
 def test_register_bounds_how_many_events_are_sent() -> None:

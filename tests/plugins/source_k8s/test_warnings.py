@@ -131,6 +131,7 @@ async def test_deployment_warns_of_source_ranges(cluster, count):
     async with follow(cluster) as running:
         await sleep(20)
         desired = running.now
+        services[1]["spec"]["loadBalancerSourceRanges"] = ["0.0.0.0/0"]
         services[2]["metadata"]["annotations"][SOURCES_ANNOTATION] = "10.0.0.0/8"
         for each in (services[0], *services[3:]):  # the first is another load balancer's
             each["spec"]["loadBalancerSourceRanges"] = ["10.0.0.0/8"]

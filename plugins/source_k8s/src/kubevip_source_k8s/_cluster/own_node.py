@@ -32,9 +32,9 @@ FIRST_POLL_SECONDS = 2.0
 log = logging.getLogger("kubevip.k8s")
 
 REQUEST_SECONDS = 5.0
-#: The delay before the first check of the Node, and the interval of later checks. The kubelet reports its addresses
-#: every 10 s, and they seldom change after that.
-FIRST_CHECK_SECONDS = 15.0
+#: The Node shows a change of the machine's addresses within this time, because the kubelet reports them every 10 s.
+REPORT_SECONDS = 15.0
+#: The interval of checks while this node takes no new address.
 CHECK_INTERVAL_SECONDS = 600.0
 
 
@@ -86,7 +86,7 @@ class OwnNode:
         due_at = 0.0
         while True:
             held = {vip.name for vip in status.value.vips if vip.is_held}
-            await sleep(FIRST_CHECK_SECONDS)
+            await sleep(REPORT_SECONDS)
             if self.problem or held - before or (held and current_time() >= due_at):
                 await self._check_node(status.value)
                 due_at = current_time() + CHECK_INTERVAL_SECONDS

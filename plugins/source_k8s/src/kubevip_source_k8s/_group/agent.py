@@ -25,7 +25,7 @@ from kubevip_source_k8s._group.files import GroupFiles
 from kubevip_source_k8s._group.nodes import NodeList
 from kubevip_source_k8s._group.own_address import choose_address
 from kubevip_source_k8s._group.secret import GroupSecret
-from kubevip_source_k8s._objects.node import OUT_OF_SERVICE_TAINT, NodeInfo
+from kubevip_source_k8s._objects.node import OUT_OF_SERVICE_TAINT
 from kubevip_source_k8s._objects.quorum import api_lease
 from kubevip_source_k8s._objects.quorum.epoch import (
     EPOCH_STEP,
@@ -56,7 +56,7 @@ from kubevip_source_k8s._objects.quorum.group_file import (
 from kubevip_source_k8s._objects.quorum.record import EpochRecord, MemberReport, Nodes
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Mapping
     from random import Random
 
     from kubevip import Latest
@@ -270,7 +270,12 @@ class GroupAgent:
         if decision.record.epoch != before.epoch or not before.running <= decision.record.running:
             nodes = await self._nodes.fetch()  # the watch may not know of a new Node or a new taint yet
             decision = self._decide(before, member, summarize(nodes))
-        node_fields, secret = await self._describe_nodes(nodes, secret)
+        node_fields = describe_nodes(nodes, self._node, self._files.fields, addresses_of(secret))
+        reported = text(node_fields, "address")
+        address = await choose_address(reported, previous=text(self._files.fields, "address"))
+        node_fields = {**node_fields, "address": address}
+        if address != addresses_of(secret).get(self._node, reported):  # a new node could not find this one
+            secret = await self._secret.write_address(secret, address, texts(node_fields, "nodes"))
         summary = summarize(nodes)
         decision = self._decide_lease(decision, member or MemberReport(), summary)
 
@@ -289,16 +294,6 @@ class GroupAgent:
         if is_renewed:  # a slow write has used up a part of the lease
             pause_seconds -= current_time() - sent_at
         return max(pause_seconds, 0.0)
-
-    async def _describe_nodes(self, nodes: Sequence[NodeInfo], secret: JsonObject) -> tuple[JsonObject, JsonObject]:
-        """Return the group file's fields for the Nodes, and the Secret, which gets an address that the Node lacks."""
-        kept = addresses_of(secret)
-        fields = describe_nodes(nodes, self._node, self._files.fields, kept)
-        reported = text(fields, "address")
-        address = await choose_address(reported, previous=text(self._files.fields, "address"))
-        if address != kept.get(self._node, reported):
-            secret = await self._secret.write_address(secret, address, texts(fields, "nodes"))
-        return {**fields, "address": address}, secret
 
     async def _save(
         self, founding: Founding, decision: Decision, node_fields: JsonObject, *, is_writable: bool

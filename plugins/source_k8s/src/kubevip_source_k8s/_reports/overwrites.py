@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("kubevip.k8s")
 
 #: A migration needs this many writes of the same addresses, if the previous controller clears the status when it stops.
-USUAL_WRITES = 2
+MAX_QUIET_WRITES = 2
 #: The counts start again at this interval.
 PERIOD_SECONDS = 3600.0
 
@@ -46,9 +46,9 @@ class OverwriteReports:
             self._counted_since = current_time()
             self._writes.clear()
         self._writes[key] += 1
-        if self._writes[key] == USUAL_WRITES + 1:
+        if self._writes[key] == MAX_QUIET_WRITES + 1:
             log.warning("Service %s/%s: %s", *key, _NOTE)
-        if self._writes[key] > USUAL_WRITES and self._event_writer.has_room(service):
+        if self._writes[key] > MAX_QUIET_WRITES and self._event_writer.has_room(service):
             self._event_writer.send(Notice(about=service, kind=SERVICES.kind, reason="StatusOverwritten", note=_NOTE))
 
     def forget(self, key: Key) -> None:

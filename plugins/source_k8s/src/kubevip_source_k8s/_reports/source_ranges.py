@@ -18,6 +18,9 @@ if TYPE_CHECKING:
 #: The review is repeated, because the rate limit may hold an Event back, and because Events expire.
 REVIEW_SECONDS = 5.0
 
+#: Some charts set these ranges by default.
+_ALL_CLIENTS = {"0.0.0.0/0", "::/0"}
+
 _NOTE = (
     "kubevip does not enforce source ranges for the addresses of a ConfigMap; filter the clients in a firewall, or "
     "serve this Service with `kubevip manifest daemonset --services`"
@@ -30,6 +33,6 @@ async def warn_of_source_ranges(list_services: Callable[[], Sequence[JsonObject]
         await sleep(REVIEW_SECONDS)
         async for service in in_turns(list_services()):
             path, ranges = find_source_ranges(service)
-            if ranges and event_writer.has_room(service):
+            if set(ranges) - _ALL_CLIENTS and event_writer.has_room(service):
                 note = f"{path[-1]}: {_NOTE}"
                 event_writer.send(Notice(about=service, kind=SERVICES.kind, reason="Ignored", note=note))
