@@ -177,7 +177,9 @@ def test_holder_answers_during_its_upgrade_beside_a_restarted_voter(tmp_path: Pa
             FAULTS["killall"].inject(lab, voter)
             watch.pump(15.0)  # until then, the first upgrade's promise would keep the fence open
             FAULTS["killall"].repair(lab, voter)
-            wait_until(lambda: subject.read_status(voter).elections[0].voters_heard == 3, ignoring=(KubevipError, IndexError))
+            wait_until(
+                lambda: subject.read_status(voter).elections[0].voters_heard == 3, ignoring=(KubevipError, IndexError)
+            )
             assert subject.read_status(voter).elections[0].silent_seconds_left > pause_seconds
             use(tmp_path / "current", tmp_path / "old")
             began = time.monotonic()
