@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from kubevip_election_raft._consensus.values.messages import Goodbye
+from kubevip_election_raft._consensus.values.messages import AppendEntries, Goodbye
 from kubevip_election_raft._consensus.values.timing import STEADY
 from kubevip_election_raft._election import STEADY_VOTE_SECONDS
 from kubevip_election_raft._report.remedies import describe_lease_failures
@@ -95,6 +95,17 @@ def test_stopping_voter_does_not_warn_of_its_successor():
     group.advance(1.5)
     group.do("n1", lambda node, now: node.check_readiness(now))
     assert not list(describe_lease_failures(group["n1"]))
+
+
+def test_joining_member_forgets_a_leader_that_sent_no_log():
+    """In Kubernetes, only a member without a leader starts the next epoch."""
+    group = start(1, max_voters=5)
+    group.crash("n1")
+    group.join("n2")
+    heartbeat = AppendEntries(term=1, round=1, previous_index=3, previous_term=1, commit=3, seconds=PROMISE)
+    group.say(group["n1"].process, "n2", heartbeat)
+    assert group["n2"].state.leader == "n1"
+    assert time_until(group, lambda: group["n2"].state.leader is None) < 4
 
 
 @pytest.mark.parametrize("first", [stop, kill, Group.crash])

@@ -149,7 +149,10 @@ class Raft:
     @property
     def _leader_lost_at(self) -> float:
         """When a non-voter forgets a silent leader. By that time the voters have started an election."""
-        leader = self._roster.peers.get(self.leader_name or "") if self._roster.is_non_voter else None
+        roster = self._roster
+        # The log of a member that is still joining does not list that member at all.
+        lacks_vote = roster.is_non_voter or (self._name not in roster.members and roster.removed_by is None)
+        leader = roster.peers.get(self.leader_name or "") if lacks_vote else None
         return leader.heard_at + NON_VOTER_SILENCE_SECONDS if leader is not None else math.inf
 
     @property
