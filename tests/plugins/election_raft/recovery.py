@@ -192,6 +192,7 @@ class Recovery(World):
 
     def _forget_log(self) -> None:
         self._invariants_by_epoch.clear()
+        self._voted.clear()  # a reinstalled majority starts a new cluster, whose epochs count from 0 again
 
     def _open(self, machine: Machine) -> None:
         """Check against the epoch that a machine is of: terms and entries count within one."""
