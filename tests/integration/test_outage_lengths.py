@@ -16,7 +16,8 @@ from kubevip_lab._watch.arp_monitor import open_arp_monitor
 pytestmark = [pytest.mark.netns, pytest.mark.timed, pytest.mark.long, pytest.mark.timeout(150)]
 
 #: A frozen or partitioned holder goes on answering for a while after its last heartbeat, which the others cannot know.
-TOLERANCE_SECONDS = {"term": 0.5, "kill": 0.5, "cut": 0.5, "poweroff": 0.5, "freeze": 1.0, "partition": 1.0}
+#: Any lost holder may have answered one request after that heartbeat. The estimate can then be half of the outage.
+TOLERANCE_SECONDS = {"term": 0.5, "kill": 0.5, "cut": 0.75, "poweroff": 0.75, "freeze": 1.0, "partition": 1.0}
 
 
 @pytest.mark.parametrize("fault", TOLERANCE_SECONDS)
