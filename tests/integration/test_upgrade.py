@@ -181,6 +181,8 @@ def test_holder_answers_during_its_upgrade_beside_a_restarted_voter(tmp_path: Pa
                 lambda: subject.read_status(voter).elections[0].voters_heard == 3, ignoring=(KubevipError, IndexError)
             )
             assert subject.read_status(voter).elections[0].silent_seconds_left > pause_seconds
+            watch.pump(0.5)
+            assert {lab.node_of(mac) for mac in watch.macs(0.3)} == {holder}
             use(tmp_path / "current", tmp_path / "old")
             began = time.monotonic()
             assert reload(lab, subject, holder).returncode == 0
