@@ -155,11 +155,11 @@ def test_image_holds_an_address_on_a_read_only_root(tmp_path: Path) -> None:
     name = f"kubevip-test-{os.getpid()}"
     capabilities = [f"--cap-add={it}" for it in CAPABILITIES]
     confined = ["--read-only", "--cap-drop=ALL", *capabilities, "--security-opt=no-new-privileges", "--network=none"]
-    directorys = ["--tmpfs=/var/lib/kubevip:mode=0700", f"--volume={tmp_path}:/etc/kubevip:ro"]
+    directories = ["--tmpfs=/var/lib/kubevip:mode=0700", f"--volume={tmp_path}:/etc/kubevip:ro"]
     try:
         built = run(tool, "build", "--tag", name, "--file", str(ROOT / "Containerfile"), str(ROOT), seconds=300)
         assert built.returncode == 0, built.stderr
-        started = run(tool, "run", "--detach", "--name", name, *confined, *directorys, name)
+        started = run(tool, "run", "--detach", "--name", name, *confined, *directories, name)
         assert started.returncode == 0, started.stderr
         deadline = time.monotonic() + 30
         while (status := run(tool, "exec", name, "kubevip", "status", "--check")).returncode:
