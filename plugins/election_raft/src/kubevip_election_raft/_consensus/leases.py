@@ -169,6 +169,8 @@ class Leases:
             if self._disk_ids.get(name, 0) not in (0, disk_id):
                 self.holder.forget_voter(name)
         self._disk_ids = disk_ids
+        if self.readiness.is_ready(now):
+            self.readiness.excuse(now)  # this member has not asked the new voters yet
         self.readiness.set_voters(disk_ids)
         self.holder.set_voters(disk_ids, self._log.agreed.members_index, now)
 

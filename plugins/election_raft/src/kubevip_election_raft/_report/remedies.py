@@ -89,8 +89,7 @@ def _describe_in_kubernetes(node: Node, present: Sequence[str]) -> str:
 
 def describe_lease_failures(node: Node) -> Iterator[str]:
     """Yield a notice if this member could not get a lease and, on the leader, for each member that did not get one."""
-    offers = node.roster.offers
-    if offers.lacks_quorum and not offers.is_leaving:  # a voter that stops has not asked its successor yet
+    if node.roster.offers.lacks_quorum:
         yield (
             f"{node.process.name} cannot take over, because too few voters answer its requests. "
             "Check its connections to the other members"
