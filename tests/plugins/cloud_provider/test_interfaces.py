@@ -74,3 +74,13 @@ async def test_new_key_moves_no_served_address():
         assert list_interfaces(cluster, "served", "sharing", "waiting") == ["auto", "auto", "eth1"]
         await annotate(cluster, "served", INTERFACE, "eth1")
         assert list_interfaces(cluster, "served") == ["eth1"]
+
+
+async def test_annotation_that_was_removed_between_two_providers_returns():
+    cluster = cluster_with(**POOL, interface_global="eth1")
+    put_service(cluster, "shop/web")
+    async with providing(cluster):
+        show(cluster, "shop/web", "10.0.0.1")
+    await annotate(cluster, "web", POOL_INTERFACE, None)
+    async with providing(cluster):
+        assert list_interfaces(cluster, "web") == ["eth1"]

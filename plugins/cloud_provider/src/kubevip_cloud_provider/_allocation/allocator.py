@@ -25,11 +25,12 @@ from functools import partial
 from heapq import heappop, heappush
 from typing import TYPE_CHECKING
 
-from attrs import evolve, frozen
+from attrs import frozen
 
 from kubevip import why_unusable
 from kubevip.status import list_some
 from kubevip_cloud_provider._allocation.holdings import Holdings
+from kubevip_cloud_provider._allocation.interfaces import Interfaces
 from kubevip_cloud_provider._allocation.waiting import Waiting
 from kubevip_k8s.pools import Pools
 
@@ -50,14 +51,14 @@ class Outcome:
     """The addresses that a Service should have.
 
     `problem` explains why they differ from the request, and `is_new_problem` whether that problem is new. `interface`
-    is the interface for the addresses, or "" for any. `of_nodes` are those addresses that are nodes' own.
+    is the result of `Interfaces.choose`. `of_nodes` are those addresses that are nodes' own.
     """
 
     claim: Claim
     addresses: tuple[IPAddress, ...] = ()
     problem: str = ""
     is_new_problem: bool = False
-    interface: str = ""
+    interface: str | None = None
     of_nodes: tuple[IPAddress, ...] = ()
 
 
@@ -71,6 +72,7 @@ class Allocator:
     def __init__(self, reserved: Mapping[str, tuple[IPAddress, ...]] | None = None) -> None:
         self.pools = Pools()
         self.holdings = Holdings()  # who uses each address
+        self._interfaces = Interfaces(self.holdings)
         self.waiting = Waiting()  # the Services that wait for an address to become free
         self.problems: dict[Key, str] = {}
         """The reason for each Service that lacks a requested address."""
@@ -153,14 +155,13 @@ class Allocator:
         had = self._held_by(key)
         if before is not None and (claim is None or before.uid != claim.uid):
             self._reserved.pop(key, None)
+            self._interfaces.forget(key)
         self.waiting.forget(key)  # until the next decision on it
         if claim is None or not claim.is_served:
             self.problems.pop(key, None)
         if claim is None:
             self.claims.pop(key, None)
         else:
-            if before is not None and not claim.interface and (before.interface or before.has_lost_interface):
-                claim = evolve(claim, has_lost_interface=before.was_served)
             self.claims[key] = claim
             early = self._unmatched_reservations.pop(claim.uid, None)
             if early:
@@ -282,7 +283,7 @@ class Allocator:
             addresses=addresses,
             problem=problem,
             is_new_problem=is_new_problem,
-            interface=self.holdings.choose_interface(claim, addresses, self.pools),
+            interface=self._interfaces.choose(claim, addresses, self.pools),
             of_nodes=tuple(it for it in addresses if self._is_of_node(claim, it)),
         )
 

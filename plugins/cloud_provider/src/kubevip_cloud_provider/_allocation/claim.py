@@ -103,7 +103,6 @@ class Claim:
     :param elsewhere: the addresses that another load balancer serves for the Service.
     :param external: the Service's `externalIPs`.
     :param was_served: a load balancer has written addresses into the Service's status.
-    :param has_lost_interface: a user has removed the annotation with the interface, as `kubectl replace` does.
     :param written: the annotations and finalizers that only kubevip has written.
     """
 
@@ -132,10 +131,9 @@ class Claim:
     elsewhere: tuple[IPAddress, ...] = ()
     external: tuple[IPAddress, ...] = ()
     was_served: bool = False
-    has_lost_interface: bool = False
     annotation: str = ""
     named_interface: str = ""
-    pool_interface: str = ""
+    pool_interface: str | None = None
     written: tuple[str, ...] = ()
     finalizers: tuple[str, ...] = ()
     conditions: tuple[JsonObject, ...] = field(default=(), repr=False)
@@ -153,15 +151,7 @@ class Claim:
     @property
     def interface(self) -> str:
         """The interface that the Service names, else the one that was noted for its pool; "" for any."""
-        return self.named_interface or self.pool_interface
-
-    @property
-    def keeps_interface(self) -> bool:
-        """Whether `interface` stays, even if it is empty, whatever the pool says."""
-        if self.named_interface and INTERFACE not in self.written:  # its user has chosen it
-            return True
-        is_decided = bool(self.interface or self.given) and not self.has_lost_interface
-        return self.was_served and is_decided
+        return self.named_interface or self.pool_interface or ""
 
     @property
     def namespace(self) -> str:
@@ -229,7 +219,7 @@ def read_claim(service: JsonObject, rules: Rules) -> Claim:
         was_served=bool(shown) or STATUS_WRITTEN in annotations,  # another controller may have emptied the status
         annotation=annotation,
         named_interface=as_text(annotations.get(INTERFACE)).strip(),
-        pool_interface=as_text(annotations.get(POOL_INTERFACE)).strip(),
+        pool_interface=as_text(annotations[POOL_INTERFACE]).strip() if POOL_INTERFACE in annotations else None,
         written=written,
         finalizers=tuple(texts(metadata, "finalizers")),
         conditions=conditions,

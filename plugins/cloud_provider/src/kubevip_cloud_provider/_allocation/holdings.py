@@ -167,18 +167,6 @@ class Holdings:
                 return address
         return None
 
-    def choose_interface(self, claim: Claim, addresses: Iterable[IPAddress], pools: Pools) -> str:
-        """Return the interface for the addresses of a Service, or "" for any.
-
-        An address has only one interface. So a Service follows its pool only if those that share its addresses can too.
-        """
-        of_pool = pools.interface_of(claim.namespace)
-        if claim.keeps_interface or claim.interface == of_pool:
-            return claim.interface
-        sharers = (it for address in addresses for it in self.services(address).values())
-        is_fixed = any(it.keeps_interface and it.interface == claim.interface for it in sharers)
-        return claim.interface if is_fixed else of_pool
-
     def clashing(self, claim: Claim, address: IPAddress) -> Iterator[Claim]:
         """Yield the other Services on an address that use a port of `claim`.
 

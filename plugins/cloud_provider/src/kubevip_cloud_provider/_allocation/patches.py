@@ -50,18 +50,20 @@ def service_patch(outcome: Outcome, *, now: str, annotates: bool = False) -> Jso
 def _annotations(outcome: Outcome, *, annotates: bool) -> dict[str, str | None]:
     """Return the changes of the annotations."""
     claim = outcome.claim
-    interface = outcome.interface if outcome.addresses else ""
+    interface = outcome.interface if outcome.addresses else None
     # An interface that is already in kube-vip's annotation stays there, because earlier releases read only that one.
-    is_named = annotates or bool(claim.named_interface)
+    named = interface if interface and (annotates or claim.named_interface) else ""
+    noted = None if named else interface
     changes: dict[str, str | None] = {}
     for name, value, wanted in (
         (ADDRESSES, claim.annotation, show_addresses(outcome.addresses) if annotates else ""),
-        (INTERFACE, claim.named_interface, interface if is_named else ""),
-        (POOL_INTERFACE, claim.pool_interface, "" if is_named else interface),
+        (INTERFACE, claim.named_interface, named),
     ):
-        is_from_user = bool(value) and name not in (*claim.written, POOL_INTERFACE)
+        is_from_user = bool(value) and name not in claim.written
         if value != wanted and not is_from_user:
             changes[name] = wanted or None
+    if claim.pool_interface != noted:
+        changes[POOL_INTERFACE] = noted
     return changes
 
 
