@@ -119,8 +119,11 @@ async def test_source_warns_when_the_kubelet_takes_a_virtual_ip(cluster: FakeClu
         assert running.source.status()["problems"] == []
         cluster.put(NODES, node_with("192.168.0.80"))
         await sleep(700)
-        (problem,) = running.source.status()["problems"]
-        assert all(word in problem for word in ("n1", "192.168.0.80", "--node-ip", "validSubnets"))
+        assert running.source.status()["problems"] == [
+            "the kubelet of node n1 reports the virtual IP 192.168.0.80 (InternalIP) as the node's own address; start "
+            "it with --node-ip and the address that stays. On Talos, exclude the virtual IPs in "
+            "machine.kubelet.nodeIP.validSubnets"
+        ]
 
 
 async def test_warning_about_the_kubelet_comes_and_goes_soon(cluster: FakeCluster) -> None:

@@ -161,7 +161,30 @@ async def test_misspelt_annotation_is_named(cluster, name, meant):
         running.hold(VIP)
         await sleep(10)
         assert running.addresses == [VIP]
+        assert bool(running.source.status()["problems"]) == name.startswith("kube-vip.io/")
     (note,) = (it["note"] for it in cluster.list(EVENTS) if it["type"] == "Warning")
     assert name in note
     assert meant in note
     assert note.count(".io/") == 1 + bool(meant)
+
+
+async def test_missing_endpoints_are_logged_once_without_events(cluster, caplog):
+    share_address(cluster, "n2")
+    async with following(cluster, election="raft", events=False) as running:
+        elect(running, "n1")
+        await sleep(60)
+    assert caplog.text.count("Service shop/mail") == 1
+    assert not cluster.list(EVENTS)
+
+
+async def test_source_ranges_are_logged_once_without_events(cluster, caplog):
+    web = service()
+    web["spec"]["loadBalancerSourceRanges"] = ["10.0.0.0/8"]
+    cluster.put(SERVICES, web)
+    async with follow(cluster, events=False):
+        put(cluster, WEB)
+        await sleep(30)
+        cluster.put(SERVICES, web)
+        await sleep(30)
+    assert caplog.text.count("loadBalancerSourceRanges") == 1
+    assert not cluster.list(EVENTS)

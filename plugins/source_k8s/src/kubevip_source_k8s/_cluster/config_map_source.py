@@ -33,10 +33,11 @@ from kubevip_source_k8s._cluster.publication import CONTROLLER, Publication
 from kubevip_source_k8s._cluster.status_writer import StatusClient, StatusWriter
 from kubevip_source_k8s._objects.entries import Entries, read_entries, with_names
 from kubevip_source_k8s._objects.kept import ENDPOINTS_BY, EndpointIndex, kept_config_map, kept_service
+from kubevip_source_k8s._objects.service import warn_of_source_ranges
 from kubevip_source_k8s._objects.settings import make_settings
 from kubevip_source_k8s._objects.status import was_written, writer_of
 from kubevip_source_k8s._objects.translation.translator import Translator
-from kubevip_source_k8s._reports.source_ranges import warn_of_source_ranges
+from kubevip_source_k8s._reports.advice import Advice
 
 if TYPE_CHECKING:
     from collections.abc import Hashable, Iterator, Mapping, Sequence
@@ -69,6 +70,7 @@ class ConfigMapSource:
         settings = make_settings(config, node)
         self._translator = Translator(settings)
         self._event_writer = EventWriter(api, controller=CONTROLLER, node=node, is_on=config.events)
+        self._advice = Advice(self._event_writer)
         self._owner = f"{CONFIG_MAPS.kind} {namespace}/{config.config_map}"
         self._publication = Publication(
             self._translator,
@@ -107,8 +109,7 @@ class ConfigMapSource:
             tg.start_soon(self._publication.run, feed, self._is_ready)
             tg.start_soon(self._publication.follow, feed.status)
             tg.start_soon(self._event_writer.run)
-            if self._config.events:
-                tg.start_soon(warn_of_source_ranges, self._list_services, self._event_writer)
+            tg.start_soon(self._advice.run)
             if self._config.write_status:
                 tg.start_soon(self._writer.follow, feed.status)
                 tg.start_soon(self._writer.run)
@@ -134,10 +135,6 @@ class ConfigMapSource:
         """Return the object and the kind for an Event about `owner`, or None if `owner` is not this ConfigMap."""
         config_map = self._config_map.objects.get(self._key) if owner == self._owner else None
         return (config_map, CONFIG_MAPS.kind) if config_map is not None else None
-
-    def _list_services(self) -> list[JsonObject]:
-        """Return the Services that have an entry."""
-        return list(filter(None, map(self._services.objects.get, self._keys_by_service)))
 
     def _is_ready(self) -> bool:
         """Return whether each collection has been listed once.
@@ -178,12 +175,21 @@ class ConfigMapSource:
         self._publication.set_other_problems(entries.problems)
         self._publication.touch(again=self._is_refused)  # ends the refusal even if the entries are unchanged
         self._is_refused = False
+        before = self._keys_by_service
         self._keys_by_service = {}
         for key, request in self._requests.items():
             self._keys_by_service.setdefault(request.service, []).append(key)
         for service in self._keys_by_service:
             self._name_ports(service)
+        for service in before.keys() ^ self._keys_by_service.keys():
+            self._advise(service)
         self._has_new_entries = True
+
+    def _advise(self, key: Key) -> None:
+        """Update the advice for a Service. One without an entry belongs to another load balancer."""
+        service = self._services.objects.get(key, {})
+        advice = tuple(warn_of_source_ranges(service)) if key in self._keys_by_service else ()
+        self._advice.set_advice(key, service, advice)
 
     def _name_ports(self, service: Key) -> None:
         """Pass the requests of a Service to the translator, with the names of its ports and with its endpoints."""
@@ -195,6 +201,7 @@ class ConfigMapSource:
         for change in changes:
             if change.key in self._keys_by_service:
                 self._name_ports(change.key)
+                self._advise(change.key)
         self._publication.touch()
         self._writer.touch(change.key for change in changes)
 

@@ -10,11 +10,12 @@ address with a Service whose Pods run elsewhere. The holder then sends `NoLocalE
 
 from __future__ import annotations
 
+import logging
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 from anyio import current_time, sleep
-from attrs import frozen
+from attrs import define, frozen
 
 from kubevip import Snapshot, in_turns
 from kubevip.status import list_some
@@ -25,6 +26,8 @@ if TYPE_CHECKING:
     from kubevip import IPAddress, Latest
     from kubevip_source_k8s._cluster.publication import Publication
     from kubevip_source_k8s._objects.translation.translator import Translator
+
+log = logging.getLogger("kubevip.k8s")
 
 #: The addresses are reviewed at this interval. An outage is reported when it has lasted longer than a failover can.
 REVIEW_SECONDS = 2.0
@@ -46,6 +49,14 @@ class _Finding:
     reason: str = ""
 
 
+@define
+class _Absence:
+    """A period in which this node holds the address of a Service, and has none of its endpoints."""
+
+    since: float
+    is_logged: bool = False
+
+
 class OutageReports:
     """Sends `NoLocalEndpoints`, `NoHolder`, and `AddressHeld` after `NoHolder`. Events wait for the rate limit.
 
@@ -62,7 +73,7 @@ class OutageReports:
         self._seen = Snapshot()
         self._down: dict[str, str] = {}  # by virtual IP: why it is down, even if a node is elected
         self._reported: dict[IPAddress, dict[Hashable, str]] = {}  # the reason that each object was told last
-        self._away_since: dict[IPAddress, dict[Hashable, float]] = {}  # of the objects without endpoints on this holder
+        self._absences: dict[IPAddress, dict[Hashable, _Absence]] = {}
         #: The offset from the event loop's clock to the wall clock.
         self._wall_clock_ahead = datetime.now(UTC).timestamp() - current_time()
 
@@ -73,10 +84,10 @@ class OutageReports:
             await self._note_down(status.value)
             groups = await self._review_groups(status.value)
             addresses = self._translator.addresses()
-            for address in (self._outages.keys() | self._reported.keys() | self._away_since.keys()) - addresses.keys():
+            for address in (self._outages.keys() | self._reported.keys() | self._absences.keys()) - addresses.keys():
                 self._outages.pop(address, None)
                 self._reported.pop(address, None)
-                self._away_since.pop(address, None)
+                self._absences.pop(address, None)
             async for address in in_turns(addresses, _BATCH_SIZE):
                 self._review(address, groups)
 
@@ -115,20 +126,26 @@ class OutageReports:
 
     def _review_endpoints(self, address: IPAddress, *, is_held: bool) -> None:
         """Warn the Services whose endpoints have been away from this node, which holds their address, for too long."""
-        before = self._away_since.pop(address, {})
+        before = self._absences.pop(address, {})
         if not is_held:
             return
         for key in filter(self._translator.has_only_remote_endpoints, self._translator.sharers(address)):
-            since = before.get(key, current_time())
-            self._away_since.setdefault(address, {})[key] = since
-            if current_time() >= since + AWAY_SECONDS:
-                note = (
-                    f"node {self._publication.node} holds {address} but has no ready endpoint of this Service, so it "
-                    "drops the Service's traffic; run a Pod there, give the Service an address of its own, or set "
-                    "externalTrafficPolicy to Cluster"
-                )
-                when = f"{since + AWAY_SECONDS + self._wall_clock_ahead:.3f}"  # the writer drops the repetitions
-                self._publication.try_to_send(key, "NoLocalEndpoints", note, when=when, is_warning=True)
+            absence = before.get(key) or _Absence(since=current_time())
+            self._absences.setdefault(address, {})[key] = absence
+            if current_time() >= absence.since + AWAY_SECONDS:
+                self._report_absence(address, key, absence)
+
+    def _report_absence(self, address: IPAddress, key: Hashable, absence: _Absence) -> None:
+        note = (
+            f"node {self._publication.node} holds {address} but has no ready endpoint of this Service, so it drops the "
+            "Service's traffic; run a Pod there, give the Service an address of its own, or set externalTrafficPolicy "
+            "to Cluster"
+        )
+        if not absence.is_logged:  # Events may be off
+            absence.is_logged = True
+            log.warning("%s: %s", self._publication.owner(key), note)
+        when = f"{absence.since + AWAY_SECONDS + self._wall_clock_ahead:.3f}"  # the writer drops the repetitions
+        self._publication.try_to_send(key, "NoLocalEndpoints", note, when=when, is_warning=True)
 
     def _explain_other(self, address: IPAddress) -> str:
         """Return why an address that this node cannot hold has no holder, or "" if it may have a holder."""

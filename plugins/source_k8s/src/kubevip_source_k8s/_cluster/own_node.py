@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from anyio import CapacityLimiter, current_time, sleep, to_thread
 
+from kubevip import in_turns
 from kubevip_k8s import NODES, ApiError
 from kubevip_k8s.fields import objects, text
 from kubevip_source_k8s._objects.quorum.subnets import Subnets
@@ -85,7 +86,7 @@ class OwnNode:
         before: set[str] = set()
         due_at = 0.0
         while True:
-            held = {vip.name for vip in status.value.vips if vip.is_held}
+            held = {vip.name async for vip in in_turns(status.value.vips) if vip.is_held}
             await sleep(REPORT_SECONDS)
             if self.problem or held - before or (held and current_time() >= due_at):
                 await self._check_node(status.value)

@@ -22,8 +22,6 @@ if TYPE_CHECKING:
 
     from kubevip import Desired, Feed, IPAddress, Latest, Problem
     from kubevip_k8s import EventWriter, JsonObject
-    from kubevip_k8s.fields import Key
-    from kubevip_source_k8s._objects.request import AddressRequest
     from kubevip_source_k8s._objects.translation.translator import Translation, Translator
 
 log = logging.getLogger("kubevip.k8s")
@@ -43,9 +41,6 @@ GATHER_SECONDS = 0.2
 
 #: The number of problems that `kubevip status` shows.
 _MAX_LINES = 20
-#: Advice is sent only if it still applies after this time. A cloud provider gives a new Service its address within a
-#: second.
-ADVICE_SECONDS = 5.0
 
 
 class Publication:
@@ -74,7 +69,7 @@ class Publication:
         self._event_writer = event_writer
         self.node = node
         self._about = about
-        self._owner = owner
+        self.owner = owner
         self._on_assigned = assigned
         self._complete = complete
         #: The other problems and the translation's problems, as last reported.
@@ -173,7 +168,7 @@ class Publication:
         self, address: IPAddress, reason: str, what: str, *, when: str = "", is_warning: bool = True
     ) -> None:
         for key in self._translator.sharers(address):
-            self.send_event(self._owner(key), reason, f"{address} {what}", when=when, is_warning=is_warning)
+            self.send_event(self.owner(key), reason, f"{address} {what}", when=when, is_warning=is_warning)
 
     def _report_problems(self) -> None:
         """Log each new problem, and send it as an Event."""
@@ -189,7 +184,7 @@ class Publication:
 
     def try_to_send(self, key: Hashable, reason: str, note: str, *, when: str, is_warning: bool) -> bool:
         """Send an Event about the object of a request. Return False, without sending, if the rate limit is reached."""
-        owner = self._owner(key)
+        owner = self.owner(key)
         about = self._about(owner)
         if about is not None and not self._event_writer.has_room(about[0]):
             return False
@@ -208,36 +203,3 @@ class Publication:
             self._event_writer.send(
                 Notice(about=value, kind=kind, reason=reason, note=note, when=when, is_warning=is_warning)
             )
-
-
-class Advice:
-    """Sends an Event for each piece of advice in an address request, such as "this Service has no address yet".
-
-    :param send: takes the owner of the request, the reason and the note.
-    """
-
-    def __init__(self, send: Callable[[str, str, str], None]) -> None:
-        self._send = send
-        self._waiting: dict[Key, AddressRequest] = {}
-        self._wakeup = Event()
-
-    def set_request(self, key: Key, request: AddressRequest | None) -> None:
-        """Set the current request of a Service; None: the Service has none."""
-        if request is None or not request.advice:
-            self._waiting.pop(key, None)
-        else:
-            self._waiting[key] = request
-            self._wakeup.set()
-
-    async def run(self) -> None:
-        """Send the advice that still applies after `ADVICE_SECONDS`, until cancelled."""
-        while True:
-            await self._wakeup.wait()
-            self._wakeup = Event()
-            due = tuple(self._waiting)
-            await sleep(ADVICE_SECONDS)
-            for key in due:
-                request = self._waiting.pop(key, None)
-                if request is not None:
-                    for reason, note in request.advice:
-                        self._send(request.owner, reason, note)

@@ -26,13 +26,14 @@ from kubevip_source_k8s._cluster.node_cache import NodeCache
 from kubevip_source_k8s._cluster.node_drain import NodeDrain
 from kubevip_source_k8s._cluster.outages import OutageReports
 from kubevip_source_k8s._cluster.own_node import OwnNode, follow_subnets
-from kubevip_source_k8s._cluster.publication import CONTROLLER, SLICE, Advice, Publication
+from kubevip_source_k8s._cluster.publication import CONTROLLER, SLICE, Publication
 from kubevip_source_k8s._cluster.scope import Scope
 from kubevip_source_k8s._cluster.status_writer import StatusClient, StatusWriter
 from kubevip_source_k8s._objects.kept import EndpointIndex
 from kubevip_source_k8s._objects.service import OWNER, Rules, request_of
 from kubevip_source_k8s._objects.settings import make_settings, source_name
 from kubevip_source_k8s._objects.translation.translator import Translator
+from kubevip_source_k8s._reports.advice import Advice
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
@@ -127,7 +128,7 @@ class ServicesSource:
             complete=self._firewall.complete,
         )
         self._why_nobody_leads = why_nobody_leads
-        self._advice = Advice(self._publication.send_event)
+        self._advice = Advice(self._event_writer)
         ip_mode = "Proxy" if config.balances else "VIP"
         self._writer = StatusWriter(
             StatusClient(api, ip_mode=ip_mode, source=source_name(config), may_patch=config.may_patch),
@@ -195,10 +196,7 @@ class ServicesSource:
             tg.start_soon(self._publication.follow, feed.status)
             tg.start_soon(self._firewall.run, feed.status)
             tg.start_soon(self._own_node.follow, feed.status)
-            if self._config.events:
-                tg.start_soon(
-                    OutageReports(self._translator, self._publication, self._why_nobody_leads).run, feed.status
-                )
+            tg.start_soon(OutageReports(self._translator, self._publication, self._why_nobody_leads).run, feed.status)
             if self._config.write_status:
                 tg.start_soon(self._writer.follow, feed.status)
                 tg.start_soon(self._writer.run)
@@ -281,7 +279,7 @@ class ServicesSource:
         for change in changes:
             is_gone = change.kind is ChangeKind.DELETED
             request = None if is_gone else request_of(change.object, self._rules)
-            self._advice.set_request(change.key, request)
+            self._advice.set_advice(change.key, change.object, request.advice if request is not None else ())
             if request is None or scope.has_endpoints.value or not self._translator.needs_endpoints(request):
                 has_changed |= self._apply_request(scope, change.key, request)
             else:

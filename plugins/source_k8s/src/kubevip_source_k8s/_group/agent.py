@@ -270,11 +270,12 @@ class GroupAgent:
         if decision.record.epoch != before.epoch or not before.running <= decision.record.running:
             nodes = await self._nodes.fetch()  # the watch may not know of a new Node or a new taint yet
             decision = self._decide(before, member, summarize(nodes))
-        node_fields = describe_nodes(nodes, self._node, self._files.fields, addresses_of(secret))
+        kept = addresses_of(secret)
+        node_fields = describe_nodes(nodes, self._node, self._files.fields, kept)
         reported = text(node_fields, "address")
         address = await choose_address(reported, previous=text(self._files.fields, "address"))
         node_fields = {**node_fields, "address": address}
-        if address != addresses_of(secret).get(self._node, reported):  # a new node could not find this one
+        if address != kept.get(self._node, reported):  # a new node could not find this one
             secret = await self._secret.write_address(secret, address, texts(node_fields, "nodes"))
         summary = summarize(nodes)
         decision = self._decide_lease(decision, member or MemberReport(), summary)

@@ -102,6 +102,14 @@ _CLIENT_HIDDEN = (
     "the Pods see the node instead of the client, because kubevip's proxy opens connections of its own; with "
     "`balance: kube-proxy` or `proxy: nft` they see the client"
 )
+_RANGES_IGNORED = (
+    "kubevip does not enforce source ranges for the addresses of a ConfigMap; filter the clients in a firewall, or "
+    "serve this Service with `kubevip manifest daemonset --services`"
+)
+#: Some charts set these source ranges by default.
+_ALL_CLIENTS = {"0.0.0.0/0", "::/0"}
+#: The reason of the Events about a setting that has no effect.
+IGNORED = "Ignored"
 
 
 @frozen(kw_only=True)
@@ -146,7 +154,14 @@ def names_address(service: JsonObject) -> bool:
     return bool(requested or allocated_addresses(service))
 
 
-def find_source_ranges(service: JsonObject) -> tuple[tuple[str, ...], list[str]]:
+def warn_of_source_ranges(service: JsonObject) -> Iterator[tuple[str, str]]:
+    """Yield the advice for a Service with source ranges in `mode: configmap`, which admits all clients."""
+    path, ranges = _find_source_ranges(service)
+    if set(ranges) - _ALL_CLIENTS:
+        yield IGNORED, f"{path[-1]}: {_RANGES_IGNORED}"
+
+
+def _find_source_ranges(service: JsonObject) -> tuple[tuple[str, ...], list[str]]:
     """Return the path of the field or annotation that has the Service's source ranges, and the ranges as text."""
     path: tuple[str, ...] = ("spec", "loadBalancerSourceRanges")
     ranges = texts(service, *path)
@@ -295,10 +310,13 @@ class _Reader:
         has_tcp = any(text(port, "protocol") in ("", "TCP") for port in objects(service, "spec", "ports"))
         if rules.hides_clients and has_tcp and text(service, "spec", "externalTrafficPolicy") == "Local":
             yield "ClientAddressHidden", _CLIENT_HIDDEN
+        # This is no problem for `kubevip status --check`, because a later release may have written the annotation.
+        for name in self._list_unknown(OWN_PREFIX):
+            yield IGNORED, f"{name}: {_describe_unknown(name)}"
 
     def sources(self, rules: Rules) -> tuple[Network, ...] | None:
         """Return the networks whose clients are admitted. Empty admits all clients, and None admits no client."""
-        path, asked = find_source_ranges(self._service)
+        path, asked = _find_source_ranges(self._service)
         if asked and not rules.knows_clients:
             self._problem(
                 "the configured proxy cannot tell clients apart, so all clients are refused; use proxy tcp or nft",
@@ -351,12 +369,15 @@ class _Reader:
     def wants_affinity(self) -> bool:
         return text(self._service, "spec", "sessionAffinity") == "ClientIP"
 
-    def warn_of_unsupported(self, rules: Rules) -> None:
+    def _list_unknown(self, prefix: str) -> list[str]:
         annotations = inner(self._service, "metadata", "annotations")
-        names = [name for name in annotations if name.startswith((PREFIX, OWN_PREFIX))]
+        names = [name for name in annotations if name.startswith(prefix)]
         known = _KNOWN_WITH_DHCP if asks_for_dhcp(self._service) else _KNOWN
         unknown = [name for name in names if name not in known and text(annotations, name).strip() not in ("", "false")]
-        for name in sorted(unknown)[:MAX_WARNINGS]:
+        return sorted(unknown)[:MAX_WARNINGS]
+
+    def warn_of_unsupported(self, rules: Rules) -> None:
+        for name in self._list_unknown(PREFIX):
             self._problem(_describe_unknown(name), "metadata", "annotations", name, severity=Severity.WARNING)
         if rules.balances and not rules.knows_clients and self.wants_affinity:
             message = "the configured proxy may ignore ClientIP; kube-proxy and the proxies tcp and nft keep it"
