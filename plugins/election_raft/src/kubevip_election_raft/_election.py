@@ -244,7 +244,8 @@ class RaftElection:
     @property
     def relief_seconds(self) -> float:
         """How long this member may need to pass its vote on; see `kubevip.abc.SupportsRelief`."""
-        return STEADY_VOTE_SECONDS if self._driver.node.timing == STEADY else VOTE_SECONDS
+        has_long_promise = self._driver.node.timing.promise_seconds >= STEADY.promise_seconds
+        return STEADY_VOTE_SECONDS if has_long_promise else VOTE_SECONDS
 
     async def relieve(self) -> None:
         """Ask the leader to place all groups of this member elsewhere; return when nothing is held here any more.
