@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import contextlib
 import random
 import re
@@ -34,28 +35,29 @@ class Subject:
     pid: int
 
 
-def wrk(
-    subject: Subject,
-    url: str,
-    *,
-    connections: int,
-    seconds: int,
-    headers: Mapping[str, str],
-    delay: str = "",
-) -> dict[str, float]:
+def add_programs_option(parser: argparse.ArgumentParser) -> None:
+    text = "default: that of this checkout; repeat the option to compare releases, of which the second is marked #2"
+    parser.add_argument("--kubevip", action="append", default=[], type=Path, metavar="PROGRAM", help=text)
+
+
+def name_programs(name: str, programs: Sequence[Path]) -> dict[str, str]:
+    """Return the programs of `--kubevip` by the names of their subjects: `name`, `name #2`, and so on."""
+    first, *others = (str(it.absolute()) for it in programs or [Path(sys.executable).with_name("kubevip")])
+    return {name: first} | {f"{name} #{number}": it for number, it in enumerate(others, 2)}
+
+
+def wrk(subject: Subject, url: str, *, connections: int, seconds: int, script: str = "") -> dict[str, float]:
     """Ask for `url` as fast as it goes; return the requests, their rate, and the slowest hundredth in milliseconds.
 
-    :param delay: how many milliseconds each connection pauses before a request, as an expression of Lua.
+    :param script: Lua for wrk, which can change the requests or delay them.
     """
-    with tempfile.NamedTemporaryFile("w", suffix=".lua") as script:
-        if delay:
-            script.write(f"function delay() return {delay} end\n")
-        script.flush()
-        command = ["wrk", "-t1", f"-c{connections}", f"-d{seconds}s", "--latency", "-s", script.name]
-        asked = [part for name, value in headers.items() for part in ("-H", f"{name}: {value}")]
+    with tempfile.NamedTemporaryFile("w", suffix=".lua") as file:
+        file.write(script)
+        file.flush()
+        command = ["wrk", "-t1", f"-c{connections}", f"-d{seconds}s", "--latency", "-s", file.name, url]
         said = ""
         for _ in range(5):  # a machine with other work may not get to any answer
-            said = subprocess.run([*command, *asked, url], capture_output=True, text=True, check=True).stdout
+            said = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
             if " 0 requests in" not in said:
                 break
     if "Non-2xx" in said or "Socket errors" in said or " 0 requests in" in said:
@@ -72,11 +74,11 @@ def wrk(
     }
 
 
-def half_load(subject: Subject, url: str, rate: float, *, seconds: int, headers: Mapping[str, str]) -> float:
+def half_load(subject: Subject, url: str, rate: float, *, seconds: int, script: str = "") -> float:
     """Return the slowest hundredth in milliseconds at half of `rate` requests a second; clients ask when they like."""
     connections = 256
-    delay = f"math.random(0, {round(4000 * connections / rate)})"
-    return wrk(subject, url, connections=connections, seconds=seconds, headers=headers, delay=delay)["p99"]
+    script += f"function delay() return math.random(0, {round(4000 * connections / rate)}) end"
+    return wrk(subject, url, connections=connections, seconds=seconds, script=script)["p99"]
 
 
 def compare(
@@ -95,6 +97,32 @@ def compare(
     return beside_peer(case, unit, values, peer)
 
 
+def compare_rates(
+    case: str, subjects: Sequence[Subject], rounds: int, send: Callable[[Subject], Mapping[str, float]]
+) -> list[Row]:
+    """Return rows for the rate at which `send` gets responses, and for the CPU time of each; see `wrk`."""
+    rates: dict[str, list[float]] = {it.name: [] for it in subjects}
+    costs: dict[str, list[float]] = {it.name: [] for it in subjects}
+    for _ in range(rounds):
+        for subject in random.sample(subjects, len(subjects)):
+            pids = list_processes(subject.pid)
+            before = sum(map(processor_seconds, pids))
+            found = send(subject)
+            costs[subject.name].append((sum(map(processor_seconds, pids)) - before) * 1e6 / found["requests"])
+            rates[subject.name].append(found["rate"])
+    keep_faster_peer(rates, costs)
+    return beside_peer(case, "requests/s", rates) + beside_peer(f"{case}: CPU time", "µs", costs)
+
+
+def keep_faster_peer(rates: dict[str, list[float]], *others: dict[str, list[float]]) -> None:
+    """Of HAProxy with and without splicing, keep only the figures of the one with the higher rates."""
+    if SPLICING in rates:
+        faster = max(PEER, SPLICING, key=lambda it: statistics.median(rates[it]))
+        for figures in (rates, *others):
+            figures[PEER] = figures[faster]
+            del figures[SPLICING]
+
+
 def beside_peer(case: str, unit: str, values: Mapping[str, Sequence[float]], peer: str = PEER) -> list[Row]:
     """Return a row for each subject; a ratio is the median of the rounds' ratios."""
     rows: list[Row] = []
@@ -105,6 +133,12 @@ def beside_peer(case: str, unit: str, values: Mapping[str, Sequence[float]], pee
             one = evolve(one, peer=peer, ratio=statistics.median(ratios))
         rows.append(one)
     return rows
+
+
+def list_processes(pid: int) -> list[int]:
+    """Return a process and all its descendants."""
+    children = [int(it) for file in Path(f"/proc/{pid}/task").glob("*/children") for it in file.read_text().split()]
+    return [pid, *(it for child in children for it in list_processes(child))]
 
 
 def workers(subject: Subject) -> list[int]:

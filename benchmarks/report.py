@@ -61,6 +61,29 @@ def publish(rows: Sequence[Row], file: Path | None) -> None:
         file.write_text(json.dumps([asdict(each) for each in rows], indent=1) + "\n")
 
 
+def print_markdown(rows: Sequence[Row]) -> None:
+    """Print the medians as a table for the manual, with a column for each subject and the ratios in brackets."""
+    subjects = list(dict.fromkeys(it.subject for it in rows))
+    lines: dict[str, dict[str, str]] = {}
+    for it in rows:
+        cells = lines.setdefault(f"{it.case}, {it.unit}", dict.fromkeys(subjects, ""))
+        cells[it.subject] = format_figure(it.median) + ("" if it.ratio is None else f" ({format_figure(it.ratio)})")
+    print_table(["Measure", *subjects], [[title, *cells.values()] for title, cells in lines.items()])
+
+
+def print_table(titles: Sequence[str], lines: Sequence[Sequence[str]]) -> None:
+    """Print a table in Markdown."""
+    print(f"\n| {' | '.join(titles).replace('haproxy', 'HAProxy')} |")
+    print("|---" * len(titles) + "|")
+    for cells in lines:
+        print(f"| {' | '.join(cells)} |")
+
+
+def format_figure(value: float) -> str:
+    """Round to two significant digits, or to three from 100 on."""
+    return f"{value:#.2g}" if value < 9.95 else f"{float(f'{value:.3g}'):,.0f}"
+
+
 def arguments(description: str | None, *, rounds: int) -> argparse.Namespace:
     return argument_parser(description, rounds=rounds).parse_args()
 

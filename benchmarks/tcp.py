@@ -58,6 +58,7 @@ from kubevip_lab._network.host import Host
 
 SUBJECTS = ("kubevip", "kernel", "haproxy", "nginx")
 CASES = ("connections", "requests", "p99", "bulk", "idle", "workers", "listeners", "whole")
+CLOSING = 'wrk.headers["Connection"] = "close"'
 
 
 def bulk(client: Host, subject: Subject, streams: int, seconds: float) -> float:
@@ -92,10 +93,10 @@ def rates(
     def ask(subject: Subject) -> float:
         pids = workers(subject) if subject.name in costs else []
         before = sum(map(processor_seconds, pids))
-        headers = {} if is_kept else {"Connection": "close"}
+        script = "" if is_kept else CLOSING
         url = f"http://{subject.address}:{WEB}/"
         with client.entered():
-            found = wrk(subject, url, connections=64, seconds=seconds, headers=headers)
+            found = wrk(subject, url, connections=64, seconds=seconds, script=script)
         if subject.name in costs:
             costs[subject.name].append((sum(map(processor_seconds, pids)) - before) * 1e6 / found["requests"])
         return found["rate"]
@@ -108,7 +109,7 @@ def rates(
 def p99(client: Host, subject: Subject, rate: float, seconds: int) -> float:
     """Return the slowest hundredth in milliseconds at half of `rate` requests a second."""
     with client.entered():
-        return half_load(subject, f"http://{subject.address}:{WEB}/", rate, seconds=seconds, headers={})
+        return half_load(subject, f"http://{subject.address}:{WEB}/", rate, seconds=seconds)
 
 
 def two_workers(rig: Rig, rounds: int, seconds: int) -> list[Row]:
@@ -122,7 +123,7 @@ def two_workers(rig: Rig, rounds: int, seconds: int) -> list[Row]:
         before = spent(subject)
         url = f"http://{subject.address}:{WEB}/"
         with rig.client.entered():
-            found = wrk(subject, url, connections=64, seconds=seconds, headers={"Connection": "close"})
+            found = wrk(subject, url, connections=64, seconds=seconds, script=CLOSING)
         busiest = max(after - start for start, after in zip(before, spent(subject), strict=True))
         carried.setdefault(subject.name, []).append(found["requests"] / busiest)
         return found["rate"]
@@ -146,10 +147,10 @@ def whole_time(rig: Rig, rounds: int, seconds: int) -> list[Row]:
         ended = resource.getrusage(resource.RUSAGE_CHILDREN)
         return ended.ru_utime + ended.ru_stime + sum(map(processor_seconds, running))
 
-    def ask(subject: Subject, headers: dict[str, str]) -> float:
+    def ask(subject: Subject, script: str) -> float:
         before = spent()
         with rig.client.entered():
-            found = wrk(subject, f"http://{subject.address}:{WEB}/", connections=64, seconds=seconds, headers=headers)
+            found = wrk(subject, f"http://{subject.address}:{WEB}/", connections=64, seconds=seconds, script=script)
         return (spent() - before) * 1e6 / found["requests"]
 
     rows: list[Row] = []
@@ -160,11 +161,11 @@ def whole_time(rig: Rig, rounds: int, seconds: int) -> list[Row]:
         one = {max(os.sched_getaffinity(0))}
         for pid in running:
             os.sched_setaffinity(pid, one)
-        for case, headers in (("kept connections", {}), ("new connections", {"Connection": "close"})):
+        for case, script in (("kept connections", ""), ("new connections", CLOSING)):
             costs: dict[str, list[float]] = {it.name: [] for it in subjects}
             for _ in range(rounds):
                 for subject in random.sample(subjects, len(subjects)):
-                    costs[subject.name].append(ask(subject, headers))
+                    costs[subject.name].append(ask(subject, script))
             rows.append(row(f"whole processor time, {case}", bare := costs.pop(DIRECT), "us", subject=DIRECT))
             added = {name: [cost - statistics.median(bare) for cost in own] for name, own in costs.items()}
             rows += beside_peer(f"added processor time, {case}", "us", added)

@@ -32,9 +32,10 @@ FAULTS = {
 THROUGHPUTS = {
     ("tcp", "new connections"): "TCP, new connections",
     ("tcp", "requests on kept connections"): "TCP, kept connections",
-    ("http", "128 bytes"): "HTTP, 128 bytes",
-    ("http", "1 MB"): "HTTP, 1 MB",
-    ("http", "TLS, 128 bytes"): "HTTPS, 128 bytes",
+    ("http", "Browsers"): "HTTP, browsers",
+    ("http", "API calls"): "HTTP, API calls",
+    ("http", "Browsers, HTTPS"): "HTTPS, browsers",
+    ("http", "Bodies of 1 MB"): "HTTP, 1 MB",
 }
 BALANCERS = {"kubevip": "kubevip", "haproxy": "HAProxy", "kernel": "kubevip, proxy: nft", "nginx": "nginx"}
 
