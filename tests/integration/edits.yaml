@@ -172,6 +172,7 @@ proxies:
     routes.0.backends & /loadBalancers.0.backends.1: [["10.0.1.5:8080"], {address: 10.0.1.5, port: 8080}]
     routes.0.name: git
     routes.0.healthCheck: {type: tcp}
+    routes.1.reject & routes.1.serverName: [true, "*"]
 - of: proxy tcp options
   at: loadBalancers.0.tcp
   tls: true

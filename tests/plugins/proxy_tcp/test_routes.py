@@ -8,6 +8,7 @@ from random import Random
 
 import pytest
 
+from kubevip_daemon._cli.main import main
 from kubevip_dataplane._tcp.routed import HELLO_SECONDS, MAX_BYTES, HelloReader
 from kubevip_dataplane.tcp import TcpSettings
 from kubevip_dataplane.worker import encode_header
@@ -136,3 +137,70 @@ def test_longest_end_of_a_server_name_wins():
     routes = TcpSettings(wire_options(options, 1)).routes
     asked = ("nightly-build.example.org", "a.b.example.org", "build.example.org", "example.org")
     assert [[*routes.find_backends(name)] for name in asked] == [*([name] for name in names), []]
+
+
+def wire_routes(servers):
+    """Return a route to the server of each `serverName`. A route without a server rejects its clients."""
+    routes = [
+        Route(server_name=name, backends=(it.target().key,) if it else (), reject=not it)
+        for name, it in servers.items()
+    ]
+    return wire_options(TcpOptions(routes=tuple(routes)), 1)["routes"]
+
+
+@pytest.mark.parametrize("names", [(None, "*", "*.test"), (None, "*", "", "*.test")])
+def test_most_specific_route_gets_the_client(make_bench, names):
+    servers = {name: Server() for name in names}
+    bench = make_bench([*servers.values()], routes=wire_routes(servers))
+    expected = {hello_for("a.test"): "*.test", hello_for("a.org"): "*", hello_for(None): "" if "" in names else "*"}
+    expected |= {b"SSH-2.0\r\n": None, b"\x16\3\1\0\4\2\0\0\0": None}
+    for sent, name in expected.items():
+        bench.client().send(sent)
+        assert bench.read(bench.taken(servers[name]), len(sent)) == sent
+
+
+@pytest.mark.parametrize("size", [0, 20])
+def test_client_without_a_whole_hello_is_no_tls_client(make_bench, size):
+    server = Server()
+    bench = make_bench([server], routes=wire_routes({"*": server, None: None}))
+    (client := bench.client()).send(hello_for("a.test")[:size])
+    bench.until(lambda: bench.connections() == 1)
+    bench.advance(HELLO_SECONDS)
+    assert (bench.end_of(client), bench.connections()) == ("RST", 0)
+    assert bench.is_quiet(server.listening)
+
+
+def test_edit_that_rejects_a_name_keeps_open_connections(make_bench):
+    server, hello = Server(), hello_for("a.test")
+    bench = make_bench([server], routes=wire_routes({"a.test": server, None: server}))
+    (before := bench.client()).send(hello)
+    taken = bench.taken(server)
+    (during := bench.client()).send(hello[:20])
+    bench.until(lambda: bench.connections() == 2)
+    bench.listener.edit(bench.wire({"routes": wire_routes({"a.test": None})}))
+    during.send(hello[20:])
+    assert bench.end_of(during) == "RST"
+    before.send(b"more")
+    assert bench.read(taken, len(hello) + 4) == hello + b"more"
+    bench.client().send(hello_for("b.test"))
+    bench.taken(server)
+
+
+@pytest.mark.parametrize(
+    ("routes", "is_valid"),
+    [
+        ("{serverName: '*', reject: true}, {serverName: '', backends: ['a:1']}, {backends: ['a:1']}", True),
+        ("{serverName: a}", False),
+        ("{serverName: '**', reject: true}", False),
+        ("{serverName: a, reject: true, backends: ['a:1']}", False),
+        ("{serverName: a, reject: true, healthCheck: {type: tcp}}", False),
+        ("{backends: ['a:1']}, {reject: true}", False),
+        ("{backends: ['b:1']}", False),
+    ],
+)
+def test_check_refuses_routes_that_contradict(tmp_path, capsys, routes, is_valid):
+    balancer = "name: a, type: tcp, port: 8443, bindTo: 127.0.0.1, backends: [{address: a, port: 1}]"
+    file = tmp_path / "config.yaml"
+    file.write_text(f"apiVersion: kubevip/v1\nloadBalancers: [{{{balancer}, tcp: {{routes: [{routes}]}}}}]\n")
+    assert main(["check", str(file)]) == (0 if is_valid else 78)
+    assert is_valid or "loadBalancers[0].tcp" in "".join(capsys.readouterr())

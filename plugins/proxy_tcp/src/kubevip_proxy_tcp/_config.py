@@ -16,6 +16,7 @@ from attrs import frozen
 
 from kubevip import BackendCheck
 from kubevip_dataplane.options import (
+    DEFAULT_ROUTE,
     BackendTls,
     RelayOptions,
     WorkerTls,
@@ -51,22 +52,27 @@ class TcpConfig:
 
 @frozen(kw_only=True)
 class Route:
-    """A route sends the TLS connections for one server name (SNI) to particular backends.
+    """A route sends the TLS connections for one server name (SNI) to particular backends, or rejects them.
 
     The proxy reads the name from the client's handshake. It needs no certificate for that, unless you also set `tls`.
     """
 
-    server_name: str
+    server_name: str | None = None
     """The server name that the client must ask for. A leading `*` matches every name with that ending, as in
-    `*.example.org` or `*build.example.org`. If several endings match, the longest wins. Each server name can have only
-    one route.
+    `*.example.org` or `*build.example.org`. If several endings match, the longest wins. `"*"` matches all other TLS
+    clients, with or without a name, and `""` matches only those without a name. A route without this key is the default
+    route: it gets all connections that match no other route, with or without TLS. Each value can have only one route.
     """
-    backends: tuple[str, ...]
+    backends: tuple[str, ...] = ()
     """The backends that serve the route's connections, each as `HOST:PORT`. You do not have to repeat them in the load
     balancer's own `backends`, unless you want to give one a `weight` or another key.
     """
+    reject: bool = False
+    """If true, the proxy resets the route's connections. A route needs either this key or `backends`."""
     name: str = ""
-    """The name of the route in the status and in metrics. The default is its `serverName`."""
+    """The name of the route in the status and in metrics. The default is its `serverName`, `no name` if that is
+    empty, and `default` for the default route.
+    """
     health_check: BackendCheck | None = None
     """The health check for the route's backends. Routes that share a backend must have the same check. The default is
     the load balancer's `healthCheck`.
@@ -74,10 +80,13 @@ class Route:
 
     def __attrs_post_init__(self) -> None:
         name = self.server_name
-        is_partial_label = name.startswith("*") and name[1:2] not in ("", ".", "*")  # as in *build.example.org
-        check_host_pattern(name[1:] if is_partial_label else name)
-        if not self.backends:
-            raise ValueError("backends is empty: name the backends that serve this name")
+        if name and name != "*":
+            is_partial_label = name.startswith("*") and name[1] not in ".*"  # as in *build.example.org
+            check_host_pattern(name[1:] if is_partial_label else name)
+        if self.reject and (self.backends or self.health_check):
+            raise ValueError("reject: this route uses no backends; remove reject, or backends and healthCheck")
+        if not self.reject and not self.backends:
+            raise ValueError("backends is empty: name the backends that serve this name, or set reject: true")
 
 
 @frozen(kw_only=True)
@@ -115,7 +124,7 @@ class TcpOptions(RelayOptions):
     routes: tuple[Route, ...] = ()
     """Rules that send TLS connections to different backends according to their server name (SNI). A connection that
     matches no route goes to the default backends: those of the load balancer's `backends` that are not listed in any
-    route.
+    route. If there are none, the proxy resets the connection. The order of the routes does not matter.
     """
     proxy_protocol: Literal["v1", "v2"] | None = None
     """Makes the proxy begin each connection to a backend with a PROXY protocol header of this version. The header tells
@@ -132,8 +141,8 @@ class TcpOptions(RelayOptions):
 
     def find_problems(self) -> list[str]:
         """Return a problem for each invalid option."""
-        names = Counter(route.server_name.lower() for route in self.routes)
-        twice = [f"routes: {name} has {count} routes; keep one" for name, count in names.items() if count > 1]
+        names = Counter(route.server_name and route.server_name.lower() for route in self.routes)
+        twice = [f"routes: {_name_route(it)} has {count} routes; keep one" for it, count in names.items() if count > 1]
         checks = [(route.backends, route.health_check) for route in self.routes]
         conflicts = self.find_route_conflicts(route.backends for route in self.routes)
         return super().find_problems() + twice + conflicts + find_disagreements("healthCheck", checks)
@@ -152,8 +161,13 @@ def wire_options(options: TcpOptions, workers: int) -> Message:
 
 def _wire_route(route: Route) -> Message:
     return {
-        "name": route.name or route.server_name,
+        "name": route.name or _name_route(route.server_name),
         "serverName": route.server_name,
         "backends": route.backends,
+        "needsBackends": not route.reject,
         "healthCheck": None if route.health_check is None else wire_check(route.health_check),
     }
+
+
+def _name_route(server_name: str | None) -> str:
+    return DEFAULT_ROUTE if server_name is None else server_name or "no name"

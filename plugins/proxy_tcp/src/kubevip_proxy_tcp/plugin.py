@@ -17,9 +17,9 @@ from kubevip import Provider, hookimpl
 from kubevip_proxy_tcp._config import TcpConfig, TcpOptions, wire_options
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Iterable, Sequence
+    from collections.abc import AsyncGenerator, Iterable, Iterator, Sequence
 
-    from kubevip import Description, Finding, Host, Outlook, ProxyProvider
+    from kubevip import Description, Finding, Host, LoadBalancer, Outlook, Problem, ProxyProvider
     from kubevip.abc import Proxy
 
 
@@ -56,11 +56,25 @@ def describe_tcp(config: TcpConfig, outlook: Outlook) -> Description:
         options = balancer.options.get(balancer.proxy)
         if isinstance(options, TcpOptions):
             problems += find_unknown_backends(balancer, "tcp", (route.backends for route in options.routes))
+            problems += _find_unused_backends(balancer, options)
             problems += find_broken_files(balancer, "tcp", options.find_files(), outlook)
             problems += find_tls_problems(balancer, "tcp", options.tls)
             checks = (route.health_check for route in options.routes)
             problems += find_broken_files(balancer, "tcp", find_files_of_checks(checks), outlook)
     return evolve(described, problems=tuple(problems))
+
+
+def _find_unused_backends(balancer: LoadBalancer, options: TcpOptions) -> Iterator[Problem]:
+    """Yield a problem if a default route leaves a backend without clients, as a forgotten `serverName` would."""
+    routed = {name for route in options.routes for name in route.backends}
+    unrouted = next((it for it in balancer.backends if str(it) not in routed), None)
+    for index, route in enumerate(options.routes):
+        if route.server_name is None and unrouted is not None:
+            message = (
+                f"this route has no serverName, so it leaves no connections for the backend {unrouted}; "
+                "set serverName, add that backend to a route, or remove it"
+            )
+            yield balancer.places.problem(message, "tcp", "routes", index)
 
 
 async def examine_tcp(config: TcpConfig, outlook: Outlook) -> Sequence[Finding]:

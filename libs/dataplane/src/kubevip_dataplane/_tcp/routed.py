@@ -17,7 +17,7 @@ from kubevip_dataplane._tcp.connection import FIRST_BYTES, Connection
 if TYPE_CHECKING:
     from kubevip_dataplane.worker import End, Target
 
-#: How long a client may take for its ClientHello; then it goes to the backends that no route names.
+#: How long a client may take for its ClientHello; then it is routed as a client without TLS.
 HELLO_SECONDS = 5.0
 
 
@@ -34,11 +34,13 @@ _VERSION_AND_RANDOM_BYTES = 34
 class HelloReader:
     """Collects a ClientHello, which may come in several records and in any pieces."""
 
-    __slots__ = ("_message", "_next_record", "received")
+    __slots__ = ("_message", "_next_record", "has_hello", "received")
 
     def __init__(self) -> None:
         self.received = bytearray()
         """All bytes so far; the backend gets them unchanged."""
+        self.has_hello = False
+        """Whether a whole ClientHello has arrived."""
         self._message = bytearray()
         self._next_record = 0
 
@@ -57,7 +59,8 @@ class HelloReader:
             message += received[body:end]
             self._next_record = end
             if len(message) >= _MESSAGE_HEADER_BYTES + int.from_bytes(message[1:_MESSAGE_HEADER_BYTES]):
-                return _server_name(bytes(message[_MESSAGE_HEADER_BYTES:])) if message[0] == _CLIENT_HELLO else ""
+                self.has_hello = message[0] == _CLIENT_HELLO
+                return _server_name(bytes(message[_MESSAGE_HEADER_BYTES:])) if self.has_hello else ""
         return "" if len(received) >= MAX_BYTES else None
 
 
@@ -124,13 +127,17 @@ class RoutedConnection(Connection):
         self._hello = None
         if hello is not None and not self.is_over:
             self._early_data = bytes(hello.received)
-            self._take_route(name)
+            self._take_route(name if hello.has_hello else None)
 
-    def _take_route(self, name: str) -> None:
-        """Find a backend among the backends of the route for the server name `name`."""
+    def _take_route(self, name: str | None) -> None:
+        """Find a backend of the route for the server name `name`, or reject the client. None: it has no TLS."""
         routes = self._listener.options.routes
-        self._route = frozenset[str]() if routes is None else routes.find_backends(name)  # an edit may remove routes
-        self._listener.find_backend(self)
+        backends = frozenset[str]() if routes is None else routes.find_backends(name)  # an edit may remove routes
+        if backends is None:
+            self.reset()
+        else:
+            self._route = backends
+            self._listener.find_backend(self)
 
     @property
     def line(self) -> frozenset[str]:

@@ -18,16 +18,29 @@ if TYPE_CHECKING:
 
 
 class ServerNames:
-    """The SNI routes of a load balancer. An exact name wins; otherwise the longest matching `*suffix` wins."""
+    """The SNI routes of a load balancer. An exact name wins, then the longest `*suffix`, `*`, and the default route."""
 
     def __init__(self, routes: Iterable[Message]) -> None:
-        self._backends = {str(route["serverName"]).lower(): frozenset[str](route["backends"]) for route in routes}
-        self._suffix_lengths = sorted({len(it) - 1 for it in self._backends if it.startswith("*")}, reverse=True)
+        self._backends: dict[str, frozenset[str] | None] = {}
+        self._default: frozenset[str] | None = frozenset()
+        for route in routes:
+            backends = frozenset[str](route["backends"]) or None
+            if route["serverName"] is None:
+                self._default = backends
+            else:
+                self._backends[route["serverName"].lower()] = backends
+        lengths = {len(it) - 1 for it in self._backends if it.startswith("*") and it != "*"}
+        self._suffix_lengths = sorted(lengths, reverse=True)
 
-    def find_backends(self, name: str) -> frozenset[str]:
-        """Return the backends of the route for `name`; empty when no route has it."""
-        patterns = (name, *("*" + name[-size:] for size in self._suffix_lengths))
-        return next((self._backends[it] for it in patterns if it in self._backends), frozenset[str]())
+    def find_backends(self, name: str | None) -> frozenset[str] | None:
+        """Return the backends of the route for `name`; empty when no route has it, and None when its route rejects it.
+
+        :param name: "" for a TLS client without a server name, and None for a client without TLS.
+        """
+        if name is None:
+            return self._default
+        patterns = (name, *("*" + name[-size:] for size in self._suffix_lengths), "*")
+        return next((self._backends[it] for it in patterns if it in self._backends), self._default)
 
 
 class TcpSettings(Settings):
