@@ -7,11 +7,15 @@ import tempfile
 from functools import partial
 from pathlib import Path
 
-from tests.judges import haproxy, keepalived
+from tests.judges import haproxy, haproxy_tcp, keepalived
 
 from kubevip_lab._network.sandbox import call
 
-JUDGES = {"haproxy": (haproxy.judge, 10 * haproxy.BATCH), "keepalived": (keepalived.judge, keepalived.BATCH)}
+JUDGES = {
+    "haproxy": (haproxy.judge, 10 * haproxy.BATCH),
+    "haproxy-tcp": (haproxy_tcp.judge, haproxy_tcp.BATCH),
+    "keepalived": (keepalived.judge, keepalived.BATCH),
+}
 
 parser = argparse.ArgumentParser(description=__doc__)
 parser.add_argument("peer", choices=JUDGES)

@@ -181,7 +181,7 @@ def judge(seeds, folder: Path) -> dict:
             imported = {seed: found for seed, it in files.items() if (found := import_file(it))}
             files = {seed: files[seed] for seed in imported}
             with ExitStack() as stack:
-                _start_all(files, imported, hosts, folder, stack)
+                start_all(files, imported, hosts, folder, stack)
                 for is_second in (False, True):
                     failing.clear()
                     failing.update(it for seed, file in files.items() for it in _choose_failing(seed, file, is_second))
@@ -201,7 +201,7 @@ def _choose_failing(seed: int, file: Written, is_second: bool) -> list[str]:
     return [it for it in file.backend_of if rng.choice((None, False, True, True)) is is_second]
 
 
-def _start_all(files, imported, hosts, folder, stack) -> None:
+def start_all(files, imported, hosts, folder, stack) -> None:
     balancers = [{"name": f"{seed}-{name}", **it} for seed, own in imported.items() for name, it in own.items()]
     (folder / "config.json").write_text(json.dumps({"apiVersion": "kubevip/v1", "loadBalancers": balancers}))
     state = stack.enter_context(tempfile.TemporaryDirectory())

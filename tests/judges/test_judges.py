@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 from tests.integration.pair import find_program
-from tests.judges import haproxy, haproxy_files, haproxy_servers, keepalived, keepalived_files
+from tests.judges import haproxy, haproxy_files, haproxy_servers, haproxy_tcp, keepalived, keepalived_files
 
 from kubevip_import._haproxy import backends, binds, conditions, directives
 from kubevip_import._statement import Statement
@@ -27,7 +27,11 @@ JUDGED_ELSEWHERE = {
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     ("peer", "judge"),
-    [("haproxy", haproxy), pytest.param("keepalived", keepalived, marks=[pytest.mark.timed, pytest.mark.long])],
+    [
+        ("haproxy", haproxy),
+        pytest.param("haproxy", haproxy_tcp, marks=pytest.mark.long),
+        pytest.param("keepalived", keepalived, marks=[pytest.mark.timed, pytest.mark.long]),
+    ],
 )
 def test_clients_servers_and_scripts_see_the_same_as_with_the_peer(tmp_path, peer, judge):
     find_program(peer)
@@ -41,6 +45,7 @@ def test_files_for_haproxy_have_all_that_the_import_accepts(tmp_path):
     """Only files of which nothing is lost count: the others are not compared."""
     haproxy_servers.prepare(tmp_path)
     files = [haproxy_files.write(seed, 10000, tmp_path) for seed in range(200)]
+    files += [haproxy_tcp.write(seed, tmp_path) for seed in range(haproxy_tcp.BATCH)]
     text = "".join(it.text for it in files if haproxy.import_file(it))
     harmless = [phrase for phrases in directives.HARMLESS.values() for phrase in phrases]
     patterns = [

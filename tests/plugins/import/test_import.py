@@ -564,8 +564,60 @@ def test_server_name_that_never_wins_or_leads_nowhere_gives_its_servers_no_clien
     config, lost = run(LISTEN % ("\n".join(rules), "") + backends)
     assert ([it["address"] for it in config["loadBalancers"][0]["backends"]], lost) == (
         ["192.0.2.82", "192.0.2.81"],
-        rules[-1:],
+        [],
     )
+    assert config["loadBalancers"][0]["tcp"]["routes"][1:] == [{"serverName": "b.test", "reject": True}]
+
+
+DELAY = "tcp-request inspect-delay 5s\n"
+WAIT = DELAY + "tcp-request content accept if { req.ssl_hello_type 1 }\n"
+SHOP, APP = ["192.0.2.81:8080"], ["192.0.2.82:1"]
+
+
+@pytest.mark.parametrize(
+    ("rules", "routes"),
+    [
+        (WAIT, {}),
+        (WAIT + "use_backend app if { req.ssl_hello_type 1 }", {"*": APP}),
+        (WAIT + "use_backend app unless { req.ssl_ver gt 0 }", {"*": SHOP}),
+        (WAIT + "tcp-request content reject", {"*": SHOP}),
+        (DELAY + "tcp-request content reject unless { req.ssl_sni -m found }", {"*": SHOP, "": None}),
+        (
+            WAIT + "use_backend shop if { req.ssl_sni a.test }\nuse_backend app if { req.ssl_sni b.test }",
+            {"b.test": APP},
+        ),
+        (
+            WAIT + "use_backend app if { req.ssl_sni -m end .test } !{ req.ssl_sni a.test }",
+            {"*.test": APP, "a.test": SHOP, None: SHOP},
+        ),
+    ],
+)
+def test_tcp_gets_only_the_routes_that_it_needs(rules, routes) -> None:
+    config, lost = run(LISTEN % (rules, "") + "backend app\nserver s 192.0.2.82:1\n")
+    written = config["loadBalancers"][0]["tcp"].get("routes", [])
+    assert ({it.get("serverName"): it.get("backends") for it in written}, lost) == (routes, [])
+
+
+@pytest.mark.parametrize(
+    "rules",
+    [
+        "tcp-request content reject unless { req.ssl_hello_type 1 }",
+        WAIT + "mode http\ntcp-request content reject",
+        WAIT + "tcp-request content reject if { src 10.0.0.0/8 }",
+        DELAY + "tcp-request content reject if { req.ssl_ver lt 3.3 }",
+        DELAY + "tcp-request content reject if HTTP",
+        DELAY + "tcp-request content accept if { req.ssl_sni -m sub a }\ntcp-request content reject",
+    ],
+)
+def test_refusal_that_no_route_can_express_is_lost(rules) -> None:
+    assert run(LISTEN % (rules, ""))[1] == rules.splitlines()[-1:]
+
+
+def test_routed_default_backend_keeps_its_own_check() -> None:
+    rules = WAIT + "use_backend shop if { req.ssl_sni a.test }\nuse_backend app if { req.ssl_sni b.test }"
+    config, lost = run(LISTEN % (rules, "check port 7") + "backend app\nserver s 192.0.2.82:1 check port 8\n")
+    balancer = config["loadBalancers"][0]
+    assert ([it["healthCheck"]["port"] for it in (balancer, *balancer["tcp"]["routes"])], lost) == ([7, 8], [])
 
 
 def test_page_of_statistics_takes_no_other_line_with_it() -> None:

@@ -8,7 +8,6 @@ lost.
 
 from __future__ import annotations
 
-import re
 from typing import TYPE_CHECKING
 
 from attrs import evolve
@@ -16,9 +15,11 @@ from attrs import evolve
 from kubevip_import._draft import RemarkKind, make_name, without_empty, write_duration
 from kubevip_import._haproxy.answers import LocalResponses
 from kubevip_import._haproxy.backends import Pool, read_connection_mode, read_pool
+from kubevip_import._haproxy.conditions import ALWAYS
 from kubevip_import._haproxy.rules import Route, Rules
 from kubevip_import._haproxy.sources import list_allowed
 from kubevip_import._haproxy.syntax import read_timeout
+from kubevip_import._haproxy.tcp_routes import Clients, choose_backends, write_tcp_routes
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -40,7 +41,6 @@ _ROUTE_KEYS = {
 _FORWARD_PROXY_PORTS = (3128, 8118)  # of Squid and Privoxy
 #: For `option abortonclose`. HAProxy passes the client's FIN on, and a quick response still reaches the client.
 _ABORT_SECONDS = 1
-_SERVER_NAME = re.compile(r"(\*\.?)?[a-z0-9_-]+(\.[a-z0-9_-]+)*")
 
 
 class Balancer:
@@ -59,10 +59,12 @@ class Balancer:
         """Return the load balancer, or None if the port rejects all clients. `targets` has each rule's backend."""
         routes = self._rules.list_routes(targets)
         pools = {backend: self._read_pool(backend) for backend in dict.fromkeys(targets.values())}
-        routes = self._choose_reachable(routes, pools)
-        pools = {it.backend: pools[it.backend] for it in routes if it.backend}
+        chosen: dict[Clients, Proxy | None] = {}
         if self._type == "tcp":
-            pools = _exempt_unchecked(pools)
+            chosen, pools = self._choose_tcp_backends(routes, pools)
+        else:
+            routes = self._choose_reachable(routes, pools)
+            pools = {it.backend: pools[it.backend] for it in routes if it.backend}
 
         rejected = self._read_rejected(routes, [*pools])
         allowed = list_allowed(rejected) if rejected else []
@@ -85,7 +87,7 @@ class Balancer:
             keys["tls"] = {key: value for key, value in self._bind.tls.items() if key != "alpn"}
             keys["routes"] = [{"answer": {"status": 503}}]
         elif self._type == "tcp":
-            keys["routes"] = self._write_tcp_routes(routes, pools, own)
+            keys["routes"] = write_tcp_routes(chosen, pools, own)
         else:
             keys |= self._write_http(routes, pools, own, uses_client_address=bool(rejected))
         has_routed_backends = any(route.get("backends") for route in keys.get("routes", ()))
@@ -97,25 +99,25 @@ class Balancer:
         return without_empty(balancer | {self._type: _write_keys(keys)})
 
     def _choose_reachable(self, routes: list[Route], pools: Mapping[Proxy, Pool]) -> list[Route]:
-        """Return the routes that can be reached and have servers.
-
-        For TCP, kubevip picks the most specific server name, but HAProxy picks the first match. So a name that an
-        earlier rule covers is dropped. The names of the remaining routes are converted to kubevip's syntax.
-        """
+        """Return the HTTP routes that have servers or need none."""
         chosen = list[Route]()
-        taken = set[str]()
         for route in routes:
-            if route.backend and not pools[route.backend].servers:
-                if route.tests:
-                    self._draft.remark(
-                        RemarkKind.LOST, route.line, "this backend has no server, so its clients go elsewhere"
-                    )
-            elif self._type == "http" or not route.tests:
+            if not route.backend or pools[route.backend].servers:
                 chosen.append(route)
-            elif names := [it for it in self._list_names(route) if taken.isdisjoint(_list_covering(it))]:
-                taken.update(names)
-                chosen.append(evolve(route, tests=(evolve(route.tests[0], values=tuple(dict.fromkeys(names))),)))
+            elif route.tests:
+                reason = "this backend has no server, so its clients go elsewhere"
+                self._draft.remark(RemarkKind.LOST, route.line, reason)
         return chosen
+
+    def _choose_tcp_backends(
+        self, routes: list[Route], pools: Mapping[Proxy, Pool]
+    ) -> tuple[dict[Clients, Proxy | None], dict[Proxy, Pool]]:
+        """Return the backend for each class of clients, and the pools of those backends with the default one last."""
+        # HAProxy closes a connection whose backend has no server.
+        routes = [it if it.backend and pools[it.backend].servers else evolve(it, backend=None) for it in routes]
+        chosen = choose_backends(routes, terminates_tls=bool(self._bind.tls))
+        used = sorted(filter(None, chosen.values()), key=lambda it: it is chosen[None])
+        return chosen, _exempt_unchecked({it: pools[it] for it in used})
 
     def _read_pool(self, backend: Proxy) -> Pool:
         """Return a backend's servers and settings; for HTTP, also its changes to headers."""
@@ -136,6 +138,8 @@ class Balancer:
             while len(routes) > 1 and _denies_by_source(routes[0]):
                 rejected.append(routes.pop(0).tests)
             return rejected
+        if not backends and any(it.backend is None for it in routes):
+            return ALWAYS
         own = [self._rules.read_rejected(it) for it in backends]
         if any(it != own[0] for it in own):
             self._draft.remark(
@@ -256,48 +260,6 @@ class Balancer:
             return []
         return ["0.0.0.0/0", "::/0"] if has_backends else []
 
-    def _write_tcp_routes(
-        self, routes: list[Route], pools: Mapping[Proxy, Pool], own: Mapping[Proxy, Section]
-    ) -> list[Section]:
-        """Return a route for each TLS server name. The default backend needs no route."""
-        written: list[Section] = []
-        default = routes[-1].backend if not routes[-1].tests else None
-        for route in routes:
-            if route.backend is None or not route.tests:
-                continue
-            keys = {"backends": [*pools[route.backend].servers], **own[route.backend]}
-            written += [without_empty({"serverName": name, **keys}) for name in route.tests[0].values]
-            if default and pools[default].servers.keys() & pools[route.backend].servers.keys():
-                self._draft.remark(
-                    RemarkKind.LOST, route.line, "a server that a route names gets no clients of the default"
-                )
-        return written
-
-    def _list_names(self, route: Route) -> list[str]:
-        """Return the TLS server names that select a TCP route, or [] if kubevip cannot express its condition.
-
-        For example, `use_backend app if { req.ssl_sni -m end .example.com }` gives `["*.example.com"]`.
-        """
-        test = route.tests[0]
-        settings = self._frontend.settings
-        names = [
-            ("*" if test.match == "ends" else "") + (it.lower() if test.ignores_case else it) for it in test.values
-        ]
-        waits = settings.take("tcp-request inspect-delay") and settings.take("tcp-request content accept")
-        if not waits and not self._bind.tls:
-            self._draft.remark(
-                RemarkKind.LOST, route.line, "without `tcp-request content accept`, HAProxy waits for no name"
-            )
-        if (
-            route.tests[1:]
-            or test.is_negated
-            or test.match not in ("is", "ends")
-            or not all(map(_SERVER_NAME.fullmatch, names))
-        ):
-            self._draft.remark(RemarkKind.LOST, route.line, "TCP is routed by a server name, or by its end")
-            return []
-        return names
-
 
 def _denies_by_source(route: Route) -> bool:
     """Return whether a route comes from a rule such as `http-request deny if { src 10.0.0.0/8 }`."""
@@ -317,11 +279,6 @@ def _exempt_unchecked(pools: Mapping[Proxy, Pool]) -> dict[Proxy, Pool]:
 def _write_keys(keys: Section) -> Section:
     """Return the keys that have a value. Keep `reuseConnections: false`, which differs from the default."""
     return without_empty(keys) | ({"reuseConnections": False} if keys.get("reuseConnections") is False else {})
-
-
-def _list_covering(name: str) -> list[str]:
-    """Return a server name and every wildcard pattern that matches it."""
-    return [name, *(f"*{name[at:]}" for at in range(len(name)))]
 
 
 def _name_of(route: Route) -> str:

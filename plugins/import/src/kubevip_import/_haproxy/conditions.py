@@ -55,6 +55,8 @@ FETCHES = {
     "ssl_fc_sni": "serverName",
     "req.ssl_hello_type": "hello",
     "req_ssl_hello_type": "hello",
+    "req.ssl_ver": "hello",
+    "req_ssl_ver": "hello",
     "ssl_fc": "",
     "dst_port": "",
     "always_true": "",
@@ -72,6 +74,10 @@ _CRITERION = re.compile(
     r"(?P<fetch>[\w.]+?)(?:_(?P<match>beg|end|sub|dom|reg))?(?:\((?P<field>[\w-]*)\))?(?P<lower>,lower)?"
 )
 _MAX_ALTERNATIVES = 1000
+_SERVER_NAME = re.compile(r"(\*\.?)?[a-z0-9_-]+(\.[a-z0-9_-]+)*")
+#: The comparisons of `req.ssl_hello_type`, and those of `req.ssl_ver`, that every TLS client passes.
+_ANY_HELLO_TYPE = re.compile(r"-m found|(-m (int|str) )?(1|eq 1|ge 1|gt 0)")
+_ANY_VERSION = re.compile(r"-m found|(gt [0-2]|ge [1-3])(\.0)?|[1-3](\.0)?:(3\.[3-9]|4(\.0)?)?")
 
 
 @frozen(kw_only=True)
@@ -84,6 +90,11 @@ class Test:
     field: str = ""  # the name of the header
     ignores_case: bool = False
     is_negated: bool = False
+
+    @property
+    def reads_hello(self) -> bool:
+        """Whether the result depends on the client's TLS hello."""
+        return self.of in ("hello", "serverName")
 
     def write(self) -> Section:
         """Return the test as the configuration has it."""
@@ -134,6 +145,21 @@ def opposite(condition: Condition) -> Condition:
 
 def _negate(test: Test) -> Test:
     return evolve(test, is_negated=not test.is_negated)
+
+
+def list_server_names(test: Test) -> list[str]:
+    """Return the TLS server names that a test looks for. `req.ssl_sni -m end .example.com` gives `["*.example.com"]`.
+
+    :raises UnsupportedError: when a TCP route cannot match these names.
+    """
+    if test.of != "serverName":
+        return []
+    if test.match == "begins" and "" in test.values:  # -m found
+        return ["*"]
+    names = [("*" if test.match == "ends" else "") + (it.lower() if test.ignores_case else it) for it in test.values]
+    if test.match not in ("is", "ends") or not all(map(_SERVER_NAME.fullmatch, names)):
+        raise UnsupportedError("TCP is routed by a server name, or by its end")
+    return names
 
 
 def split_rule(line: Statement) -> tuple[tuple[str, ...], tuple[str, ...]]:
@@ -194,6 +220,9 @@ class Conditions:
         if name == "{":
             return self._read_acl([*itertools.takewhile(lambda it: it != "}", rest)], line)
         if name not in self._acls:
+            if name == "WAIT_END" and line.begins("tcp-request content reject"):
+                self._draft.remark(RemarkKind.CHANGED, line, "kubevip rejects these clients without this delay")
+                return ALWAYS
             if name not in PREDEFINED:
                 raise UnsupportedError("no ACL has this name")
             return self._read_acl(PREDEFINED[name].split(), line)
@@ -213,11 +242,11 @@ class Conditions:
         fetch = found["fetch"]
         of = FETCHES[found["fetch"]]
         field = found["field"] or ""
+        if of == "hello":
+            return _read_hello(fetch, words[1:])
         match, ignores_case, values = self._read_flags_and_values(list(words[1:]), found["match"] or "str", line)
         if not of:
             return ALWAYS if self._evaluate_constant(fetch, match, values) else NEVER
-        if of == "hello":
-            return _read_hello(match, values)
         if of == "serverName" and (fetch == "ssl_fc_sni") != bool(self._bind.tls):
             return NEVER  # HAProxy sees the raw ClientHello only with TLS passthrough
 
@@ -295,10 +324,11 @@ def _check_patterns(patterns: Sequence[str], *, needs_lower_case: bool) -> None:
             raise UnsupportedError("kubevip cannot test this in this way")
 
 
-def _read_hello(match: str, values: list[str]) -> Condition:
-    """Return the condition for `req.ssl_hello_type 1`, which tests for a TLS ClientHello."""
-    if match != "str" or values not in (["1"], ["eq", "1"]):
-        raise UnsupportedError("kubevip knows one type of hello: 1, that of a client")
+def _read_hello(fetch: str, words: Sequence[str]) -> Condition:
+    """Return the condition for `req.ssl_hello_type 1` or `req.ssl_ver gt 0`, which test for a TLS ClientHello."""
+    comparisons = _ANY_VERSION if fetch.endswith("ssl_ver") else _ANY_HELLO_TYPE
+    if not comparisons.fullmatch(" ".join(it for it in words if it not in ("-i", "--"))):
+        raise UnsupportedError("kubevip tests only whether a client sends a TLS hello, as `req.ssl_hello_type 1` does")
     return [(HELLO,)]
 
 

@@ -24,6 +24,7 @@ from kubevip_import._haproxy.conditions import (
     Conditions,
     Test,
     all_of,
+    list_server_names,
     opposite,
     split_rule,
 )
@@ -48,7 +49,10 @@ _PATH = ":path"  # stands for the path in a set of header names; see `_list_chan
 
 @frozen(kw_only=True)
 class Route:
-    """What happens to a request or connection that passes all tests: it goes to a backend, or gets a local response."""
+    """What happens to a request or connection that passes all tests: it goes to a backend, or gets a local response.
+
+    A TCP route without a backend rejects the connection.
+    """
 
     line: Statement
     tests: tuple[Test, ...]
@@ -69,20 +73,24 @@ class Rules:
         self._header_rules: dict[Proxy, list[Statement]] = {}
         self._rewrites: dict[Proxy, list[tuple[Condition, list[Section]]]] = {}
         self._backend_routes: dict[Proxy, list[Route]] = {}
+        self._rejected: dict[Proxy, Condition] = {}
 
     def read_rejected(self, proxy: Proxy) -> Condition:
-        """Return the condition under which a proxy ends connections.
+        """Return the condition under which a proxy ends connections because of their source.
 
         Example lines are `tcp-request connection reject if { src 10.0.0.0/8 }`.
         """
-        return read_rejected(proxy, self._conditions_of(proxy), self._draft, is_frontend=proxy is self._frontend)
+        return [tests for tests in self._read_tcp_rules(proxy) if not any(it.reads_hello for it in tests)]
 
     def list_routes(self, targets: Mapping[Statement, Proxy]) -> list[Route]:
         """Return the routes up to the first catch-all route. `targets` maps each rule to its backend.
 
         A rule is a line such as `use_backend api if { path_beg /api }` or `default_backend web`.
         """
-        routes = [*self._list_monitors(), *self._list_answers(self._frontend)] if self._is_http else []
+        if self._is_http:
+            routes = [*self._list_monitors(), *self._list_answers(self._frontend)]
+        else:
+            routes = self._list_tcp_refusals(self._frontend)
         for line, backend in targets.items():
             if backend not in self._backend_routes:
                 self._backend_routes[backend] = self._list_backend_routes(backend, line)
@@ -113,6 +121,29 @@ class Rules:
                 if _is_applied(self._conditions_of(proxy).read(line)):
                     responses.apply(line, split_rule(line)[0], self._draft)
         return requests, responses
+
+    def _read_tcp_rules(self, proxy: Proxy) -> Condition:
+        """Return the condition under which the `tcp-request` rules of a proxy end a connection."""
+        if proxy not in self._rejected:
+            is_frontend = proxy is self._frontend
+            has_delay = not self._is_http and proxy.settings.take("tcp-request inspect-delay")
+            has_waited = not self._is_http and (self._bind.tls or (not is_frontend and self._waits_for_hello()))
+            sees_hello = bool(has_delay or has_waited)
+            self._rejected[proxy] = read_rejected(
+                proxy, self._conditions_of(proxy), self._draft, is_frontend=is_frontend, sees_hello=sees_hello
+            )
+        return self._rejected[proxy]
+
+    def _waits_for_hello(self) -> bool:
+        """Return whether HAProxy waits for the TLS hello before it chooses a backend."""
+        settings = self._frontend.settings
+        has_rule = settings.take("tcp-request content accept") or self._list_tcp_refusals(self._frontend)
+        return bool(has_rule and settings.take("tcp-request inspect-delay"))
+
+    def _list_tcp_refusals(self, proxy: Proxy) -> list[Route]:
+        """Return the routes for the connections that a proxy rejects whatever their source."""
+        refused = (tests for tests in self._read_tcp_rules(proxy) if all(it.reads_hello for it in tests))
+        return [Route(line=proxy.section, tests=tests) for tests in refused]
 
     def _list_monitors(self) -> Iterator[Route]:
         """Yield the route that answers with status 200 for a line such as `monitor-uri /healthz`."""
@@ -160,8 +191,10 @@ class Rules:
 
     def _list_backend_routes(self, backend: Proxy, line: Statement) -> list[Route]:
         """Return the routes for the requests that a backend's own rules deny or redirect."""
-        if backend is self._frontend or not self._is_http:
+        if backend is self._frontend:
             return []
+        if not self._is_http:
+            return self._list_tcp_refusals(backend)
         refusals = [Route(line=line, tests=it, answer={"status": 403}) for it in self.read_rejected(backend)]
         return refusals + self._list_answers(backend)
 
@@ -233,13 +266,26 @@ class Rules:
         condition = [_without_hello(tests) for tests in self._conditions_of(proxy).read(line)]
         changed = self._list_changed(proxy)
         for test in (it for tests in condition for it in tests):
-            if test.of == "hello" or (test.of == "serverName") == self._is_http:
+            if test.reads_hello == self._is_http:
                 raise UnsupportedError("TCP is routed by the server name of TLS, HTTP by what the request says")
             if {"host": "host", "path": _PATH}.get(test.of, test.field.lower()) in changed:
                 raise UnsupportedError("kubevip tests a request as the client sent it, and an earlier rule changes it")
             if _matches_connect_or_h2c(test) and (test.is_negated or not line.begins("http-request deny")):
                 raise UnsupportedError("kubevip passes on neither CONNECT nor an upgrade to h2c")
-        return condition
+        return condition if self._is_http else self._keep_routable(condition, line)
+
+    def _keep_routable(self, condition: Condition, line: Statement) -> Condition:
+        """Return the alternatives that TCP routes can express, and report the others as lost."""
+        if any(condition) and not self._bind.tls and not self._waits_for_hello():
+            reason = "without `tcp-request inspect-delay` and `tcp-request content accept`, HAProxy waits for no hello"
+            self._draft.remark(RemarkKind.LOST, line, reason)
+        kept: Condition = []
+        for tests in condition:
+            with self._report_unsupported(line):
+                for test in tests:
+                    list_server_names(test)  # raises if no route can match them
+                kept.append(tests)
+        return kept
 
     def _conditions_of(self, proxy: Proxy) -> Conditions:
         if proxy not in self._conditions:

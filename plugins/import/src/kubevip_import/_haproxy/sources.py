@@ -2,7 +2,8 @@
 
 HAProxy applies the first rule that matches, but kubevip has only a list of allowed networks (`sourceRanges`). So this
 module first computes the condition under which a client is rejected, and then the networks for which it is false. A
-`Condition` is a list of alternatives, each of which is a tuple of tests that must all pass.
+`Condition` is a list of alternatives, each of which is a tuple of tests that must all pass. The alternatives that test
+the TLS hello become TCP routes instead.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from ipaddress import (
 )
 from typing import TYPE_CHECKING
 
-from kubevip_import._haproxy.conditions import ALWAYS, all_of, merge, opposite, split_rule
+from kubevip_import._haproxy.conditions import ALWAYS, all_of, list_server_names, merge, opposite, split_rule
 from kubevip_import._haproxy.syntax import UnsupportedError
 
 if TYPE_CHECKING:
@@ -30,9 +31,16 @@ if TYPE_CHECKING:
     from kubevip_import._haproxy.conditions import Condition, Conditions, Test
     from kubevip_import._haproxy.proxies import Proxy
 
+#: These conditions of an `accept` rule make HAProxy wait for the client's first bytes.
+_IF_HTTP = (("if", "HTTP"), ("if", "{", "req.proto_http", "}"), ("if", "{", "req_proto_http", "}"))
 
-def read_rejected(proxy: Proxy, conditions: Conditions, draft: Draft, *, is_frontend: bool) -> Condition:
-    """Return the condition under which a proxy ends a connection; it tests nothing but the source.
+
+def read_rejected(
+    proxy: Proxy, conditions: Conditions, draft: Draft, *, is_frontend: bool, sees_hello: bool
+) -> Condition:
+    """Return the condition under which a proxy ends a connection.
+
+    Each alternative tests either the source or, if `sees_hello`, the TLS hello.
 
     For example, `tcp-request connection accept if { src 10.0.0.0/8 }`, followed by `tcp-request connection reject`,
     gives the condition "the source is not in 10.0.0.0/8".
@@ -40,26 +48,45 @@ def read_rejected(proxy: Proxy, conditions: Conditions, draft: Draft, *, is_fron
     rejected: Condition = []
     stages = ["tcp-request connection", "tcp-request content"] if is_frontend else ["tcp-request content"]
     for stage in stages:
-        # The clients that no earlier rule has accepted. None if that depends on more than the source.
-        undecided: Condition | None = ALWAYS
-        for line in proxy.settings.take(f"{stage} accept", f"{stage} reject"):
+        undecided = ALWAYS  # the clients that no earlier rule has accepted, apart from `accepted`
+        accepted: list[Condition] = []  # negated only when a `reject` follows, because the result can be too large
+        lines = proxy.settings.take(f"{stage} accept", f"{stage} reject")
+        for at, line in enumerate(lines):
+            action, words = split_rule(line)
+            if words in _IF_HTTP and all(it.word(2) == "accept" for it in lines[at:]):
+                continue
             try:
                 condition = conditions.read(line)
                 tests = [it for tests in condition for it in tests]
-                if line.begins("tcp-request content accept") and any(it.of in ("hello", "serverName") for it in tests):
-                    undecided = None  # it makes HAProxy wait for the hello, as kubevip does
-                    continue
-                action, _ = split_rule(line)
-                if undecided is None or len(action) > 3 or any(it.of != "source" for it in tests):
-                    raise UnsupportedError("kubevip lets connections in by their source alone")
+                reads_hello = line.word(1) == "content" and any(it.reads_hello for it in tests)
+                if len(action) > 3 or not (reads_hello or all(it.of == "source" for it in tests)):
+                    raise UnsupportedError("kubevip lets connections in by their source or their TLS hello")
                 if line.word(2) == "accept":
-                    undecided = all_of([undecided, opposite(condition)])
-                else:
-                    rejected += all_of([undecided, condition])
+                    accepted.append(condition)
+                    continue
+                while accepted:
+                    undecided = all_of([undecided, opposite(accepted[0])])
+                    del accepted[0]
+                condition = all_of([undecided, condition])
+                _check_rejected(condition, sees_hello=sees_hello)
+                rejected += condition
             except UnsupportedError as error:
                 draft.remark_lost(line, str(error))
     singles = merge((tests[0] for tests in rejected if len(tests) == 1), is_negated=False)
     return [*((it,) for it in singles), *(tests for tests in rejected if len(tests) != 1)]
+
+
+def _check_rejected(condition: Condition, *, sees_hello: bool) -> None:
+    """Raise `UnsupportedError` unless `sourceRanges` or TCP routes can express each alternative."""
+    for tests in condition:
+        if all(it.of == "source" for it in tests):
+            continue
+        if not all(it.reads_hello for it in tests):
+            raise UnsupportedError("kubevip rejects a client for its source or its TLS hello, not for a combination")
+        if not sees_hello:
+            raise UnsupportedError("a test of the TLS hello needs `mode tcp` and `tcp-request inspect-delay`")
+        for test in tests:
+            list_server_names(test)  # raises if no route can match them
 
 
 def list_allowed(rejected: Condition) -> list[str]:
