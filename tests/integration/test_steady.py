@@ -76,6 +76,19 @@ def test_start_ends_without_a_quorum():
     sandbox.call(body)
 
 
+def test_voter_of_two_stops_while_its_timing_changes():
+    def body():
+        with open_cluster(2) as (lab, watch), without_outage(watch):
+            file = lab.subject.setup.find_file("n1")
+            file.write_text(file.read_text().replace("heartbeat: 200ms", "heartbeat: 250ms"))
+            lab.subject.reload()
+            watch.pump(1)
+            FAULTS["term"].inject(lab, "n1")
+            assert lab.subject.daemons["n1"].wait(15) == 0
+
+    sandbox.call(body)
+
+
 def test_voter_of_two_stops_with_connections_and_a_slow_hook(tmp_path):
     hook = f"{{onStopped: [/bin/sh, -c, 'sleep 3.5; touch {tmp_path}/finished'], timeout: 5s}}"
 

@@ -53,6 +53,24 @@ def test_role_waits_for_each_restarted_voter(fleet):
     assert max(later - earlier for earlier, later in pairwise(times)) < 2
 
 
+def test_role_reloads_a_node_whose_unit_is_still_starting(fleet):
+    """A command after the start keeps the unit in that state for longer than raft's silence does."""
+    directory = "/run/systemd/system/kubevip.service.d"
+    unit = r"[Service]\nTimeoutStartSec=600\nExecStartPost=/bin/sleep 600\n"
+    fleet.sh("n2", f"mkdir -p {directory}; printf '{unit}' >{directory}/slow.conf; systemctl daemon-reload")
+    fleet.sh("n2", "sed -i 's/name: echo/name: outdated/' /etc/kubevip/config.yaml")
+    fleet.sh("n2", "systemctl --no-block restart kubevip")
+    fleet.sh("n2", "until kubevip status --local | grep -q outdated; do sleep 1; done")
+    show = "systemctl show --property ActiveState,InvocationID kubevip"
+    before = fleet.sh("n2", show)
+    assert "ActiveState=activating" in before
+
+    play(fleet, "--limit n2")
+    assert "outdated" not in fleet.sh("n2", "kubevip status --local")
+    assert fleet.sh("n2", show) == before
+    fleet.sh("n2", f"rm {directory}/slow.conf; systemctl daemon-reload; systemctl restart kubevip")
+
+
 def test_role_goes_on_when_only_the_first_node_runs(fleet):
     """As after a first run that was interrupted."""
     for node in ("n2", "n3"):
