@@ -84,3 +84,14 @@ async def test_annotation_that_was_removed_between_two_providers_returns():
     await annotate(cluster, "web", POOL_INTERFACE, None)
     async with providing(cluster):
         assert list_interfaces(cluster, "web") == ["eth1"]
+
+
+async def test_first_pools_give_their_interface_to_older_services():
+    cluster = cluster_with()
+    put_service(cluster, "shop/migrated")
+    show(cluster, "shop/migrated", "10.0.0.1")
+    put_service(cluster, "shop/restored", annotations={WRITTEN: "10.0.0.2 services"})
+    async with providing(cluster):
+        put_pools(cluster, **POOL, interface_global="eth1")
+        await sleep(5)
+    assert list_interfaces(cluster, "migrated", "restored") == ["eth1", "eth1"]

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from kubevip_cloud_provider._allocation.claim import INTERFACE
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Sequence
 
     from kubevip import IPAddress
     from kubevip_cloud_provider._allocation.claim import Claim
@@ -25,18 +25,19 @@ class Interfaces:
 
     def __init__(self, holdings: Holdings) -> None:
         self._holdings = holdings
-        self._on_any: set[Key] = set()  # the Services for which the last choice was "any interface"
+        self._on_any: set[Key] = set()  # the Services with the choice "any interface", and no annotation for it
 
-    def choose(self, claim: Claim, addresses: Iterable[IPAddress], pools: Pools) -> str | None:
+    def choose(self, claim: Claim, addresses: Sequence[IPAddress], pools: Pools) -> str | None:
         """Return the value for the Service's annotation: "" for any interface, or None if it needs no annotation."""
         of_pool = pools.interface_of(claim.namespace)
         is_kept = claim.interface == of_pool or self._is_fixed(claim) or self._has_fixed_sharer(claim, addresses)
         interface = claim.interface if is_kept else of_pool
-        if interface:
+        has_pool = bool(pools.open_to(claim.namespace, claim.labels))  # the pools may be applied after kubevip
+        if addresses and has_pool and not interface and claim.pool_interface is None:
+            self._on_any.add(claim.key)
+        else:
             self._on_any.discard(claim.key)
-            return interface
-        self._on_any.add(claim.key)
-        return "" if of_pool else None
+        return interface if interface or of_pool else None
 
     def forget(self, key: Key) -> None:
         """Forget a Service that is deleted."""
@@ -48,7 +49,7 @@ class Interfaces:
         is_chosen = bool(claim.named_interface) or claim.pool_interface is not None or claim.key in self._on_any
         return claim.was_served and is_chosen
 
-    def _has_fixed_sharer(self, claim: Claim, addresses: Iterable[IPAddress]) -> bool:
+    def _has_fixed_sharer(self, claim: Claim, addresses: Sequence[IPAddress]) -> bool:
         """An address has only one interface, so a Service follows its pool only if those that share it can too."""
         sharers = (it for address in addresses for it in self._holdings.services(address).values())
         return any(it.interface == claim.interface and self._is_fixed(it) for it in sharers)
