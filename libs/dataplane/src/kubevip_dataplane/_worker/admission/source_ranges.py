@@ -18,12 +18,13 @@ class SourceRanges:
     __slots__ = ("_networks",)
 
     def __init__(self, networks: Iterable[str]) -> None:
-        self._networks: list[tuple[int, int, int]] = []  # address length in bytes, host bits, network bits
+        # The network bits, by address length in bytes and number of host bits. A CDN has hundreds of networks.
+        self._networks: dict[tuple[int, int], set[int]] = {}
         for network in networks:
             address, _, prefix = network.partition("/")
             size, number = _parse_address(address)
             host_bits = size * 8 - int(prefix)
-            self._networks.append((size, host_bits, number >> host_bits))
+            self._networks.setdefault((size, host_bits), set()).add(number >> host_bits)
 
     def __bool__(self) -> bool:
         return bool(self._networks)
@@ -39,7 +40,10 @@ class SourceRanges:
             size, number = _parse_address(host)
         except OSError:
             return False
-        return any(size == length and number >> host_bits == prefix for length, host_bits, prefix in self._networks)
+        for (length, host_bits), prefixes in self._networks.items():
+            if size == length and number >> host_bits in prefixes:
+                return True
+        return False
 
 
 def _parse_address(address: str) -> tuple[int, int]:
