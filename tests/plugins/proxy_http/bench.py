@@ -13,7 +13,7 @@ from kubevip_dataplane.pem import key_of, read_pem
 from kubevip_dataplane.worker import Message, Target
 from kubevip_proxy_http._config import HttpOptions, wire_options
 from kubevip_proxy_http._message.fields import read_fields
-from kubevip_proxy_http._message.heads import Request
+from kubevip_proxy_http._message.messages import Request
 from kubevip_proxy_http._relay.listener import HttpListener
 from kubevip_proxy_http._relay.settings import HttpSettings
 

@@ -39,10 +39,11 @@ RESPONSES = [b"HTTP/1.1 200 @\r\n\r\n", *(b"HTTP/1.1 200 OK\r\n%b: @\r\n\r\n" % 
 
 def read_request(data):
     if (request := RequestReader(1 << 20).read(data)) is not None:
-        forwarding = Forwarding("192.0.2.1", b"http", lambda _: True, True, FieldEdits({"A": "b"}, ["C"]))
+        forwarding = Forwarding("192.0.2.1", b"http", lambda _: True, True)
         forwarding.set_fields(request.fields, request.fields.host)
         forwarding.set_id(b"id")
         Routes([Route(Matcher("*.a", "/a"), prefix="/")]).direct(request, forwarding)
+        forwarding.pass_on(request.method, request.target, b"", FieldEdits({"A": "b"}, ["C"]))
         AffinityCookie(b"a").field_for(request, "backend")
         combined_line(Entry(request, forwarding.source, "", 200, 0, 0.0, b""), "")
 

@@ -69,7 +69,7 @@ def pass_on(data: bytes, *, is_request: bool) -> tuple[Seen, bytes] | None:
             response = ResponseReader().read(data)
             if response is None or response.status < 200 or response.status in (204, 304):
                 return None  # no body, whatever the fields say; a test of its own
-            line, fields, start = (str(response.status).encode(),), response.fields, response.size
+            line, fields, start = (str(response.status).encode(),), response, response.size
             if fields.length is None and not fields.is_chunked:
                 return None  # until the end of the connection
             head = head_of(response, None, is_last=False)

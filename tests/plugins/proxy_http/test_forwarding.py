@@ -11,11 +11,11 @@ AS_HTTPS = OWN | {"Proto": "https", "Forwarded": 'for=10.0.0.1;host="inner";prot
 STATED = 'for="[2001:db8::7]:99";host=shop;proto=https, for=192.0.2.7'
 
 
-def forward(header, client="10.0.0.1", **settings):
+def forward(header, client="10.0.0.1", edits=None, **settings):
     """Return the forwarding headers that a backend gets, by the last word of their names."""
     forwarding = Forwarding(client, b"http", **settings)
     forwarding.set_fields(read_fields(f"\r\nHost: inner\r\n{header}".encode()), b"inner")
-    lines = forwarding.pass_on(b"GET", b"/", b"").decode().splitlines()
+    lines = forwarding.pass_on(b"GET", b"/", b"", edits).decode().splitlines()
     return dict(it.removeprefix("X-Forwarded-").split(": ") for it in lines if "Forwarded" in it)
 
 

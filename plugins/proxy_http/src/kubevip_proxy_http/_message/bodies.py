@@ -7,12 +7,16 @@ body. A connection passes each piece that it receives to `Chunks.cut`, and forwa
 from __future__ import annotations
 
 import re
+from functools import cache
 
 from kubevip_proxy_http._message.grammar import FIELDS, TOKEN, Refused, find_empty_line
 
 #: The maximum size of a chunk's first line, and of all trailer fields.
 MAX_CHUNK_LINE_BYTES = 1 << 10
 MAX_TRAILER_BYTES = 8 << 10
+
+#: The last chunk, without trailers.
+_USUAL_END = b"0\r\n\r\n"
 
 _QUOTED = rb'"(?:[\t !#-\[\]-~\x80-\xff]|\\[\t -~\x80-\xff])*"'  # RFC 9110 5.6.4
 
@@ -62,11 +66,13 @@ class Chunks:
         size = len(data)
         while at < size and not self.is_complete:
             if self._left:
-                step = min(self._left, size - at)
+                end = at + self._left
                 if self._is_payload:
-                    pieces.append(data[at : at + step])
-                self._left -= step
-                at += step
+                    pieces.append(data[at:end])
+                elif end < size:
+                    end = _skip_small_chunks(data, end)
+                at = min(end, size)
+                self._left = end - at
                 self._is_behind_data = not self._left
                 continue
 
@@ -101,6 +107,9 @@ class Chunks:
 
         Return where they end, which is `at` while they are incomplete, and the bytes to forward instead, if any.
         """
+        if data.startswith(_USUAL_END, at):
+            self.is_complete = True
+            return at + len(_USUAL_END), b""
         line_end = data.find(b"\n", at, at + MAX_CHUNK_LINE_BYTES) + 1
         usual = _usual_line(data, at, line_end)
         line = usual or _legal_line(data, at, line_end)
@@ -127,6 +136,28 @@ class Chunks:
             raise Refused(400, "trailer fields that are not well formed, or not allowed there")
         self.is_complete = True
         return end.end(), (usual[0].removesuffix(b"\r\n") if usual else b"0") + trailers
+
+
+def _skip_small_chunks(data: bytes, end: int) -> int:
+    """Skip small chunks in the usual syntax, from the `end` of one chunk's data on.
+
+    Return where the data of the last one end, which may be beyond `data`.
+    """
+    find_step = _list_steps().get
+    # The size has two digits, three, or one.
+    while step := find_step(data[end : end + 6]) or find_step(data[end : end + 7]) or find_step(data[end : end + 5]):
+        end += step
+    return end
+
+
+@cache
+def _list_steps() -> dict[bytes, int]:
+    """Map the bytes between the data of two chunks to the distance from the end of one to the end of the other.
+
+    Looking them up is several times cheaper than matching them and converting the size.
+    """
+    sizes = {form % size: size for form in (b"\r\n%x\r\n", b"\r\n%X\r\n") for size in range(1, 0x1000)}
+    return {between: len(between) + size for between, size in sizes.items()}
 
 
 def _check_line(data: bytes, at: int) -> None:

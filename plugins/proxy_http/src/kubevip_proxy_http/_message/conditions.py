@@ -16,7 +16,7 @@ from kubevip_proxy_http._message.paths import encode_path, normalize_escapes, re
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
 
-    from kubevip_proxy_http._message.heads import Request
+    from kubevip_proxy_http._message.messages import Request
 
 #: One value of a list (RFC 9110 5.6.1): a comma within quotes does not separate values.
 _values = re.compile(rb'(?:[^,"]|"(?:[^"\\]|\\.?)*+"?)++').findall

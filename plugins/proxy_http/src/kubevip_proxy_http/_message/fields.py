@@ -1,6 +1,6 @@
 """Parses the headers of an HTTP message: what they mean for framing and the connection, and which are forwarded.
 
-*Field* is RFC 9110's word for a header. `heads.py` calls `read_fields` for each request and response. Only the headers
+*Field* is RFC 9110's word for a header. `heads.py` calls `read_fields` for each unusual message. Only the headers
 that matter to a proxy are parsed; the other lines are validated and kept as bytes. `FieldEdits` applies the changes
 that users configure.
 """
@@ -22,11 +22,40 @@ _is_well_formed = re.compile(FIELDS).fullmatch
 
 #: The headers that matter to a proxy: hop-by-hop headers (RFC 9110 7.6.1), body framing, and the request's origin. CGI
 #: and WSGI treat "_" as "-", so both spellings are matched.
-_find_proxy_headers = re.compile(
-    rb"(?i)\r\n(connection|content-length|expect|host|keep-alive|proxy-connection|te|transfer-encoding|upgrade"
-    rb"|forwarded|x[-_]forwarded[-_](?:for|host|port|proto)"
-    rb"|(?:proxy-)?authorization(?=:[ \t]*(?:ntlm|nego|kerberos))):[ \t]*([^\r\n]*)"
-).finditer
+_PROXY_NAMES = (
+    b"connection",
+    b"content-length",
+    b"host",
+    b"keep-alive",
+    b"proxy-connection",
+    b"te",
+    b"transfer-encoding",
+    b"upgrade",
+    b"forwarded",
+    b"x-forwarded[-_](?:for|host|port|proto)",
+    b"x_forwarded[-_](?:for|host|port|proto)",
+    rb"authorization(?=:[ \t]*(?:ntlm|nego|kerberos))",
+    rb"proxy-authorization(?=:[ \t]*(?:ntlm|nego|kerberos))",
+)
+
+
+def _match_any(names: Collection[bytes]) -> bytes:
+    """Return a pattern that matches any of `names` in any case, and that gives up other names quickly.
+
+    It tests the first two characters before it tries a name. `re` also skips a choice that begins with a plain set of
+    characters, but never one that ignores case.
+    """
+
+    def make_set(characters: bytes) -> bytes:
+        return b"[%b]" % re.escape(characters + characters.upper())
+
+    start = make_set(bytes(it[0] for it in names)) + make_set(bytes(it[1] for it in names))
+    choices = (b"%b(?i:%b)" % (make_set(it[:1]), it[1:]) for it in names)
+    return b"(?=%b)(?:%b)" % (start, b"|".join(choices))
+
+
+PROXY_HEADERS = _match_any(_PROXY_NAMES)
+_find_proxy_headers = re.compile(rb"\r\n(%b):[ \t]*([^\r\n]*)" % PROXY_HEADERS).finditer
 
 #: The headers, other than `Forwarded`, by which proxies state the client's scheme.
 _find_scheme_header = re.compile(
@@ -55,10 +84,8 @@ class Fields:
     """The parsed headers of a message. Treated as immutable after parsing."""
 
     __slots__ = (
-        "connection",
         "ends_1_0",
         "ends_1_1",
-        "expects_continue",
         "forwarded",
         "forwarded_for",
         "forwarded_host",
@@ -74,24 +101,22 @@ class Fields:
         "upgrade",
     )
 
-    def __init__(self) -> None:
-        self.text = b""
+    def __init__(self, lines: bytes = b"") -> None:
+        self.text = lines
         """The header lines to forward, each preceded by CRLF."""
-        self.lines = b""
+        self.lines = lines
         """The header lines as they were received."""
         self.length: int | None = None
         """The `Content-Length`."""
         self.is_chunked = False
         self.host: bytes | None = None
-        self.connection: frozenset[bytes] = frozenset()
-        """The options that `Connection` lists, in lower case."""
         self.ends_1_0 = True
         """Whether the connection ends with the message, if that is in HTTP/1.0 (RFC 9112 9.3)."""
         self.ends_1_1 = False
         """The same for HTTP/1.1."""
         self.upgrade = b""
         """The protocols that `Upgrade` names; empty unless `Connection` lists "upgrade"."""
-        self.expects_continue = self.takes_trailers = False
+        self.takes_trailers = False
         self.has_connection_auth = False
         """Whether the message has credentials that authenticate the whole connection: NTLM or Negotiate (RFC 4559
         6)."""
@@ -109,8 +134,7 @@ def read_fields(lines: bytes, max_headers: int = MAX_HEADERS) -> Fields:
     if lines.count(b"\r\n") > max_headers:
         raise Refused(431, f"more than {max_headers} header fields")
 
-    fields = Fields()
-    fields.lines = lines
+    fields = Fields(lines)
     cuts: list[tuple[int, int]] = []  # the spans of `lines` that are not forwarded
     options: list[bytes] = []
     upgrade = te = b""
@@ -131,8 +155,6 @@ def read_fields(lines: bytes, max_headers: int = MAX_HEADERS) -> Fields:
             if fields.length is not None or _is_length(value) is None:
                 raise Refused(400, "Content-Length is not a number, or given twice")
             fields.length = int(value)
-        elif name == b"expect":
-            fields.expects_continue = value.lower() == b"100-continue"
         elif name == b"transfer-encoding":
             if fields.is_chunked or value.lower() != b"chunked":
                 raise Refused(501, "a Transfer-Encoding other than chunked")
@@ -155,13 +177,13 @@ def read_fields(lines: bytes, max_headers: int = MAX_HEADERS) -> Fields:
         raise Refused(400, "both Content-Length and Transfer-Encoding")
     fields.text = _without(lines, cuts)
     if options:
-        fields.connection = frozenset(options)
-        fields.upgrade = upgrade if b"upgrade" in fields.connection else b""
+        listed = frozenset(options)
+        fields.upgrade = upgrade if b"upgrade" in listed else b""
         fields.takes_trailers = te == b"trailers"
-        fields.ends_1_0 = b"keep-alive" not in fields.connection
-        fields.ends_1_1 = b"close" in fields.connection
-        if not fields.connection <= _CONNECTION_OPTIONS:
-            fields.text = _without_named(fields.text, fields.connection - _CONNECTION_OPTIONS)
+        fields.ends_1_0 = b"keep-alive" not in listed
+        fields.ends_1_1 = b"close" in listed
+        if not listed <= _CONNECTION_OPTIONS:
+            fields.text = _without_named(fields.text, listed - _CONNECTION_OPTIONS)
     return fields
 
 

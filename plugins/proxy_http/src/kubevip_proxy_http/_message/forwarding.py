@@ -11,14 +11,14 @@ import re
 from http import HTTPStatus
 from typing import TYPE_CHECKING
 
-from kubevip_proxy_http._message.fields import find_scheme
+from kubevip_proxy_http._message.fields import Fields, find_scheme
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from kubevip_proxy_http._message.fields import FieldEdits, Fields
+    from kubevip_proxy_http._message.fields import FieldEdits
     from kubevip_proxy_http._message.grammar import Refused
-    from kubevip_proxy_http._message.heads import Response
+    from kubevip_proxy_http._message.messages import Response
 
 _request_id = re.compile(rb"(?i)\r\nX-Request-Id:[ \t]*([!-~]{0,200})[^\r\n]*")
 _with_port = re.compile(rb"\[(.*)\](?::[0-9]+)?|([0-9.]+):[0-9]+").fullmatch
@@ -32,10 +32,7 @@ _find_proto = re.compile(rb'(?i)\bproto="?(https?)\b').search
 _has_host = re.compile(rb"(?i)\bhost=").search
 _quoted_host = re.compile(rb'(?i)\bhost="[^"]*"')
 
-#: The headers that describe the client to a backend, if no trusted proxy has done so.
-_FIRST_HOP = (
-    b'\r\nX-Forwarded-For: %b\r\nX-Forwarded-Host: %b\r\nX-Forwarded-Proto: %b\r\nForwarded: for=%b;host="%b";proto=%b'
-)
+_NO_FIELDS = Fields()
 
 #: Python 3.11 has an older phrase for 414.
 _PHRASES = {
@@ -53,36 +50,28 @@ class Forwarding:
     :param host: the client's address.
     :param trusts: returns whether an address is that of a trusted proxy; None: no proxy is trusted.
     :param has_ids: requests get an `X-Request-Id`, so their own ids are left out here.
-    :param edits: applied last, so they can also replace the fields that are added here.
     """
 
     __slots__ = (
         "_address",
-        "_forwarded",
+        "_fields",
+        "_first_hop",
         "_has_ids",
         "_is_trusted",
         "_scheme",
         "_trusts",
-        "edits",
-        "fields",
         "host",
         "request_id",
         "source",
     )
 
     def __init__(
-        self,
-        host: str,
-        scheme: bytes,
-        trusts: Callable[[str], bool] | None = None,
-        has_ids: bool = False,
-        edits: FieldEdits | None = None,
+        self, host: str, scheme: bytes, trusts: Callable[[str], bool] | None = None, has_ids: bool = False
     ) -> None:
         self._address = host
         self._scheme = scheme
-        self.fields: Fields | None = None
-        """The headers of the last request. They are cached because most clients repeat the same headers."""
-        self._forwarded = b""  # the forwarded form of `fields`, from the HTTP version on
+        self._first_hop = _split_first_hop(host, scheme)
+        self._fields = _NO_FIELDS  # of the request that is about to be passed on
         self.host = b""
         """The host that the last request is for."""
         self.source = host
@@ -90,59 +79,57 @@ class Forwarding:
         proxy."""
         self.request_id = b""
         """The id of the last request; empty: it has none."""
-        self.configure(trusts, has_ids, edits)
+        self.configure(trusts, has_ids)
 
-    def configure(self, trusts: Callable[[str], bool] | None, has_ids: bool, edits: FieldEdits | None) -> None:
+    def configure(self, trusts: Callable[[str], bool] | None, has_ids: bool) -> None:
         """Forward the next request by these settings; see the class."""
         self._trusts = trusts
         self._has_ids = has_ids
-        self.edits = edits
         self._is_trusted = trusts is not None and trusts(self._address)
-        self.fields = None  # so `set_fields` is called again
-
-    def use_edits(self, edits: FieldEdits | None) -> None:
-        """Apply other edits, from the current request on: those of its route."""
-        assert self.fields is not None
-        request_id = self.request_id
-        self.edits = edits
-        self.set_fields(self.fields, self.host)
-        self.request_id = request_id
 
     def set_fields(self, fields: Fields, host: bytes) -> None:
-        """Prepare to pass on requests that have `fields` and are for `host`."""
-        self.fields = fields
+        """Begin a request that has `fields` and is for `host`."""
+        self._fields = fields
         self.host = host
-        self.source = self._address
+        self.source = self._client_of(fields) if self._is_trusted else self._address
         self.request_id = b""
+
+    def pass_on(self, method: bytes, target: bytes, body: bytes, edits: FieldEdits | None = None) -> bytes:
+        """Return the request as a backend gets it, with the received part of its body.
+
+        :param edits: applied last, so they can also replace the fields that are added here.
+        """
+        fields = self._fields
+        self._fields = _NO_FIELDS  # an idle connection would keep them in memory
+        host = self.host
         lines = _request_id.sub(b"", fields.text) if self._has_ids else fields.text
         if fields.host is None:  # HTTP/1.0 needs no Host, but the request is forwarded as HTTP/1.1
             lines = b"\r\nHost: " + host + lines
 
-        address = self._address.encode()
-        node = b'"[%b]"' % address if ":" in self._address else address  # RFC 7239 6
-        configured_scheme = b"" if self.edits is None else self.edits.scheme
+        configured_scheme = b"" if edits is None else edits.scheme
         if self._is_trusted:
-            self.source = self._client_of(fields)
-            lines += self._continue_hops(fields, address, node, configured_scheme or _stated_scheme(fields))
+            lines += self._continue_hops(fields, configured_scheme or _stated_scheme(fields))
+        elif configured_scheme:
+            lines += host.join(_split_first_hop(self._address, configured_scheme))
         else:
-            scheme = configured_scheme or self._scheme
-            lines += _FIRST_HOP % (address, host, scheme, node, host, scheme)
+            lines += host.join(self._first_hop)
 
-        if self.edits is not None:
-            lines = self.edits.apply(lines, self.source)
-            if self.edits.ends_connection and not upgrade_of(fields) and not fields.has_connection_auth:
+        if edits is not None:
+            lines = edits.apply(lines, self.source)
+            if edits.ends_connection and not upgrade_of(fields) and not fields.has_connection_auth:
                 lines += b"\r\nConnection: close"
         if fields.upgrade or fields.takes_trailers:
             lines += _connection_fields(fields)
-        self._forwarded = b" HTTP/1.1%b%b" % (lines, b"" if self._has_ids else b"\r\n\r\n")
+        if self._has_ids:
+            lines += b"\r\nX-Request-Id: " + self.request_id
+        return b"".join((method, b" ", target, b" HTTP/1.1", lines, b"\r\n\r\n", body))
 
-    def _continue_hops(self, fields: Fields, address: bytes, node: bytes, stated_scheme: bytes) -> bytes:
+    def _continue_hops(self, fields: Fields, stated_scheme: bytes) -> bytes:
         """Return the forwarding headers for the request of a trusted proxy, without contradicting that proxy.
 
         `Forwarded` and `X-Forwarded-*` state the same facts, and a backend may read either kind.
-
-        :param node: the proxy's `address` in the syntax of `Forwarded`.
         """
+        address = self._address.encode()
         scheme = stated_scheme or self._scheme
         own_host = b"" if fields.forwarded_host or _has_host(fields.forwarded) else self.host
 
@@ -158,11 +145,13 @@ class Forwarding:
         if fields.forwarded_port:
             lines += b"\r\nX-Forwarded-Port: " + fields.forwarded_port
 
+        has_hops = fields.forwarded_for or fields.forwarded_host or fields.forwarded_port or fields.forwarded_proto
+        if has_hops and not fields.forwarded:
+            return lines  # many backends would prefer a `Forwarded` of ours to all that the proxy has said
+        node = _node_of(self._address)
         own_hop = b"for=%b%b;proto=%b" % (node, b';host="%b"' % own_host if own_host else b"", scheme)
         if fields.forwarded:
             return lines + b"\r\nForwarded: %b, %b" % (fields.forwarded, own_hop)
-        if fields.forwarded_for or fields.forwarded_host or fields.forwarded_port or fields.forwarded_proto:
-            return lines  # many backends would prefer a `Forwarded` of ours to all that the proxy has said
         return lines + b"\r\nForwarded: " + own_hop
 
     def _trusts_everybody(self) -> bool:
@@ -172,36 +161,30 @@ class Forwarding:
 
     def forget_request(self) -> None:
         """Forget the source and the id of the last request: the next one could not be read."""
-        self.fields = None
         self.source = self._address
         self.request_id = b""
 
     def set_id(self, new_id: bytes) -> None:
         """Keep the id that a trusted proxy has given the request; otherwise use `new_id`."""
-        assert self.fields is not None
-        self.request_id = self._id_of(self.fields) or new_id
+        self.request_id = self._id_of(self._fields) or new_id
 
-    def restore_url(self, head: bytes, target: bytes) -> bytes:
-        """Return the path `target` as a whole URL, if the client wrote one in the request `head`."""
+    def restore_url(self, head: bytes, message: bytes) -> bytes:
+        """Return the forwarded `message` with a whole URL as its target, if the client wrote one in its `head`."""
         scheme = _scheme_of_url(head)
         if scheme is None:
-            return target
-        host = _host(self._forwarded)  # a backend prefers the URL to the header, so the URL follows an edit of it
-        return scheme[1] + (self.host if host is None else host[1]) + target
-
-    def pass_on(self, method: bytes, target: bytes, body: bytes) -> bytes:
-        """Return the request as a backend gets it, with the received part of its body."""
-        if self._has_ids:
-            body = b"\r\nX-Request-Id: " + self.request_id + b"\r\n\r\n" + body
-        return b"".join((method, b" ", target, self._forwarded, body))
+            return message
+        # A backend prefers the URL to the header, so the URL follows an edit of that header.
+        host = _host(message, 0, message.index(b"\r\n\r\n"))
+        origin = scheme[1] + (self.host if host is None else host[1])
+        return message.replace(b" ", b" " + origin, 1)
 
     @property
     def is_encrypted(self) -> bool:
         """Whether the client sent the request by HTTPS, to this proxy or to a trusted one before it."""
-        fields = self.fields
+        fields = self._fields
         if self._scheme == b"https":
             return True
-        if not self._is_trusted or fields is None:
+        if not self._is_trusted:
             return False
         return fields.forwarded_proto.lower().startswith(b"https") or b"proto=https" in fields.forwarded.lower()
 
@@ -225,6 +208,20 @@ class Forwarding:
         """Return the id that a request brings; empty when it has none, or comes from no trusted proxy."""
         found = _request_id.search(fields.text) if self._is_trusted else None
         return found[1] if found is not None else b""
+
+
+def _split_first_hop(address: str, scheme: bytes) -> tuple[bytes, bytes, bytes]:
+    """Return the headers that describe a client that is no trusted proxy. The request's host goes between the parts."""
+    return (
+        b"\r\nX-Forwarded-For: %b\r\nX-Forwarded-Host: " % address.encode(),
+        b'\r\nX-Forwarded-Proto: %b\r\nForwarded: for=%b;host="' % (scheme, _node_of(address)),
+        b'";proto=' + scheme,
+    )
+
+
+def _node_of(address: str) -> bytes:
+    """Return an address in the syntax of `Forwarded` (RFC 7239 6)."""
+    return b'"[%b]"' % address.encode() if ":" in address else address.encode()
 
 
 def _stated_scheme(fields: Fields) -> bytes:
@@ -266,21 +263,18 @@ def head_of(
     :param is_for_1_0: the client speaks HTTP/1.0, which has no chunks and ends connections by default.
     :param extra: further field lines, each with the CRLF before it.
     """
-    line = response.line
-    text = response.fields.text
+    text = response.text
     if edits is not None:
         text = edits.apply(text)
-    if response.is_1_0:
-        line = b"HTTP/1.1" + line[8:]
-    if is_for_1_0 and response.fields.is_chunked:
+    if is_for_1_0 and response.is_chunked:
         text = _transfer_encoding.sub(b"", text)
     if is_last:
         extra += b"\r\nConnection: close"
     elif response.status == 101:
-        extra += b"\r\nConnection: Upgrade\r\nUpgrade: " + response.fields.upgrade
+        extra += b"\r\nConnection: Upgrade\r\nUpgrade: " + response.upgrade
     elif is_for_1_0:
         extra += b"\r\nConnection: keep-alive"
-    return line + text + extra + b"\r\n\r\n"
+    return text + extra + b"\r\n\r\n"
 
 
 def answer(

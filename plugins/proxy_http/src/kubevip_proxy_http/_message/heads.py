@@ -3,6 +3,9 @@
 Each connection in a worker process has one reader, and calls `read` with all the bytes that it has so far. A reader
 raises `Refused`, which carries the status for the client, if a head is malformed or too long. `Fields` are parsed
 headers.
+
+A reader tries `short_path.py` first, except while it waits for the end of a head. A head that arrives byte by byte
+would otherwise be matched again and again.
 """
 
 from __future__ import annotations
@@ -11,7 +14,9 @@ import re
 
 from kubevip_proxy_http._message.fields import Fields, read_fields, without_fields
 from kubevip_proxy_http._message.grammar import TOKEN, VALUE, Refused, find_empty_line
+from kubevip_proxy_http._message.messages import Request, Response
 from kubevip_proxy_http._message.normalizing import normalize_head
+from kubevip_proxy_http._message.short_path import read_usual_request, read_usual_response
 
 #: The default limit of the first line and the headers together, in bytes.
 MAX_HEAD_BYTES = 32 << 10
@@ -22,72 +27,37 @@ _status_line = re.compile(rb"HTTP/1\.([01]) ([1-9][0-9][0-9])(?: " + VALUE + rb"
 _is_other_version = re.compile(TOKEN + rb" [!-~]+ HTTP/[0-9]\.[0-9]\r\n").match
 _can_start_request = re.compile(rb"\Z|\r|(?=" + TOKEN[:-1] + rb")").match
 _absolute = re.compile(rb"(?i)https?://([^/?#@]+)(/[^#]*|\?[^#]*|)").fullmatch
-_bare_line_feed = re.compile(rb"(?<!\r)\n|\r(?=[^\n])").search
+_bare_line_feed = re.compile(rb"\n(?<!\r\n)").search
 _bare_carriage_return = re.compile(rb"\r[^\n]").search
 
 #: The first bytes of a response. They may be empty lines, but cannot be the end of the head.
 _START_BYTES = len(b"HTTP/1.1 ")
 _END = b"\r\n\r\n"
-_NO_FIELDS = Fields()
 #: These are integers, because `in` first tries to read a bytes operand as an integer, which costs an exception.
 _SLASH, _HASH = b"/#"
 
 
-class Request:
-    """The head of a request. `size` is its length in the data that it was read from."""
-
-    __slots__ = ("fields", "is_1_0", "is_last", "method", "size", "target")
-
-    def __init__(self, method: bytes, target: bytes, fields: Fields, size: int, is_1_0: bool) -> None:
-        self.method = method
-        self.target = target
-        self.fields = fields
-        self.size = size
-        self.is_1_0 = is_1_0
-        self.is_last = fields.ends_1_0 if is_1_0 else fields.ends_1_1
-        """Whether the client wants no other request on this connection."""
-
-
-class Response:
-    """The head of a response; `line` is its first line."""
-
-    __slots__ = ("fields", "is_1_0", "is_last", "is_normalized", "line", "passed_by", "passed_on", "size", "status")
-
-    def __init__(self, status: int, line: bytes, fields: Fields, size: int, is_1_0: bool) -> None:
-        self.status = status
-        self.line = line
-        self.fields = fields
-        self.size = size
-        self.is_1_0 = is_1_0
-        self.is_last = fields.ends_1_0 if is_1_0 else fields.ends_1_1
-        """Whether the backend wants no other request on this connection."""
-        self.is_normalized = False
-        """Whether the head had to be rewritten in the usual syntax."""
-        self.passed_on = b""
-        """The head as most clients get it, cached for the next equal response; empty: not made yet."""
-        self.passed_by: object = None
-        """The settings by which `passed_on` was made."""
-
-
 class RequestReader:
-    """Parses the request heads of one client. Headers that equal those of the previous request are not parsed again."""
+    """Parses the request heads of one client."""
 
-    __slots__ = ("_fields", "_lines", "_request", "_searched", "max_bytes")
+    __slots__ = ("_searched", "max_bytes")
 
     def __init__(self, max_bytes: int = MAX_HEAD_BYTES) -> None:
         self.max_bytes = max_bytes
         self._searched = 0  # bytes of an incomplete head that were searched already
-        self._lines: bytes | None = None  # the header lines of the previous request
-        self._fields = _NO_FIELDS
-        self._request: Request | None = None
 
     def read(self, data: bytes) -> Request | None:
         """Return the head that `data` begins with; None while it is incomplete, or begins with an empty line.
 
-        The result is valid until the next call, which may use the same object again.
-
         :raises Refused: with the status for the client.
         """
+        if self._searched and data.find(_END, self._searched) >= 0:  # a head with long cookies needs several reads
+            self._searched = 0
+        request = None if self._searched else read_usual_request(data, self.max_bytes)
+        return request or self.read_strictly(data)
+
+    def read_strictly(self, data: bytes) -> Request | None:
+        """Do the same as `read`, without the short path."""
         end = data.find(_END, self._searched)
         if end < 0 or end > self.max_bytes:
             if data.startswith(b"\r\n"):
@@ -106,11 +76,7 @@ class RequestReader:
         method, target, minor = line.groups()
         start = line.end()
         lines = data[start:end]
-        if lines != self._lines:
-            self._fields = read_fields(lines)
-            self._lines = lines
-
-        fields = self._fields
+        fields = read_fields(lines)
         is_1_0 = minor == b"0"
         if is_1_0:
             if fields.is_chunked:
@@ -119,37 +85,28 @@ class RequestReader:
             raise Refused(400, "no Host")  # RFC 9112 3.2
         if target[0] != _SLASH or _HASH in target:
             target, fields = _origin_form(method, target, fields, lines)
-
-        request = self._request
-        if request is None or request.fields is not fields or request.is_1_0 is not is_1_0:
-            request = self._request = Request(method, target, fields, end + 4, is_1_0)
-        else:
-            request.method = method
-            request.target = target
-            request.size = end + 4
-        return request
+        return Request(method, target, fields, end + 4, is_1_0)
 
 
 class ResponseReader:
-    """Parses the response heads of one backend. A head that equals the previous one is not parsed again."""
+    """Parses the response heads of one backend."""
 
-    __slots__ = ("_head", "_max_bytes", "_response", "_searched")
+    __slots__ = ("_max_bytes", "_searched")
 
     def __init__(self, max_bytes: int = MAX_HEAD_BYTES) -> None:
         self._max_bytes = max_bytes
         self._searched = 0  # as in `RequestReader`
-        self._head: bytes | None = None  # the previous head
-        self._response: Response | None = None
 
     def read(self, data: bytes) -> Response | None:
         """Return the head that `data` begins with; None while it is incomplete.
 
         :raises Refused: with the status for the client.
         """
-        if self._head is not None and data.startswith(self._head):
-            self._searched = 0
-            return self._response
+        response = None if self._searched else read_usual_response(data, self._max_bytes)
+        return response or self.read_strictly(data)
 
+    def read_strictly(self, data: bytes) -> Response | None:
+        """Do the same as `read`, without the short path."""
         end = find_empty_line(data, max(self._searched, _START_BYTES))
         if (len(data) if end is None else end.end()) > self._max_bytes + len(_END):
             raise Refused(502, f"the backend's header is longer than {self._max_bytes} bytes")
@@ -163,13 +120,12 @@ class ResponseReader:
         self._searched = 0
         head = data[: end.end()]
         try:
-            self._response = _read_response(head)
+            response = _read_response(head)
         except Refused:
-            self._response = _read_response(normalize_head(head))
-            self._response.size = len(head)
-            self._response.is_normalized = True
-        self._head = head
-        return self._response
+            response = _read_response(normalize_head(head))
+            response.size = len(head)
+            response.is_normalized = True
+        return response
 
 
 def _read_response(head: bytes) -> Response:
@@ -183,7 +139,10 @@ def _read_response(head: bytes) -> Response:
     minor, status = line.groups()
     if minor == b"0" and fields.is_chunked:
         raise Refused(502, "the backend's answer has Transfer-Encoding in HTTP/1.0")
-    response = Response(int(status), line[0], fields, len(head), minor == b"0")
+    text = b"HTTP/1.1 " + line[0][_START_BYTES:] + fields.text
+    is_last = fields.ends_1_0 if minor == b"0" else fields.ends_1_1
+    response = Response(int(status), text, len(head), fields.length, fields.is_chunked, is_last)
+    response.upgrade = fields.upgrade
     if (fields.is_chunked or fields.length) and (response.status < 200 or response.status in (204, 304)):
         _remove_framing(response)
     return response
@@ -191,12 +150,11 @@ def _read_response(head: bytes) -> Response:
 
 def _remove_framing(response: Response) -> None:
     """Correct a response that announces a body though its status has none (RFC 9112 6.3): clients would wait for it."""
-    fields = response.fields
-    if response.status == 304 and not fields.is_chunked:
+    if response.status == 304 and not response.is_chunked:
         return  # the length of the client's cached copy (RFC 9110 8.6)
-    fields.text = without_fields(fields.text, (b"content-length", b"transfer-encoding"))
-    fields.length = None
-    fields.is_chunked = False
+    response.text = without_fields(response.text, (b"content-length", b"transfer-encoding"))
+    response.length = None
+    response.is_chunked = False
     response.is_last = True  # if the backend does send that body, it must not be read as the next response
 
 
@@ -210,7 +168,7 @@ def _check_size(data: bytes, end: int, max_bytes: int) -> None:
 
 def _check_beginning(data: bytes, start: int) -> None:
     """Reject bytes that cannot start a request. Otherwise the client would wait for a response until the timeout."""
-    if _bare_line_feed(data, start):
+    if _bare_line_feed(data, start) or _bare_carriage_return(data, start):
         raise Refused(400, "a line that does not end with CRLF")
     if not _can_start_request(data):
         raise Refused(400, "no HTTP request")

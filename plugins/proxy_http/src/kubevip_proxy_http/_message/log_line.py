@@ -10,12 +10,15 @@ import json
 import re
 
 from kubevip_proxy_http._message.fields import Fields
-from kubevip_proxy_http._message.heads import Request
+from kubevip_proxy_http._message.messages import Request
 
-_find_logged_headers = re.compile(rb"(?i)\r\n(referer|user-agent):[ \t]*([^\r\n]*)").finditer
+_find_logged_headers = re.compile(rb"\n(?:[Rr](?i:(eferer))|[Uu](?i:ser-agent)):[ \t]*+([^\r]*+)").findall
 
-#: Bytes that must be escaped between quotes. Outside of quotes, a space must be escaped too.
-_unsafe = re.compile(rb"[^ !#-\[\]-~]").sub
+#: The bytes that need no escape between quotes. Outside of quotes, a space must be escaped too.
+_SAFE = bytes(it for it in range(0x20, 0x7F) if it not in b'"\\')
+_unsafe = re.compile(b"[^%b]" % re.escape(_SAFE)).sub
+
+_encode_json = json.JSONEncoder(separators=(",", ":")).encode
 
 #: The maximum number of bytes that are logged of the first line of an unreadable request.
 _MAX_UNREAD_BYTES = 512
@@ -48,17 +51,16 @@ class Entry:
 
 def combined_line(entry: Entry, date: str) -> str:
     """Return a line in the format "combined" of Apache and nginx; `date` as "10/Oct/2026:13:55:36 +0000"."""
-    headers = _logged_headers(entry.request)
-    line = f"{_escape(entry.request.method)} {_escape(entry.request.target)} HTTP/1.{0 if entry.request.is_1_0 else 1}"
-    referer = headers.get("referer", "-")
-    user_agent = headers.get("user-agent", "-")
+    request = entry.request
+    referer, user_agent = _read_logged_headers(request, default="-")
+    line = _escape(b" ".join((request.method, request.target, b"HTTP/1.0" if request.is_1_0 else b"HTTP/1.1")))
     client = _escape(entry.client.encode("latin-1")).replace(" ", "\\x20")  # a trusted proxy may have written it
     return f'{client} - - [{date}] "{line}" {entry.status} {entry.size} "{referer}" "{user_agent}"\n'
 
 
 def json_line(entry: Entry, date: str) -> str:
     """Return a line that is a JSON object; `date` as "2026-10-10T13:55:36Z"."""
-    headers = _logged_headers(entry.request)
+    referer, user_agent = _read_logged_headers(entry.request, default="")
     fields: dict[str, object] = {
         "time": date,
         "client": entry.client,
@@ -69,18 +71,27 @@ def json_line(entry: Entry, date: str) -> str:
         "bytes": entry.size,
         "seconds": round(entry.seconds, 6),
         "backend": entry.backend,
-        "referer": headers.get("referer", ""),
-        "userAgent": headers.get("user-agent", ""),
+        "referer": referer,
+        "userAgent": user_agent,
     }
     if entry.request_id:
         fields["requestId"] = _escape(entry.request_id)
-    return json.dumps(fields, separators=(",", ":")) + "\n"
+    return _encode_json(fields) + "\n"
 
 
-def _logged_headers(request: Request) -> dict[str, str]:
-    return {_escape(found[1]).lower(): _escape(found[2]) for found in _find_logged_headers(request.fields.text)}
+def _read_logged_headers(request: Request, default: str) -> tuple[str, str]:
+    """Return the escaped values of the last `Referer` and the last `User-Agent`."""
+    referer = user_agent = default
+    for is_referer, value in _find_logged_headers(request.fields.text):
+        if is_referer:
+            referer = _escape(value)
+        else:
+            user_agent = _escape(value)
+    return referer, user_agent
 
 
 def _escape(data: bytes) -> str:
     """Escape `data` for use between quotes, because it comes from a client and programs parse the log."""
+    if not data.translate(None, _SAFE):  # faster than a search
+        return data.decode()
     return _unsafe(lambda found: b"\\x%02x" % found[0][0], data).decode()

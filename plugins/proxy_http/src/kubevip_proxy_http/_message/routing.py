@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
     from kubevip_proxy_http._message.forwarding import Forwarding
-    from kubevip_proxy_http._message.heads import Request
+    from kubevip_proxy_http._message.messages import Request
 
 _HTTPS_PORT = 443
 

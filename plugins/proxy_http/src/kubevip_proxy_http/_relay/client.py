@@ -6,6 +6,7 @@ A *head* is the first line of a message together with its headers. A *target* is
 `on_head` parses and routes a request. The listener then calls `seek`, at once or after a wait in its queue, and `seek`
 gives the request to a server. The server calls `head_for` when the response begins, and `on_answered` when it ends.
 Only then is the next request read. `refuse` sends the proxy's own responses. The base class `Wire` relays bodies.
+`states.py` has the states of the connection. `request` is set exactly in the state "serving".
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from kubevip_proxy_http._message.grammar import IDEMPOTENT, READ_ONLY, Refused
 from kubevip_proxy_http._message.heads import RequestReader
 from kubevip_proxy_http._message.log_line import Entry, unread_request
 from kubevip_proxy_http._relay.server import Requester
+from kubevip_proxy_http._relay.states import TRANSITIONS
 from kubevip_proxy_http._relay.tunnel import Tunnel
 from kubevip_proxy_http._relay.wire import HEAD_BYTES
 
@@ -29,11 +31,11 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from kubevip_dataplane.worker import Socket, Target
-    from kubevip_proxy_http._message.fields import Fields
-    from kubevip_proxy_http._message.heads import Response
+    from kubevip_proxy_http._message.messages import Response
     from kubevip_proxy_http._relay.frontend import Frontend
     from kubevip_proxy_http._relay.server import Server
     from kubevip_proxy_http._relay.settings import Service
+    from kubevip_proxy_http._relay.states import State
 
 #: The status in the access log for a request whose client left, or was reset, before it was answered (as nginx does).
 ABORTED = 499
@@ -63,10 +65,6 @@ class Client(Requester):
 
     __slots__ = (
         "_forwarding",
-        "_has_next",
-        "_is_last",
-        "_is_leaving",
-        "_is_over",
         "_is_probed",
         "_last_error",
         "_listener",
@@ -74,6 +72,7 @@ class Client(Requester):
         "_message",
         "_reader",
         "_since",
+        "_state",
         "_tried",
         "_tunnel",
         "began_at",
@@ -96,7 +95,7 @@ class Client(Requester):
         self._reader = RequestReader(options.max_header_bytes)
         scheme = b"http" if listener.certificates is None else b"https"
         host = host.removeprefix("::ffff:")
-        self._forwarding = Forwarding(host, scheme, options.trusts, options.has_ids, options.service.request_edits)
+        self._forwarding = Forwarding(host, scheme, options.trusts, options.has_ids)
         self.service = options.service
         self.line = _NO_ROUTE
         """The backends of the request's route. This is also the key of the queue in which the request waits."""
@@ -112,10 +111,7 @@ class Client(Requester):
         """The backend connection that carries the request."""
         self.own_servers = None
         self._tunnel: Tunnel | None = None
-        self._has_next = False  # a pipelined request waits in `rest`; further reads would let it grow without bound
-        self._is_last = False  # the connection ends with this response
-        self._is_leaving = False  # it got its last response; its further bytes are discarded
-        self._is_over = False  # the listener has forgotten this connection
+        self._state: State = "idle"
         self._is_probed = False  # it has got the first byte of the next head already; see `on_hang_up`
         self.began_at = 0.0
         self._since = self.active_at  # when an incomplete header began, or the last response was sent
@@ -124,14 +120,16 @@ class Client(Requester):
 
     def may_read(self) -> bool:
         """Return whether to read: the next request is expected, or the backend has accepted all bytes so far."""
-        if self.request is None:
-            return not (self.unsent or self._has_next) or self._is_leaving
-        server = self.server
-        return self.left != 0 and server is not None and server.is_up and not server.unsent
+        if self._state == "idle":
+            return not self.unsent
+        if self._state == "serving":
+            server = self.server
+            return self.left != 0 and server is not None and server.is_up and not server.unsent
+        return self._state == "closing"
 
     def on_head(self, data: bytes) -> None:
         """Read the head of a request, and find a backend for it."""
-        if self._is_leaving:
+        if self._state == "closing":
             return
         try:
             request = self._reader.read(data)
@@ -143,13 +141,18 @@ class Client(Requester):
             return
 
         listener = self._listener
+        self._state = TRANSITIONS[self._state]["request"]
         self.request = request
         fields = request.fields
         self.began_at = self._resources.loop.now
         forwarding = self._forwarding
         options = listener.options
-        if fields is not forwarding.fields:  # the reader returns the same object for repeated headers
-            self._set_fields(fields)
+        if fields.has_connection_auth and self.own_servers is None:
+            self.own_servers = {}
+        host = fields.host
+        if host is None:  # it is for the address that the client connected to (RFC 9112 3.3)
+            host = own_place(self.fd).encode()
+        forwarding.set_fields(fields, host)
         if options.has_ids:
             forwarding.set_id(os.urandom(16).hex().encode())
 
@@ -158,15 +161,13 @@ class Client(Requester):
         if fields.is_chunked:
             self.expect_chunks()
             body = bytes(self.cut_body(body))
-        elif fields.length:
-            self.left = fields.length
+        elif len(body) != (fields.length or 0):  # the body is incomplete, or the next request follows it
+            self.left = fields.length or 0
             body = bytes(self.cut_body(body))
-        elif body:
-            self.rest = body
-            body = b""
         self.is_repeatable = self.left == 0 and request.method in IDEMPOTENT
         self.is_repeatable_read = self.is_repeatable and request.method in READ_ONLY
-        self._is_last = request.is_last or listener.is_closing or not options.keeps_clients
+        if listener.is_closing or not options.keeps_clients:
+            request.is_last = True
 
         target = request.target
         if options.routes is not None:
@@ -180,12 +181,10 @@ class Client(Requester):
             if own_answer is not None:
                 self.refuse(own_answer)
                 return
-            if self.service.request_edits is not forwarding.edits:
-                forwarding.use_edits(self.service.request_edits)
 
+        self._message = forwarding.pass_on(request.method, target, body, self.service.request_edits)
         if options.keeps_absolute_urls:
-            target = forwarding.restore_url(data, target)
-        self._message = forwarding.pass_on(request.method, target, body)
+            self._message = forwarding.restore_url(data, self._message)
         self._tried = ()
         self._may_wait = True
         self._last_error = ""
@@ -205,15 +204,6 @@ class Client(Requester):
         if not self.rest:
             self._since = self._listener.now
         self.rest = data
-
-    def _set_fields(self, fields: Fields) -> None:
-        """Prepare to forward requests with these headers, which differ from those of the previous request."""
-        if fields.has_connection_auth and self.own_servers is None:
-            self.own_servers = {}
-        host = fields.host
-        if host is None:  # it is for the address that the client connected to (RFC 9112 3.3)
-            host = own_place(self.fd).encode()
-        self._forwarding.set_fields(fields, host)
 
     def try_next(self, why: str = "") -> None:
         """Send the request to a backend that has not tried it yet, as soon as one has room.
@@ -238,7 +228,7 @@ class Client(Requester):
                 return False
             if target is None:
                 break
-            self._tried = (*self._tried, target)
+            self._tried += (target,)
             server = listener.pool.connection_to(target, self, self._message)
             if server is not None:
                 self.server = server
@@ -308,7 +298,7 @@ class Client(Requester):
 
     def on_drained(self) -> None:
         """Continue to read from the backend, or read the next request."""
-        if self._is_leaving:
+        if self._state == "closing":
             self._close_after_response()
         elif self.server is not None:
             self.server.resume()
@@ -323,9 +313,8 @@ class Client(Requester):
         server = self.server
         assert request is not None
         assert server is not None
-        fields = response.fields
-        if fields.length is None and (request.is_1_0 or not fields.is_chunked):
-            self._is_last |= not self.is_without_body(response.status)  # only the close marks the body's end
+        if response.length is None and (request.is_1_0 or not response.is_chunked):
+            request.is_last |= not self.is_without_body(response.status)  # only the close marks the body's end
 
         service = self.service
         if service.response_counts is not None:
@@ -333,14 +322,11 @@ class Client(Requester):
         extra = b"" if service.cookie is None else service.cookie.field_for(request, server.target.key)
         if self._forwarding.request_id:
             extra += b"\r\nX-Request-Id: " + self._forwarding.request_id
-        if extra or self._is_last or request.is_1_0:
-            edits = service.response_edits
-            head = head_of(response, edits, is_last=self._is_last, is_for_1_0=request.is_1_0, extra=extra)
+        edits = service.response_edits
+        if extra or edits is not None or request.is_last or request.is_1_0:
+            head = head_of(response, edits, is_last=request.is_last, is_for_1_0=request.is_1_0, extra=extra)
         else:
-            if response.passed_by is not service:  # most heads repeat, so their forwarded form is cached
-                response.passed_on = head_of(response, service.response_edits, is_last=False)
-                response.passed_by = service
-            head = response.passed_on
+            head = response.text + b"\r\n\r\n"
         if service.rewriting is not None:
             head = service.rewriting.restore_location(head, self._forwarding.host, server.target.path)
         return self._cut_probe(head) if self._is_probed else head
@@ -359,32 +345,37 @@ class Client(Requester):
 
     def on_answered(self, status: int, size: int, target: Target | None) -> None:
         """Note that a response of that status and size, by `target`, was passed on as a whole."""
+        request = self.request
+        if request is None:  # sending the response has closed the connection
+            return
         if self._listener.log is not None:
             self._log_request(status, size, target)
         self.server = self.request = None
         self.is_first_request = False
+        self._state = TRANSITIONS[self._state]["response"]
         if self.is_closed:
             return
-        if self._is_last or self.left != 0:
-            self._close_after_response()
+        if request.is_last or self.left != 0:
+            self._finish()
         elif self.rest:
-            self._has_next = True
+            self._state = TRANSITIONS[self._state]["early data"]
             self._resources.loop.call_soon(self._read_next_request)
         elif self.has_more:
             self.resume_later()
 
     def _read_next_request(self) -> None:
-        """Handle the next pipelined request."""
-        if self.request is None and not self.is_closed and not self.unsent and not self._is_leaving:
-            if self.rest:
-                data = self.rest
-                self.rest = b""
-                self._has_next = False
-                try:
-                    self.on_head(data)
-                except Refused as error:
-                    self.on_refused(error)
-            self.resume()
+        """Handle a pipelined request or read again, once the last response is sent."""
+        if self.is_closed or self.unsent:
+            return
+        if self._state == "pipelined":
+            self._state = TRANSITIONS[self._state]["resume"]
+            data = self.rest
+            self.rest = b""
+            try:
+                self.on_head(data)
+            except Refused as error:
+                self.on_refused(error)
+        self.resume()
 
     def refuse(self, refusal: Refused) -> None:
         """Answer the request with the proxy's own response."""
@@ -392,10 +383,10 @@ class Client(Requester):
         listener = self._listener
         self.server = None
         assert request is not None
-        self._is_last = self._is_last or self.is_in_body or request.is_1_0
+        request.is_last |= self.is_in_body or request.is_1_0
         page = listener.options.error_pages.get(refusal.status)
         service = self.service
-        head, body = answer(refusal, service.response_edits, is_last=self._is_last, page=page)
+        head, body = answer(refusal, service.response_edits, is_last=request.is_last, page=page)
         if request.method == b"HEAD":
             body = b""
         listener.own_counts.count(refusal.status, listener.now - self.began_at)
@@ -427,10 +418,11 @@ class Client(Requester):
         server = self.server
         assert request is not None
         assert server is not None
-        if self.is_1_0 or self.is_in_body or not response.fields.upgrade or not upgrade_of(request.fields):
+        if self.is_1_0 or self.is_in_body or not response.upgrade or not upgrade_of(request.fields):
             server.on_refused(Refused(502, "the backend changed to a protocol that the client did not request"))
             return
         self._log_request(response.status, 0, server.target)
+        self._state = TRANSITIONS[self._state]["upgrade"]
         self.request = None
         server.response_counts.count(response.status, self._listener.now - self.began_at)
         self._close_own_servers()
@@ -439,9 +431,13 @@ class Client(Requester):
 
     # The end
 
+    def _finish(self) -> None:
+        """Accept no further request."""
+        self._state = TRANSITIONS[self._state]["finish"]
+        self._close_after_response()
+
     def _close_after_response(self) -> None:
         """End the connection once the response was sent, and let the client read it."""
-        self._is_leaving = True
         if self.unsent:
             return
         if not self.is_in_body and not self.has_more and not self.rest:
@@ -464,13 +460,16 @@ class Client(Requester):
     def on_refused(self, error: Refused) -> None:
         """Answer a malformed request with its error, if no response has begun, and end the connection."""
         server = self.server
-        if self.request is None:
+        if self._state == "idle":
+            self._state = TRANSITIONS[self._state]["request"]
             self.request = unread_request(self.rest)
             self.began_at = self._listener.now
             self._forwarding.forget_request()
             self.service = self._listener.options.service
         self.drop_input()
-        self._is_last = True
+        if self.request is None:  # the fault is in the rest of a body whose request has had its response
+            return
+        self.request.is_last = True
         if server is not None:
             has_begun = server.response is not None
             server.close()
@@ -483,7 +482,7 @@ class Client(Requester):
     def on_end(self) -> None:
         """Handle the client's half-close. The response to a complete request is still sent."""
         self.has_more = False
-        if self.request is None or self._is_leaving:
+        if self._state != "serving":
             self.close()
         elif self.is_in_body:
             self.reset()
@@ -495,7 +494,7 @@ class Client(Requester):
         because a closed socket answers with a RST. So the client gets the first byte of its response ahead of time.
         Once the response has begun, there is no such byte. A stream, which may never end, then gets a time limit.
         """
-        if self.is_closed or self._tunnel is not None:
+        if self.is_closed or self._state == "tunnel":
             return
         loop = self._resources.loop
         server = self.server
@@ -503,7 +502,7 @@ class Client(Requester):
         active_at = self.active_at if server is None else max(self.active_at, server.active_at)
         response = None if server is None else server.response
         can_probe = self.request is not None and response is None and not self._is_probed
-        awaits_stream = response is not None and response.fields.length is None and not self.unsent
+        awaits_stream = response is not None and response.length is None and not self.unsent
         poll_seconds = _MAX_TIMER_SECONDS
         if awaits_stream:
             seconds = max(seconds, SILENT_STREAM_SECONDS)
@@ -534,9 +533,9 @@ class Client(Requester):
     def close(self) -> None:
         """Close the connection, and the backend connection that carries its request."""
         super().close()
-        if self._is_over:
+        if self._state == "closed":
             return
-        self._is_over = True
+        self._state = TRANSITIONS[self._state]["close"]
         if self.request is not None:
             self._log_request(ABORTED, 0, self.target)
         server = self.server
@@ -572,7 +571,7 @@ class Client(Requester):
         options = self._listener.options
         self.service = service
         self._reader.max_bytes = options.max_header_bytes
-        self._forwarding.configure(options.trusts, options.has_ids, options.service.request_edits)
+        self._forwarding.configure(options.trusts, options.has_ids)
         if self.request is None:
             self.line = _NO_ROUTE
 
@@ -592,32 +591,34 @@ class Client(Requester):
 
     def check_time(self, now: float) -> None:
         """End the connection if one of its timeouts has passed."""
+        options = self._listener.options
+        silent_for = now - self.active_at
         if self._tunnel is not None:
             self._tunnel.check_time(now, self.service.idle_seconds)
-            return
-
-        options = self._listener.options
-        server = self.server
-        service = self.service
-        active_at = self.active_at if server is None else max(self.active_at, server.active_at)
-        silent_for = now - active_at
-        if self.request is None and self.unsent:  # the client still has to read its response
-            if silent_for >= (service.idle_seconds if self._is_leaving else options.request_seconds):
+        elif self._state == "serving":
+            self._check_request_time(now)
+        elif self.unsent:  # the client still has to read its response
+            if silent_for >= (self.service.idle_seconds if self._state == "closing" else options.request_seconds):
                 self.reset()  # so that the client does not take a truncated response as complete
-        elif self._is_leaving:
+        elif self._state == "closing":
             if now - self._since >= LINGER_SECONDS:
                 self.close()
-        elif self.request is None:  # the proxy waits for a request
+        elif self._state == "idle":
             if self.rest and now - self._since >= options.header_seconds:
                 self.on_refused(Refused(408, "the rest of the header did not arrive"))
             elif silent_for >= (options.keep_alive_seconds if self._is_between_requests else options.request_seconds):
                 self.close()
-        elif server is None or server.response is not None:  # the request is queued, or its response has begun
-            if silent_for >= service.idle_seconds:
+
+    def _check_request_time(self, now: float) -> None:
+        server = self.server
+        active_at = self.active_at if server is None else max(self.active_at, server.active_at)
+        silent_for = now - active_at
+        if server is None or server.response is not None:  # the request is queued, or its response has begun
+            if silent_for >= self.service.idle_seconds:
                 self.reset()
-        elif self.is_in_body and silent_for >= options.request_seconds:
+        elif self.is_in_body and silent_for >= self._listener.options.request_seconds:
             self.on_refused(Refused(408, "the rest of the request did not arrive"))
-        elif silent_for >= service.response_seconds:
+        elif silent_for >= self.service.response_seconds:
             self.on_refused(Refused(504, "the backend did not answer in time"))
 
     def redirect(self) -> None:
@@ -630,9 +631,10 @@ class Client(Requester):
 
     def close_when_idle(self) -> None:
         """Close the connection after the current response, or now if it is idle."""
-        self._is_last = True
-        if self.request is None and not self.rest and self._tunnel is None:
-            self._close_after_response()
+        if self.request is not None:
+            self.request.is_last = True
+        elif self._state == "idle" and not self.rest:
+            self._finish()
 
     def hang_up(self) -> None:
         """Reset the client's side; nothing is relayed any more. `reset` follows."""

@@ -24,7 +24,7 @@ from kubevip_proxy_http._relay.wire import HEAD_BYTES, Wire
 
 if TYPE_CHECKING:
     from kubevip_dataplane.worker import BalancedListener, Socket, Tally, Target
-    from kubevip_proxy_http._message.heads import Request, Response
+    from kubevip_proxy_http._message.messages import Request, Response
     from kubevip_proxy_http._relay.backend_tls import BackendTls, Resumption
     from kubevip_proxy_http._relay.settings import HttpSettings, Service
 
@@ -145,6 +145,7 @@ class Server(Wire):
         "_has_failed",
         "_is_resuming",
         "_listener",
+        "_poll",
         "_pool",
         "_reader",
         "_resumption",
@@ -168,6 +169,8 @@ class Server(Wire):
         super().__init__(listener.resources, sock)
         self._listener = listener
         self._pool = pool
+        self._poll = select.poll()
+        self._poll.register(self.fd, select.POLLIN)
         self.target = self.counted_for = target
         self.response_counts = pool.counts_of(target)
         self._reader = ResponseReader(listener.options.max_response_header_bytes)
@@ -206,6 +209,10 @@ class Server(Wire):
         """Send `data`, and keep the bytes that the backend does not take now."""
         if not self._has_failed:
             super().send(data)
+
+    def is_readable(self) -> bool:
+        """Return whether bytes or the end have arrived. This is cheaper than a read that raises `BlockingIOError`."""
+        return self.has_more or bool(self._poll.poll(0))
 
     def release(self) -> None:
         """Detach the client, without sending it anything."""
@@ -331,9 +338,8 @@ class Server(Wire):
             client.on_interim(response)
 
         self.response = response
-        fields = response.fields
         status = response.status
-        self.head_bytes = HEAD_BYTES if (fields.length or 0) > WHOLE_BYTES else WHOLE_BYTES
+        self.head_bytes = HEAD_BYTES if (response.length or 0) > WHOLE_BYTES else WHOLE_BYTES
         self.passed = self.target.unanswered = 0
         self.response_counts.count(status, self._resources.loop.now - client.began_at)
 
@@ -341,15 +347,15 @@ class Server(Wire):
         if client.is_without_body(status):
             self.rest = data
             client.send(head)
-        elif fields.length == len(data):  # most bodies arrive together with the head
+        elif response.length == len(data):  # most bodies arrive together with the head
             self.passed = len(data)
             client.send(head + data)
         else:
-            if fields.is_chunked:
+            if response.is_chunked:
                 self.expect_chunks(is_payload=client.is_1_0, is_response=True)
             else:
-                self.left = fields.length
-                self.passed = fields.length or 0
+                self.left = response.length
+                self.passed = response.length or 0
             client.send(head + self.cut_body(data))
         if self.left == 0 and not self.is_closed:
             self.on_body_end()

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     from kubevip_dataplane.pem import Contents
     from kubevip_dataplane.worker import Message, Tally
-    from kubevip_proxy_http._message.heads import Request
+    from kubevip_proxy_http._message.messages import Request
 
 _MAX_ACK_DELAY_SECONDS = 0.5  # RFC 9293 3.8.6.3
 #: A client loses its sticky session when it moves, so it waits for more retransmissions first.
@@ -212,8 +212,6 @@ def _read_routes(wire: Message, default: Service) -> Iterator[tuple[Route, Servi
         )
         service = Service(wire, own)
         service.rewriting = None if route.prefix is None else route
-        if not any(own["requestHeaders"].values()) and "reuseConnections" not in own["own"]:
-            service.request_edits = default.request_edits  # with the same object, cached headers stay valid
         if default.cookie is not None and route.backends and "cookieAffinity" not in own["own"]:
             # Each set of backends needs its own cookie. Otherwise requests to two routes would overwrite each other's
             # cookie.
