@@ -142,7 +142,8 @@ class ServerPool:
             return False
         if self._loop.now - server.idle_since >= FRESH_SECONDS:
             return False
-        server.read()  # a FIN may have arrived that the loop has not reported yet
+        if server.is_readable():  # a FIN may have arrived that the loop has not reported yet
+            server.read()
         return not server.is_closed
 
     def keep(self, server: Server) -> None:
