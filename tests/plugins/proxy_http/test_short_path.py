@@ -29,7 +29,9 @@ COMMON = [
 ]
 OF_REQUESTS = [
     b"Authorization: Bearer a.b-c",
+    b"Connection: upgrade",
     b"Cookie: a=b; c=d",
+    b"X-Forwarded-For: 192.0.2.7",
     b"Expect: 100-continue",
     b"Upgrade-Insecure-Requests: 1",
     b"X-Forwarded-For: 192.0.2.7, 2001:db8::1",
@@ -68,7 +70,7 @@ def make_lines(rng, is_request):
     lines = [spell(name) + colon + value for name, colon, value in (it.partition(b":") for it in headers)]
     if is_request:
         return [rng.choice((b"GET /a%20b?c[]=d HTTP/1.1", b"PATCH / HTTP/1.1")), *lines]
-    return [rng.choice((b"HTTP/1.1 200 OK", b"HTTP/1.1 404 ")), *lines]
+    return [rng.choice((b"HTTP/1.1 200 OK", b"HTTP/1.1 404 ", b"HTTP/1.1 500")), *lines]
 
 
 def join(lines):
@@ -156,3 +158,12 @@ def test_skipping_small_chunks_changes_nothing(monkeypatch):
             patch.setattr(bodies, "_skip_small_chunks", lambda _, end: end)
             expected = relay_chunks(*arguments)
         assert relay_chunks(*arguments) == expected, arguments
+
+
+@pytest.mark.parametrize("reader_class", [RequestReader, ResponseReader])
+def test_head_that_needs_two_reads_takes_the_short_path(reader_class, monkeypatch):
+    data = join([*make_lines(Random(1), reader_class is RequestReader), b"X-Long: " + b"a" * 5000])
+    reader = reader_class()
+    assert reader.read(data[:4096]) is None
+    monkeypatch.delattr(reader_class, "read_strictly")
+    assert data[reader.read(data).size :].startswith(b"hello")

@@ -69,7 +69,7 @@ class Chunks:
                 end = at + self._left
                 if self._is_payload:
                     pieces.append(data[at:end])
-                elif end < size:
+                elif end + len(b"\r\n" + _USUAL_END) < size:  # more than the end of the body follows
                     end = _skip_small_chunks(data, end)
                 at = min(end, size)
                 self._left = end - at

@@ -71,7 +71,7 @@ class Forwarding:
         self._address = host
         self._scheme = scheme
         self._first_hop = _split_first_hop(host, scheme)
-        self._fields = _NO_FIELDS  # of the request that is about to be passed on
+        self._fields = _NO_FIELDS  # of the last request
         self.host = b""
         """The host that the last request is for."""
         self.source = host
@@ -100,7 +100,6 @@ class Forwarding:
         :param edits: applied last, so they can also replace the fields that are added here.
         """
         fields = self._fields
-        self._fields = _NO_FIELDS  # an idle connection would keep them in memory
         host = self.host
         lines = _request_id.sub(b"", fields.text) if self._has_ids else fields.text
         if fields.host is None:  # HTTP/1.0 needs no Host, but the request is forwarded as HTTP/1.1

@@ -102,6 +102,8 @@ class ResponseReader:
 
         :raises Refused: with the status for the client.
         """
+        if self._searched and data.find(_END, self._searched) >= 0:
+            self._searched = 0
         response = None if self._searched else read_usual_response(data, self._max_bytes)
         return response or self.read_strictly(data)
 

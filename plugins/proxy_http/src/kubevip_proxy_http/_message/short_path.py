@@ -3,8 +3,8 @@
 This *short path* can only accept a head. For any other head it returns None, and the strict parser in `heads.py` and
 `fields.py` decides. `tests/plugins/proxy_http/test_short_path.py` checks that both give the same result.
 
-A head is usual if each of its headers that matters to a proxy is listed below, occurs at most once, and is written as
-"Name: value". The order of the headers, the case of their names and all other headers make no difference.
+In a usual head, each header that matters to a proxy is one of the known lines below, and no value has a tab. The order
+of the headers and the case of their names make no difference.
 """
 
 from __future__ import annotations
@@ -33,12 +33,14 @@ def _compile_head(first_line: bytes, *known_lines: bytes) -> re.Pattern[bytes]:
     """Return the pattern of a head. Its groups are those of `first_line`, all header lines, and each known line.
 
     No part gives back what it has matched, so the time is linear. Each line is an atomic group for another reason too:
-    without that, Python before 3.11.5 continues in the middle of a line that has failed.
+    without that, Python before 3.11.5 can continue in the middle of a line that has failed.
     """
     choices = [rb"\r\n(?!%b:)%b+:%b" % (PROXY_HEADERS, TOKEN, _VALUE)]
     first_group = re.compile(first_line).groups + 2
     for group, line in enumerate(known_lines, first_group):
-        choices.append(rb"(?(%d)(?!)|(\r\n%b))" % (group, line))  # fails if this group has matched before
+        # This fails if the group has matched before. The test has to come first, because a possessive repeat in Python
+        # 3.11 does not restore a group that it has entered again.
+        choices.append(rb"(?(%d)(?!)|(\r\n%b))" % (group, line))
     return re.compile(rb"%b((?>%b){0,%d}+)\r\n\r\n" % (first_line, b"|".join(choices), MAX_HEADERS))
 
 
@@ -53,11 +55,13 @@ _match_request = _compile_head(
     rb"(?i:x-forwarded-host): " + _TRIMMED_VALUE,
     rb"(?i:x-forwarded-port): " + _TRIMMED_VALUE,
     rb"(?i:forwarded): " + _TRIMMED_VALUE,
+    rb"(?i:x-forwarded-for): " + _TRIMMED_VALUE,  # HAProxy adds a second line
+    rb"(?i:connection: upgrade)",  # many configurations of nginx send it with every request, without `Upgrade`
     _CHUNKED,
 ).match
 
 _match_response = _compile_head(
-    rb"HTTP/1\.1 ([2-5][0-9][0-9]) " + _VALUE,
+    rb"HTTP/1\.([01]) ([2-5][0-9][0-9])(?: %b)?" % _VALUE,
     _LENGTH,
     _KEEP_ALIVE,
     _CHUNKED,
@@ -71,9 +75,24 @@ def read_usual_request(data: bytes, max_bytes: int) -> Request | None:
     found = _match_request(data, 0, max_bytes)
     if found is None:
         return None
-    method, target, minor, lines, host, keep_alive, length, close, x_for, x_proto, x_host, x_port, hops, chunked = (
-        found.groups()
-    )
+    (
+        method,
+        target,
+        minor,
+        lines,
+        host,
+        keep_alive,
+        length,
+        close,
+        x_for,
+        x_proto,
+        x_host,
+        x_port,
+        hops,
+        next_for,
+        upgrade,
+        chunked,
+    ) = found.groups()
     is_1_0 = minor == b"0"
     if host is None or (chunked and (length or is_1_0)):
         return None
@@ -90,8 +109,12 @@ def read_usual_request(data: bytes, max_bytes: int) -> Request | None:
     if close:
         fields.ends_1_1 = True
         _take_value(fields, close)
+    if upgrade:
+        _take_value(fields, upgrade)
     if x_for:
         fields.forwarded_for = _take_value(fields, x_for)
+    if next_for:
+        fields.forwarded_for += b", " + _take_value(fields, next_for)
     if x_proto:
         fields.forwarded_proto = _take_value(fields, x_proto)
     if x_host:
@@ -108,21 +131,28 @@ def read_usual_response(data: bytes, max_bytes: int) -> Response | None:
     found = _match_response(data, 0, max_bytes)
     if found is None:
         return None
-    status_digits, _, length_line, keep_alive, chunked, keep_alive_limits, close = found.groups()
+    minor, status_digits, _, length_line, keep_alive, chunked, keep_alive_limits, close = found.groups()
     status = int(status_digits)
     length = int(length_line[_LENGTH_AT:]) if length_line else None
-    if (length_line and chunked) or (status in (204, 304) and (length or chunked)):
+    is_1_0 = minor == b"0"
+    if chunked and (length_line or is_1_0 or status in (204, 304)):
+        return None
+    if length and status == 204:
         return None
 
     size = found.end()
     text = data[: size - 4]
+    is_last = close is not None
+    if is_1_0:
+        text = text.replace(b"HTTP/1.0", b"HTTP/1.1", 1)
+        is_last = keep_alive is None
     if keep_alive:
         text = text.replace(keep_alive, b"", 1)
     if keep_alive_limits:
         text = text.replace(keep_alive_limits, b"", 1)
     if close:
         text = text.replace(close, b"", 1)
-    return Response(status, text, size, length, chunked is not None, close is not None)
+    return Response(status, text, size, length, chunked is not None, is_last)
 
 
 def _take_value(fields: Fields, line: bytes) -> bytes:

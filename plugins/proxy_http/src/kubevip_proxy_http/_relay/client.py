@@ -325,7 +325,7 @@ class Client(Requester):
         edits = service.response_edits
         if extra or edits is not None or request.is_last or request.is_1_0:
             head = head_of(response, edits, is_last=request.is_last, is_for_1_0=request.is_1_0, extra=extra)
-        else:
+        else:  # the same, without the time of a call
             head = response.text + b"\r\n\r\n"
         if service.rewriting is not None:
             head = service.rewriting.restore_location(head, self._forwarding.host, server.target.path)
@@ -358,7 +358,7 @@ class Client(Requester):
         if request.is_last or self.left != 0:
             self._finish()
         elif self.rest:
-            self._state = TRANSITIONS[self._state]["early data"]
+            self._state = TRANSITIONS[self._state]["pipelining"]
             self._resources.loop.call_soon(self._read_next_request)
         elif self.has_more:
             self.resume_later()

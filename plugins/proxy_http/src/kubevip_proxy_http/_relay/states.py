@@ -8,7 +8,7 @@ serving    A request waits for a backend, or for its whole response.    the body
 pipelined  The next request came early, and waits in `Wire.rest`.       nothing, so that `rest` cannot grow
 closing    The client gets its last response, and time to read it.      everything, to discard it
 tunnel     The protocol has changed, and a `Tunnel` has the socket.     nothing
-closed     The listener has forgotten the connection.                   nothing
+closed     The socket is closed, and its request over.                  nothing
 =========  ===========================================================  ===================================
 
 The names are strings, because each use of an enum's member costs a function call in Python 3.11.
@@ -19,11 +19,11 @@ from __future__ import annotations
 from typing import Literal
 
 State = Literal["idle", "serving", "pipelined", "closing", "tunnel", "closed"]
-Event = Literal["request", "response", "early data", "resume", "upgrade", "finish", "close"]
+Event = Literal["request", "response", "pipelining", "resume", "upgrade", "finish", "close"]
 
 #: For each state, the events that can occur in it, and the state after each.
 TRANSITIONS: dict[State, dict[Event, State]] = {
-    "idle": {"request": "serving", "early data": "pipelined", "finish": "closing", "close": "closed"},
+    "idle": {"request": "serving", "pipelining": "pipelined", "finish": "closing", "close": "closed"},
     "serving": {"response": "idle", "upgrade": "tunnel", "close": "closed"},
     "pipelined": {"resume": "idle", "close": "closed"},
     "closing": {"close": "closed"},
