@@ -146,6 +146,12 @@ def test_page_shows_routers_and_addresses_that_all_nodes_hold() -> None:
         assert fact in text
 
 
+@pytest.mark.parametrize(("requests", "word"), [(None, "rejected"), ({}, "answered")])
+def test_route_without_backends_shows_what_clients_get(requests, word) -> None:
+    row = listener(0, [], routes=[{"name": "old"}], requests=requests)
+    assert word in Text(shown({**status(), "listeners": [row]})).text
+
+
 def test_each_backend_is_under_its_route_with_its_name() -> None:
     backends = [
         backend("192.0.2.21:80", host="shop.internal"),

@@ -148,13 +148,14 @@ def _backends(balancer: Balancer, routes: Sequence[RouteRow], now: float) -> Mar
     return join(
         total,
         list_servers(unrouted),
-        *(_route(route, list_servers({*route.backend_names})) for route in routes),
+        *(_route(route, balancer.listener, list_servers({*route.backend_names})) for route in routes),
     )
 
 
-def _route(route: RouteRow, servers: Markup | None) -> Markup:
+def _route(route: RouteRow, listener: ListenerRow, servers: Markup | None) -> Markup:
     kind = "good" if route.backends_up == route.backends else "warn" if route.backends_up else "bad"
-    state = f"{route.backends_up:,} of {route.backends:,} up" if route.backends else "answered by kubevip"
+    action = "rejected" if listener.requests is None else "answered"  # only HTTP has requests
+    state = f"{route.backends_up:,} of {route.backends:,} up" if route.backends else f"{action} by kubevip"
     return element(
         "div", join(badge(state, kind), f" route {route.name}", _requests(route.requests)), servers, class_="route"
     )
