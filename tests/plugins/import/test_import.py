@@ -613,6 +613,82 @@ def test_refusal_that_no_route_can_express_is_lost(rules) -> None:
     assert run(LISTEN % (rules, ""))[1] == rules.splitlines()[-1:]
 
 
+REJECT = "tcp-request content reject"
+TO_APP = "use_backend app if { req.ssl_sni a.test }\n"
+PLAIN_TO_APP = "use_backend app if !{ req.ssl_hello_type 1 }"
+
+
+def run_tcp(rules: str, options: str = "", app: str = "server s 192.0.2.82:1"):
+    """Return the only load balancer and the lost lines. `options` are those of the default backend's server."""
+    config, lost = run(LISTEN % (rules, options) + f"backend app\n{app}\n")
+    [balancer] = config["loadBalancers"]
+    return balancer, lost
+
+
+@pytest.mark.parametrize("start", [DELAY, WAIT])
+@pytest.mark.parametrize("test", ["HTTP", "WAIT_END", "{ req.payload(0,3) -m str SSH }", "{ req_ssl_ver 2:3.1 }"])
+def test_unknown_accept_is_lost_only_with_a_later_reject(start, test) -> None:
+    accept = f"tcp-request content accept if {test}"
+    plain, _ = run_tcp("")
+    assert run_tcp(start + accept) == (plain, [])
+    assert run_tcp(f"{start}{accept}\n{REJECT}") == (plain, [accept, REJECT])
+
+
+def test_lost_accept_does_not_open_an_allowlist(tmp_path) -> None:
+    rules = f"acl known src -f {tmp_path}/missing\ntcp-request content accept if known\n{REJECT}"
+    balancer, lost = run_tcp("tcp-request content accept if { src 10.0.0.0/8 }\n" + rules)
+    assert (balancer["tcp"]["sourceRanges"], lost) == (["10.0.0.0/8"], rules.splitlines()[1:])
+    config, _ = run(LISTEN % (rules, "") + "listen other\nbind :81\nserver s 192.0.2.82:1\n")
+    assert [it["name"] for it in config["loadBalancers"]] == ["other"]
+
+
+@pytest.mark.parametrize("refusal", [WAIT + REJECT, DELAY + REJECT + " unless { req.ssl_sni a.test }"])
+@pytest.mark.parametrize(
+    ("rules", "options"),
+    [("stick-table type ip size 1\nstick on dst\n", "check"), ("", "check on-marked-up shutdown-backup-sessions")],
+)
+def test_tls_only_port_keeps_its_single_active_server(refusal, rules, options) -> None:
+    assert run_tcp(rules + refusal, options) == (run_tcp(rules, options)[0], ["bind :80"])
+
+
+def test_allowlist_for_ssh_does_not_block_https() -> None:
+    app = REJECT + " unless { src 10.0.0.0/8 }\nserver s 192.0.2.82:22"
+    assert run_tcp(WAIT + PLAIN_TO_APP, app=app) == (run_tcp("")[0], [PLAIN_TO_APP])
+
+
+def test_routes_that_share_servers_get_one_check() -> None:
+    rules = WAIT + TO_APP + "use_backend other if { req.ssl_sni b.test }\nserver t 192.0.2.82:1 check port 7"
+    app = "server s 192.0.2.82:1 check port 8\nbackend other\nserver s 192.0.2.81:8080 check port 9"
+    balancer, lost = run_tcp(rules, "check port 7", app)
+    assert ([it["healthCheck"]["port"] for it in balancer["tcp"]["routes"]], {*lost}) == ([8, 8, 8], {"listen shop"})
+
+
+@pytest.mark.parametrize("app", ["server s abns@app", "server-template s 3 app.test:1", "dispatch 192.0.2.82:1"])
+def test_backend_with_lost_servers_is_no_refusal(app) -> None:
+    balancer, lost = run_tcp(WAIT + TO_APP, app=app)
+    assert (balancer, {*lost}) == (run_tcp("")[0], {app, TO_APP.strip()})
+
+
+@pytest.mark.parametrize("refusal", [REJECT, f"default_backend closed\nbackend closed\n{REJECT}"])
+def test_port_stays_when_its_use_backend_is_lost(refusal) -> None:
+    rule = "use_backend %[req.ssl_sni,lower]"
+    config, lost = run(f"frontend f\nbind :443\n{WAIT}{rule}\n{refusal}\n")
+    assert ([it["port"] for it in config["loadBalancers"]], lost) == ([443], [rule])
+
+
+@pytest.mark.parametrize("rules", ["use_backend shop if { req.ssl_sni b.test }\n" + TO_APP + REJECT, PLAIN_TO_APP])
+def test_default_backend_decides_on_the_proxy_header(rules) -> None:
+    balancer, lost = run_tcp(WAIT + rules, app="server s 192.0.2.82:1 send-proxy")
+    assert (balancer["tcp"].get("proxyProtocol"), lost) == (None, ["backend app"])
+
+
+def test_ssh_backend_keeps_its_check_and_longer_timeout() -> None:
+    app = "timeout server 2h\nserver s 192.0.2.82:22 check port 8"
+    balancer, lost = run_tcp("timeout server 50s\n" + WAIT + PLAIN_TO_APP, "check port 7", app)
+    assert (balancer["tcp"]["idleTimeout"], lost) == ("2h", [])
+    assert [it["healthCheck"]["port"] for it in (balancer, *balancer["tcp"]["routes"])] == [8, 7]
+
+
 def test_routed_default_backend_keeps_its_own_check() -> None:
     rules = WAIT + "use_backend shop if { req.ssl_sni a.test }\nuse_backend app if { req.ssl_sni b.test }"
     config, lost = run(LISTEN % (rules, "check port 7") + "backend app\nserver s 192.0.2.82:1 check port 8\n")

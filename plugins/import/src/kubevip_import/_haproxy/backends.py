@@ -277,13 +277,19 @@ def _read_source(backend: Statement, server: Statement, draft: Draft) -> str | N
     return None if address.is_unspecified else str(address)
 
 
-def _read_limits(frontend: Proxy, backend: Proxy, draft: Draft) -> Section:
-    """Return the timeouts and the number of attempts, from lines such as `timeout server 30s` and `retries 3`."""
+def read_idle_seconds(frontend: Proxy, backend: Proxy, draft: Draft) -> float:
+    """Return how long a TCP connection or a WebSocket may be idle."""
     client = read_timeout(frontend.settings, ["client"], draft)
     server = read_timeout(backend.settings, ["server"], draft)
-    tunnel = read_seconds(backend.settings.last("timeout tunnel"), draft) or min(client, server)
+    return read_seconds(backend.settings.last("timeout tunnel"), draft) or min(client, server)
+
+
+def _read_limits(frontend: Proxy, backend: Proxy, draft: Draft) -> Section:
+    """Return the timeouts and the number of attempts, from lines such as `timeout server 30s` and `retries 3`."""
+    tunnel = read_idle_seconds(frontend, backend, draft)
     times = {"connectTimeout": min(read_timeout(backend.settings, ["connect"], draft), 120), "idleTimeout": tunnel}
     if frontend.is_http or backend.is_http:  # idleTimeout covers both responses and WebSockets
+        server = read_timeout(backend.settings, ["server"], draft)
         times |= {"responseTimeout": server, "idleTimeout": max(tunnel, server)}
     retries = draft.read_integer(backend.settings.last("retries"), 0, 1000)
     # 3 is HAProxy's default, and only kubevip's default waits for a restarting backend as that does.

@@ -14,7 +14,7 @@ from attrs import evolve
 
 from kubevip_import._draft import RemarkKind, make_name, without_empty, write_duration
 from kubevip_import._haproxy.answers import LocalResponses
-from kubevip_import._haproxy.backends import Pool, read_connection_mode, read_pool
+from kubevip_import._haproxy.backends import Pool, read_connection_mode, read_idle_seconds, read_pool
 from kubevip_import._haproxy.conditions import ALWAYS
 from kubevip_import._haproxy.rules import Route, Rules
 from kubevip_import._haproxy.sources import list_allowed
@@ -38,6 +38,8 @@ _ROUTE_KEYS = {
     },
     "tcp": {"healthCheck"},
 }
+#: The keys that kubevip refuses if a route has backends.
+_SWITCHING_KEYS = ("singleBackend", "closeBackupConnections")
 _FORWARD_PROXY_PORTS = (3128, 8118)  # of Squid and Privoxy
 #: For `option abortonclose`. HAProxy passes the client's FIN on, and a quick response still reaches the client.
 _ABORT_SECONDS = 1
@@ -59,11 +61,11 @@ class Balancer:
         """Return the load balancer, or None if the port rejects all clients. `targets` has each rule's backend."""
         routes = self._rules.list_routes(targets)
         pools = {backend: self._read_pool(backend) for backend in dict.fromkeys(targets.values())}
+        routes = self._choose_reachable(routes, pools)
         chosen: dict[Clients, Proxy | None] = {}
         if self._type == "tcp":
             chosen, pools = self._choose_tcp_backends(routes, pools)
         else:
-            routes = self._choose_reachable(routes, pools)
             pools = {it.backend: pools[it.backend] for it in routes if it.backend}
 
         rejected = self._read_rejected(routes, [*pools])
@@ -87,11 +89,11 @@ class Balancer:
             keys["tls"] = {key: value for key, value in self._bind.tls.items() if key != "alpn"}
             keys["routes"] = [{"answer": {"status": 503}}]
         elif self._type == "tcp":
-            keys["routes"] = write_tcp_routes(chosen, pools, own)
+            keys |= self._write_tcp(routes, chosen, pools, own)
         else:
             keys |= self._write_http(routes, pools, own, uses_client_address=bool(rejected))
         has_routed_backends = any(route.get("backends") for route in keys.get("routes", ()))
-        for key in ("singleBackend", "closeBackupConnections"):
+        for key in _SWITCHING_KEYS:
             if has_routed_backends and keys.pop(key, None):
                 self._draft.remark(RemarkKind.LOST, self._bind.line, f"kubevip lacks `{key}` on a port with routes")
         balancer = {"type": self._type, "port": self._bind.port, "bindTo": self._bind.bind_to}
@@ -99,10 +101,10 @@ class Balancer:
         return without_empty(balancer | {self._type: _write_keys(keys)})
 
     def _choose_reachable(self, routes: list[Route], pools: Mapping[Proxy, Pool]) -> list[Route]:
-        """Return the HTTP routes that have servers or need none."""
+        """Return the routes except those to a backend whose servers are all lost."""
         chosen = list[Route]()
         for route in routes:
-            if not route.backend or pools[route.backend].servers:
+            if not route.backend or pools[route.backend].servers or not route.backend.forwards:
                 chosen.append(route)
             elif route.tests:
                 reason = "this backend has no server, so its clients go elsewhere"
@@ -115,9 +117,27 @@ class Balancer:
         """Return the backend for each class of clients, and the pools of those backends with the default one last."""
         # HAProxy closes a connection whose backend has no server.
         routes = [it if it.backend and pools[it.backend].servers else evolve(it, backend=None) for it in routes]
+        routes = self._without_private(routes)
         chosen = choose_backends(routes, terminates_tls=bool(self._bind.tls))
-        used = sorted(filter(None, chosen.values()), key=lambda it: it is chosen[None])
-        return chosen, _exempt_unchecked({it: pools[it] for it in used})
+        # The last pool decides the port's settings. Without a default, prefer one that is chosen by name.
+        used = set(chosen.values())
+        ranked = [it.backend for it in sorted(routes, key=lambda it: it.needs_server_name) if it.backend in used]
+        ranked.sort(key=lambda it: it is _find_default(routes))
+        return chosen, _exempt_unchecked({it: pools[it] for it in ranked if it})
+
+    def _without_private(self, routes: list[Route]) -> list[Route]:
+        """Drop the TCP routes by protocol, as for SSH, whose backend would impose its source limits on the others."""
+        limits = {it.backend: self._rules.find_rejected(it.backend) for it in routes if it.backend}
+        kept = list[Route]()
+        for route in routes:
+            is_by_protocol = not route.needs_server_name and route.backend is not _find_default(routes)
+            own = limits[route.backend] if route.backend else []
+            if is_by_protocol and own and any(it != own for it in limits.values()):
+                reason = "this backend's limits on the source would apply to the whole port; give it a port of its own"
+                self._draft.remark(RemarkKind.LOST, route.line, reason)
+            else:
+                kept.append(route)
+        return kept
 
     def _read_pool(self, backend: Proxy) -> Pool:
         """Return a backend's servers and settings; for HTTP, also its changes to headers."""
@@ -133,14 +153,15 @@ class Balancer:
 
     def _read_rejected(self, routes: list[Route], backends: list[Proxy]) -> Condition:
         """Return the sources that the whole port rejects. Remove from `routes` the routes that this makes redundant."""
-        rejected = self._rules.read_rejected(self._frontend)
+        rejected = self._rules.find_rejected(self._frontend)
         if self._type == "http":
             while len(routes) > 1 and _denies_by_source(routes[0]):
                 rejected.append(routes.pop(0).tests)
             return rejected
-        if not backends and any(it.backend is None for it in routes):
+        has_only_refusals = not backends and not self._frontend.rules.take("use_backend")
+        if has_only_refusals and any(not it.backend and not it.tests for it in routes):
             return ALWAYS
-        own = [self._rules.read_rejected(it) for it in backends]
+        own = [self._rules.find_rejected(it) for it in backends]
         if any(it != own[0] for it in own):
             self._draft.remark(
                 RemarkKind.LOST, self._bind.line, "one port of TCP lets in the same sources for all backends"
@@ -169,13 +190,16 @@ class Balancer:
             if key in _ROUTE_KEYS[self._type] and any(it != last for it in values.values()):
                 for backend, value in values.items():
                     own[backend][key] = value
-                if self._type == "tcp":  # its last backend may be the default, which has no route
-                    shared[key] = last
                 continue
+            kind = RemarkKind.CHANGED if key in ("tries", "slowStart", "connectTimeout") else RemarkKind.LOST
+            choice = "that of its last backend"
             shared[key] = last
-            for backend in (backend for backend, value in values.items() if value != last):
-                kind = RemarkKind.CHANGED if key in ("tries", "slowStart", "connectTimeout") else RemarkKind.LOST
-                self._draft.remark(kind, backend.section, f"one port has one `{key}`: that of its last backend")
+            if key == "idleTimeout" and self._type == "tcp":
+                kind = RemarkKind.CHANGED
+                choice = "the longest"
+                shared[key] = write_duration(max(read_idle_seconds(self._frontend, it, self._draft) for it in pools))
+            for backend in (backend for backend, value in values.items() if value != shared[key]):
+                self._draft.remark(kind, backend.section, f"one port has one `{key}`: {choice}")
         return shared, own
 
     def _list_servers(self, pools: Mapping[Proxy, Pool]) -> list[Section]:
@@ -188,6 +212,24 @@ class Balancer:
                     reason = "another backend of this port has one of its servers, with other options or another check"
                     self._draft.remark(RemarkKind.LOST, backend.section, reason)
         return [server for server, _, _ in servers.values()]
+
+    def _write_tcp(
+        self,
+        routes: list[Route],
+        chosen: Mapping[Clients, Proxy | None],
+        pools: Mapping[Proxy, Pool],
+        own: Mapping[Proxy, Section],
+    ) -> Section:
+        """Return the TCP routes, and the health check for the servers that no route names."""
+        written = write_tcp_routes(chosen, pools, own)
+        pool = pools[chosen[None] or [*pools][-1]]
+        key = next((it for it in _SWITCHING_KEYS if it in pool.keys), None)
+        # Two servers that are active at once do more harm than clients that the server has to reject.
+        if key and [*pools] == [_find_default(routes)] and any("backends" in it for it in written):
+            reason = f"no client is rejected for its TLS hello, because kubevip lacks `{key}` on a port with routes"
+            self._draft.remark(RemarkKind.LOST, self._bind.line, reason)
+            written.clear()
+        return {"routes": written, "healthCheck": pool.keys.get("healthCheck")}
 
     def _write_http(
         self,
@@ -259,6 +301,11 @@ class Balancer:
             self._draft.remark(RemarkKind.CHANGED, self._bind.line, reason)
             return []
         return ["0.0.0.0/0", "::/0"] if has_backends else []
+
+
+def _find_default(routes: list[Route]) -> Proxy | None:
+    """Return the backend for the clients that match no condition."""
+    return None if routes[-1].tests else routes[-1].backend
 
 
 def _denies_by_source(route: Route) -> bool:

@@ -69,6 +69,10 @@ PREDEFINED = {
     **{f"METH_{it}": f"method {it}" for it in ("DELETE", "HEAD", "OPTIONS", "POST", "PUT")},
     "METH_GET": "method GET HEAD",
 }
+_UNSUPPORTED_PREDEFINED = (
+    *("HTTP", "HTTP_1.0", "HTTP_1.1", "HTTP_2.0", "HTTP_CONTENT", "HTTP_URL_ABS", "HTTP_URL_SLASH", "HTTP_URL_STAR"),
+    *("METH_CONNECT", "METH_TRACE", "RDP_COOKIE", "REQ_CONTENT", "WAIT_END"),
+)
 #: The first word of an ACL, such as `path_beg` or `hdr_end(host),lower`.
 _CRITERION = re.compile(
     r"(?P<fetch>[\w.]+?)(?:_(?P<match>beg|end|sub|dom|reg))?(?:\((?P<field>[\w-]*)\))?(?P<lower>,lower)?"
@@ -76,6 +80,7 @@ _CRITERION = re.compile(
 _MAX_ALTERNATIVES = 1000
 _SERVER_NAME = re.compile(r"(\*\.?)?[a-z0-9_-]+(\.[a-z0-9_-]+)*")
 #: The comparisons of `req.ssl_hello_type`, and those of `req.ssl_ver`, that every TLS client passes.
+#: `req.ssl_ver 2:3.1` is not among them: HAProxy reads 3.3 from the hello of TLS 1.2 and later.
 _ANY_HELLO_TYPE = re.compile(r"-m found|(-m (int|str) )?(1|eq 1|ge 1|gt 0)")
 _ANY_VERSION = re.compile(r"-m found|(gt [0-2]|ge [1-3])(\.0)?|[1-3](\.0)?:(3\.[3-9]|4(\.0)?)?")
 
@@ -212,6 +217,12 @@ class Conditions:
             return opposite(condition)
         return ALWAYS if () in condition else condition
 
+    def tests_source(self, line: Statement) -> bool:
+        """Return whether a rule or one of its ACLs uses the client's address, even if `read` cannot convert it."""
+        _, words = split_rule(line)
+        fetches = [acl.word(2) for word in words for acl in self._acls.get(word.lstrip("!"), ())]
+        return any(it.partition(",")[0] == "src" for it in (*words, *fetches))
+
     def _read_term(self, name: str, rest: Iterable[str], line: Statement) -> Condition:
         """Return the condition of a named ACL, or of an anonymous ACL in braces, whose words come from `rest`.
 
@@ -223,6 +234,8 @@ class Conditions:
             if name == "WAIT_END" and line.begins("tcp-request content reject"):
                 self._draft.remark(RemarkKind.CHANGED, line, "kubevip rejects these clients without this delay")
                 return ALWAYS
+            if name in _UNSUPPORTED_PREDEFINED:
+                raise UnsupportedError(f"kubevip cannot test the predefined ACL {name}")
             if name not in PREDEFINED:
                 raise UnsupportedError("no ACL has this name")
             return self._read_acl(PREDEFINED[name].split(), line)

@@ -45,6 +45,12 @@ class Proxy:
         """Whether it names a server."""
         return any(it.word(0) == "server" for it in self.servers)
 
+    @property
+    def forwards(self) -> bool:
+        """Whether HAProxy has a destination for its clients, even one that cannot be converted."""
+        others = ("server-template", "dispatch", "transparent", "option transparent")
+        return self.has_servers or any(it.begins(*others) for it in self.section.children)
+
 
 def list_proxies(root: Statement, draft: Draft) -> tuple[list[Proxy], dict[str, Proxy]]:
     """Return the frontends, and the backends by name. A `listen` is both."""

@@ -20,7 +20,6 @@ from kubevip_import._draft import RemarkKind
 from kubevip_import._haproxy.answers import LocalResponses
 from kubevip_import._haproxy.conditions import (
     ALWAYS,
-    HELLO,
     Conditions,
     Test,
     all_of,
@@ -60,6 +59,11 @@ class Route:
     answer: Section | None = None
     rewrites: tuple[Section, ...] = ()
 
+    @property
+    def needs_server_name(self) -> bool:
+        """Whether only clients with a TLS server name can take the route."""
+        return any(it.of == "serverName" and not it.is_negated for it in self.tests)
+
 
 class Rules:
     """The rules that apply to the clients of one port."""
@@ -73,14 +77,15 @@ class Rules:
         self._header_rules: dict[Proxy, list[Statement]] = {}
         self._rewrites: dict[Proxy, list[tuple[Condition, list[Section]]]] = {}
         self._backend_routes: dict[Proxy, list[Route]] = {}
-        self._rejected: dict[Proxy, Condition] = {}
+        self._rejected = {frontend: self._read_tcp_rules(frontend, has_waited=bool(bind.tls))}
+        self._has_waited = not is_http and (bool(bind.tls) or self._waits_for_hello())
 
-    def read_rejected(self, proxy: Proxy) -> Condition:
-        """Return the condition under which a proxy ends connections because of their source.
+    def find_rejected(self, proxy: Proxy) -> Condition:
+        """Return the condition under which a proxy ends connections because of their source. Call `list_routes` first.
 
         Example lines are `tcp-request connection reject if { src 10.0.0.0/8 }`.
         """
-        return [tests for tests in self._read_tcp_rules(proxy) if not any(it.reads_hello for it in tests)]
+        return [tests for tests in self._rejected[proxy] if not any(it.reads_hello for it in tests)]
 
     def list_routes(self, targets: Mapping[Statement, Proxy]) -> list[Route]:
         """Return the routes up to the first catch-all route. `targets` maps each rule to its backend.
@@ -122,17 +127,14 @@ class Rules:
                     responses.apply(line, split_rule(line)[0], self._draft)
         return requests, responses
 
-    def _read_tcp_rules(self, proxy: Proxy) -> Condition:
-        """Return the condition under which the `tcp-request` rules of a proxy end a connection."""
-        if proxy not in self._rejected:
-            is_frontend = proxy is self._frontend
-            has_delay = not self._is_http and proxy.settings.take("tcp-request inspect-delay")
-            has_waited = not self._is_http and (self._bind.tls or (not is_frontend and self._waits_for_hello()))
-            sees_hello = bool(has_delay or has_waited)
-            self._rejected[proxy] = read_rejected(
-                proxy, self._conditions_of(proxy), self._draft, is_frontend=is_frontend, sees_hello=sees_hello
-            )
-        return self._rejected[proxy]
+    def _read_tcp_rules(self, proxy: Proxy, *, has_waited: bool) -> Condition:
+        """Return the condition under which the `tcp-request` rules of a proxy end a connection.
+
+        `has_waited` is true if HAProxy has waited for the TLS hello before it applies these rules.
+        """
+        sees_hello = not self._is_http and bool(proxy.settings.take("tcp-request inspect-delay") or has_waited)
+        conditions = self._conditions_of(proxy)
+        return read_rejected(proxy, conditions, self._draft, is_frontend=proxy is self._frontend, sees_hello=sees_hello)
 
     def _waits_for_hello(self) -> bool:
         """Return whether HAProxy waits for the TLS hello before it chooses a backend."""
@@ -142,7 +144,7 @@ class Rules:
 
     def _list_tcp_refusals(self, proxy: Proxy) -> list[Route]:
         """Return the routes for the connections that a proxy rejects whatever their source."""
-        refused = (tests for tests in self._read_tcp_rules(proxy) if all(it.reads_hello for it in tests))
+        refused = (tests for tests in self._rejected[proxy] if all(it.reads_hello for it in tests))
         return [Route(line=proxy.section, tests=tests) for tests in refused]
 
     def _list_monitors(self) -> Iterator[Route]:
@@ -193,9 +195,10 @@ class Rules:
         """Return the routes for the requests that a backend's own rules deny or redirect."""
         if backend is self._frontend:
             return []
+        self._rejected[backend] = self._read_tcp_rules(backend, has_waited=self._has_waited)
         if not self._is_http:
             return self._list_tcp_refusals(backend)
-        refusals = [Route(line=line, tests=it, answer={"status": 403}) for it in self.read_rejected(backend)]
+        refusals = [Route(line=line, tests=it, answer={"status": 403}) for it in self.find_rejected(backend)]
         return refusals + self._list_answers(backend)
 
     def _list_answers(self, proxy: Proxy) -> list[Route]:
@@ -263,7 +266,7 @@ class Rules:
 
     def _read_condition(self, proxy: Proxy, line: Statement) -> Condition:
         """Return the condition of a rule, if kubevip can test it on the request as the client sent it."""
-        condition = [_without_hello(tests) for tests in self._conditions_of(proxy).read(line)]
+        condition = self._conditions_of(proxy).read(line)
         changed = self._list_changed(proxy)
         for test in (it for tests in condition for it in tests):
             if test.reads_hello == self._is_http:
@@ -276,7 +279,7 @@ class Rules:
 
     def _keep_routable(self, condition: Condition, line: Statement) -> Condition:
         """Return the alternatives that TCP routes can express, and report the others as lost."""
-        if any(condition) and not self._bind.tls and not self._waits_for_hello():
+        if any(condition) and not self._has_waited:
             reason = "without `tcp-request inspect-delay` and `tcp-request content accept`, HAProxy waits for no hello"
             self._draft.remark(RemarkKind.LOST, line, reason)
         kept: Condition = []
@@ -317,12 +320,6 @@ def list_targets(frontend: Proxy, backends: Mapping[str, Proxy], draft: Draft) -
     if default is None and frontend.section.begins("listen"):
         targets[frontend.section] = frontend
     return targets
-
-
-def _without_hello(tests: tuple[Test, ...]) -> tuple[Test, ...]:
-    """Drop the test for a TLS ClientHello if another test needs a server name, which implies a ClientHello."""
-    has_name = any(it.of == "serverName" and not it.is_negated for it in tests)
-    return tuple(it for it in tests if it != HELLO) if has_name else tests
 
 
 def _matches_connect_or_h2c(test: Test) -> bool:

@@ -9,6 +9,7 @@ the TLS hello become TCP routes instead.
 from __future__ import annotations
 
 import bisect
+import contextlib
 import itertools
 from ipaddress import (
     IPv4Address,
@@ -30,9 +31,7 @@ if TYPE_CHECKING:
     from kubevip_import._draft import Draft
     from kubevip_import._haproxy.conditions import Condition, Conditions, Test
     from kubevip_import._haproxy.proxies import Proxy
-
-#: These conditions of an `accept` rule make HAProxy wait for the client's first bytes.
-_IF_HTTP = (("if", "HTTP"), ("if", "{", "req.proto_http", "}"), ("if", "{", "req_proto_http", "}"))
+    from kubevip_import._statement import Statement
 
 
 def read_rejected(
@@ -48,32 +47,52 @@ def read_rejected(
     rejected: Condition = []
     stages = ["tcp-request connection", "tcp-request content"] if is_frontend else ["tcp-request content"]
     for stage in stages:
-        undecided = ALWAYS  # the clients that no earlier rule has accepted, apart from `accepted`
-        accepted: list[Condition] = []  # negated only when a `reject` follows, because the result can be too large
         lines = proxy.settings.take(f"{stage} accept", f"{stage} reject")
-        for at, line in enumerate(lines):
-            action, words = split_rule(line)
-            if words in _IF_HTTP and all(it.word(2) == "accept" for it in lines[at:]):
-                continue
-            try:
-                condition = conditions.read(line)
-                tests = [it for tests in condition for it in tests]
-                reads_hello = line.word(1) == "content" and any(it.reads_hello for it in tests)
-                if len(action) > 3 or not (reads_hello or all(it.of == "source" for it in tests)):
-                    raise UnsupportedError("kubevip lets connections in by their source or their TLS hello")
-                if line.word(2) == "accept":
-                    accepted.append(condition)
-                    continue
-                while accepted:
-                    undecided = all_of([undecided, opposite(accepted[0])])
-                    del accepted[0]
-                condition = all_of([undecided, condition])
-                _check_rejected(condition, sees_hello=sees_hello)
-                rejected += condition
-            except UnsupportedError as error:
-                draft.remark_lost(line, str(error))
+        while lines and lines[-1].word(2) == "accept":  # without a later `reject`, it only makes HAProxy wait
+            with contextlib.suppress(UnsupportedError):
+                conditions.read(lines.pop())  # marks its ACLs as used
+        rejected += _read_stage(lines, conditions, draft, sees_hello=sees_hello)
     singles = merge((tests[0] for tests in rejected if len(tests) == 1), is_negated=False)
     return [*((it,) for it in singles), *(tests for tests in rejected if len(tests) != 1)]
+
+
+def _read_stage(lines: list[Statement], conditions: Conditions, draft: Draft, *, sees_hello: bool) -> Condition:
+    """Return the condition under which the first matching line is a `reject`."""
+    rejected: Condition = []
+    undecided = ALWAYS  # the clients that no earlier rule has accepted
+    lost_accepts: list[Statement] = []
+    for line in lines:
+        try:
+            condition = _read_rule(line, conditions)
+            if line.word(2) == "accept":
+                undecided = all_of([undecided, opposite(condition)])
+                continue
+            condition = all_of([undecided, condition])
+            _check_rejected(condition, sees_hello=sees_hello)
+            if lost_accepts:
+                # A limit on the sources stays, because a private port must not become public.
+                tested = {it.of for tests in condition for it in tests}
+                limits_sources = tested == {"source"} if tested else any(map(conditions.tests_source, lost_accepts))
+                if not limits_sources:
+                    raise UnsupportedError("it would also reject the clients of an earlier `accept`, which is lost")
+                draft.remark_lost(line, "it now also rejects the clients of an earlier `accept`, which is lost")
+            rejected += condition
+        except UnsupportedError as error:
+            draft.remark_lost(line, str(error))
+            if line.word(2) == "accept":
+                lost_accepts.append(line)
+    return rejected
+
+
+def _read_rule(line: Statement, conditions: Conditions) -> Condition:
+    """Return the condition of an `accept` or `reject` that tests the source or the TLS hello."""
+    action, _ = split_rule(line)
+    condition = conditions.read(line)
+    tests = [it for tests in condition for it in tests]
+    reads_hello = line.word(1) == "content" and any(it.reads_hello for it in tests)
+    if len(action) > 3 or not (reads_hello or all(it.of == "source" for it in tests)):
+        raise UnsupportedError("kubevip lets connections in by their source or their TLS hello")
+    return condition
 
 
 def _check_rejected(condition: Condition, *, sees_hello: bool) -> None:

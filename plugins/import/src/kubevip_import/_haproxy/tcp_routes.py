@@ -69,12 +69,29 @@ def write_tcp_routes(
     if default and not routed.isdisjoint(pools[default].servers):
         needed[None] = default
 
+    own = _unify_checks({it: pools[it] for it in needed.values() if it}, own)
     written: list[Section] = []
     for clients, backend in needed.items():
         match: Section = {} if clients is None else {"serverName": clients}
         action: Section = {"backends": [*pools[backend].servers], **own[backend]} if backend else {"reject": True}
         written.append(match | without_empty(action))
     return written
+
+
+def _unify_checks(pools: Mapping[Proxy, Pool], own: Mapping[Proxy, Section]) -> dict[Proxy, Section]:
+    """Return each backend's keys for a route. Routes that share a server must have one check, so the first applies."""
+    users = defaultdict[str, list["Proxy"]](list)
+    for backend, pool in pools.items():
+        for server in pool.servers:
+            users[server].append(backend)
+    unified: dict[Proxy, Section] = {}
+    for first in sorted(pools, key=lambda it: "healthCheck" not in pools[it].keys):
+        linked = [first]
+        while linked:
+            backend = linked.pop()
+            unified.setdefault(backend, own[first])
+            linked += [it for server in pools[backend].servers for it in users.pop(server, ())]
+    return unified
 
 
 def _index_by_pattern(names: Iterable[str]) -> Mapping[str, set[str]]:
