@@ -2,7 +2,8 @@
 
 One node runs kubevip and HAProxy in front of the same two nginx servers, so a fault hits all proxies at once.
 Each proxy runs with and without an HTTP health check. kubevip has its defaults. HAProxy has the same timeouts and check
-intervals, `option redispatch`, and otherwise its own defaults.
+intervals, and repeats failed connections and reads at the other backend. A further `--kubevip` runs on a node of its
+own, and does not affect the exit status.
 
 Each proxy gets six kinds of traffic: GET, POST and PUT, on new and on keep-alive connections. Each kind has a port of
 its own, because a shared round robin could spare one kind by chance. A request is lost unless it gets the status 200
@@ -37,14 +38,25 @@ from statistics import median
 from typing import NamedTuple
 
 from anyio import create_task_group, current_time, move_on_after, run, sleep, sleep_until, wait_readable, wait_writable
-from backends_rig import BODY, FAULTS, ONLY_BACKEND, VIP, Frontend, Rig
-from report import Row, argument_parser, publish, row
+from backends_rig import BODY, FAULTS, ONLY_BACKEND, Frontend, Rig
+from balancers import add_programs_option, name_programs
+from report import Row, argument_parser, print_table, publish, row
 
 from kubevip.errors import KubevipError
 from kubevip_lab._network import sandbox
 from kubevip_lab._network.network import open_network
 
-PEERS = {"tcp": "haproxy-tcp", "nft": "haproxy-tcp", "http": "haproxy-http"}
+PEERS = {"http": "haproxy-http", "tcp": "haproxy-tcp", "nft": "haproxy-tcp"}
+TITLES = {
+    "cut": "Its link is cut",
+    "delay": "Its frames are delayed for 3 s",
+    "kill": "It is killed",
+    "freeze": "It is frozen",
+    "reload": "It reloads 16 times",
+    "drain": "It is drained, then stopped",
+    "restart": "It restarts within 2 s",
+    ONLY_BACKEND: "It restarts within 2 s, and is the only backend",
+}
 #: Each kind of traffic sends one request in this time. The fault comes after the warm-up.
 INTERVAL_SECONDS = 0.2
 #: The end of each interval has no requests, and the fault begins in the middle of that gap. A backend that stops loses
@@ -135,7 +147,7 @@ class Traffic:
             sock.close()
         sock = socket.socket()
         sock.setblocking(False)
-        sock.connect_ex((str(VIP), self.frontend.port))
+        sock.connect_ex((self.frontend.address, self.frontend.port))
         return sock
 
     async def _exchange(self, sock: socket.socket, number: int) -> bytes:
@@ -165,10 +177,10 @@ async def send_through_fault(rig: Rig, fault: str, traffic: Sequence[Traffic]) -
         await FAULTS[fault](rig)
 
 
-def run_round(fault: str, frontends: Sequence[Frontend], program: Path) -> list[Counts]:
+def run_round(fault: str, frontends: Sequence[Frontend], programs: Sequence[str]) -> list[Counts]:
     """Build a network, and count the losses there. Runs in a sandbox, which ends all processes."""
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as directory, open_network() as network:
-        rig = Rig(network, Path(directory), frontends, program, has_one_backend=fault == ONLY_BACKEND)
+        rig = Rig(network, Path(directory), frontends, programs, has_one_backend=fault == ONLY_BACKEND)
         rig.start()
         traffic = [Traffic(it) for it in frontends]
         with rig.client.entered():
@@ -177,9 +189,9 @@ def run_round(fault: str, frontends: Sequence[Frontend], program: Path) -> list[
         return [it.count_faults(rig.list_writes(it.frontend)) for it in traffic]
 
 
-def measure(fault: str, frontends: Sequence[Frontend], options: argparse.Namespace) -> Losses:
+def measure(fault: str, frontends: Sequence[Frontend], programs: Sequence[str], options: argparse.Namespace) -> Losses:
     """Run all rounds of one fault."""
-    rounds = [sandbox.call(partial(run_round, fault, frontends, options.kubevip)) for _ in range(options.rounds)]
+    rounds = [sandbox.call(partial(run_round, fault, frontends, programs)) for _ in range(options.rounds)]
     losses = {it: [Counts(*counts[index]) for counts in rounds] for index, it in enumerate(frontends)}
     if options.verbose:
         for frontend, lost in losses.items():
@@ -189,7 +201,7 @@ def measure(fault: str, frontends: Sequence[Frontend], options: argparse.Namespa
 
 def make_rows(fault: str, losses: Losses) -> Iterator[Row]:
     """Yield the rows for each proxy and check, with the sum of all kinds of traffic."""
-    for (has_check, proxy), kinds in groupby(losses, lambda it: (it.has_check, it.proxy)):
+    for (has_check, proxy), kinds in groupby(losses, lambda it: (it.has_check, it.subject)):
         rounds = list(zip(*(losses[it] for it in kinds), strict=True))
         title = f"{fault}, {'check' if has_check else 'no check'}"
         for unit in Counts._fields:
@@ -200,12 +212,23 @@ def make_rows(fault: str, losses: Losses) -> Iterator[Row]:
                 yield row(f"{title}, {unit}", sums, "writes", subject=proxy)
 
 
+def print_losses(by_fault: dict[str, Losses]) -> None:
+    """Print the manual's table: the median losses for each check, and in brackets those of a worse round."""
+    cells: dict[tuple[str, str], list[str]] = {}
+    for fault, losses in by_fault.items():
+        for it in make_rows(fault, losses):
+            if it.unit == "lost":
+                worst = f" ({it.worst:g})" if it.worst > it.median else ""
+                cells.setdefault((TITLES[fault], it.subject), []).append(f"{it.median:g}{worst}")
+    print_table("Fault of the backend", {place: " / ".join(texts) for place, texts in cells.items()})
+
+
 def find_worse(losses: Losses) -> Iterator[Frontend]:
     """Yield the frontends of `tcp` and `http` that lose more than HAProxy does with the same kind of traffic."""
     typical = {it: median(counts.lost for counts in rounds) for it, rounds in losses.items()}
     medians = {(it.proxy, it.has_check, it.method, it.is_kept): lost for it, lost in typical.items()}
     for it, lost in typical.items():
-        if it.proxy in ("tcp", "http"):
+        if it.subject in ("tcp", "http"):
             allowed = medians[PEERS[it.proxy], it.has_check, it.method, it.is_kept]
             if allowed:
                 allowed += 1  # the position of the round robin decides about one request
@@ -216,7 +239,7 @@ def find_worse(losses: Losses) -> Iterator[Frontend]:
 def find_unsafe(losses: Losses) -> Iterator[Frontend]:
     """Yield the frontends of kubevip that have repeated or reordered a write."""
     for frontend, rounds in losses.items():
-        if frontend.proxy in PEERS and any(it.repeated or it.reordered for it in rounds):
+        if frontend.subject in PEERS and any(it.repeated or it.reordered for it in rounds):
             yield frontend
 
 
@@ -224,17 +247,20 @@ def main(options: argparse.Namespace) -> None:
     missing = [program for program in ("haproxy", "nginx", "tc") if shutil.which(program) is None]
     if missing:
         sys.exit(f"not installed: {', '.join(missing)}")
-    proxies = dict.fromkeys(name for it in options.proxies for name in (PEERS[it], it))
+    programs = list(name_programs("kubevip", options.kubevip).values())
+    proxies = [(it, node) for it in options.proxies for node in range(1, len(programs) + 1)]
+    proxies += dict.fromkeys((PEERS[it], 1) for it in options.proxies)
     combinations = product(options.checks, proxies, ("GET", "POST", "PUT"), (False, True))
     frontends = [
-        Frontend(port=port, proxy=proxy, has_check=check == "on", method=method, is_kept=is_kept)
-        for port, (check, proxy, method, is_kept) in enumerate(combinations, 8000)
+        Frontend(port=port, proxy=proxy, has_check=check == "on", method=method, is_kept=is_kept, node=node)
+        for port, (check, (proxy, node), method, is_kept) in enumerate(combinations, 8000)
     ]
     try:
-        by_fault = {fault: measure(fault, frontends, options) for fault in options.faults}
+        by_fault = {fault: measure(fault, frontends, programs, options) for fault in options.faults}
     except KubevipError as error:
         sys.exit(str(error))
     publish([it for fault, losses in by_fault.items() for it in make_rows(fault, losses)], options.json)
+    print_losses(by_fault)
     failures: list[str] = []
     for fault, losses in by_fault.items():
         failures += [f"{fault}: repeated or reordered writes: {it}" for it in find_unsafe(losses)]
@@ -249,7 +275,5 @@ if __name__ == "__main__":
     parser.add_argument("--proxies", nargs="+", choices=PEERS, default=[*PEERS], help="default: all")
     parser.add_argument("--checks", nargs="+", choices=("off", "on"), default=["off", "on"], help="default: both")
     parser.add_argument("--verbose", action="store_true", help="print the losses of each kind of traffic")
-    parser.add_argument(
-        "--kubevip", type=Path, default=Path(sys.executable).with_name("kubevip"), help="the program of another release"
-    )
+    add_programs_option(parser)
     main(parser.parse_args())

@@ -20,12 +20,11 @@ from balancers import wait_until
 
 from kubevip_lab._network.network import SUBNET, Network
 
-VIP = SUBNET[100]
 BODY = "served"
 
 NGINX = """
 daemon off; user root; pid {directory}/{name}.pid; error_log /dev/null;
-events {{ worker_connections 1000; }}
+events {{ worker_connections 4000; }}
 http {{ log_format short $request; access_log {directory}/requests.log short;
     server {{ listen 80 backlog=4096; return 200 {body}; }} }}
 """
@@ -45,10 +44,15 @@ defaults
     timeout check 1s
     timeout client 60s
     timeout server 60s
-    option redispatch
+    option redispatch 1
     option httpchk GET /
     balance roundrobin
 """
+#: Repeats only reads. `tcp-ut` would save reads after a cut link, but would lose as many writes in a delay.
+HTTP_RETRIES = (
+    "retry-on conn-failure empty-response",
+    "http-request disable-l7-retry unless METH_GET",
+)
 
 
 @frozen(kw_only=True)
@@ -60,6 +64,16 @@ class Frontend:
     has_check: bool
     method: str
     is_kept: bool
+    node: int
+    """Each kubevip program has a node of its own, counted from 1. HAProxy runs on the first."""
+
+    @property
+    def address(self) -> str:
+        return str(SUBNET[100 + self.node])
+
+    @property
+    def subject(self) -> str:
+        return self.proxy if self.node == 1 else f"{self.proxy} #{self.node}"
 
     @property
     def mode(self) -> str:
@@ -67,19 +81,24 @@ class Frontend:
 
 
 class Rig:
-    """A client, a node with HAProxy and the kubevip `program`, and the backends."""
+    """A client, a node for each of the kubevip `programs`, HAProxy, and the backends."""
 
     def __init__(
-        self, network: Network, directory: Path, frontends: Sequence[Frontend], program: Path, *, has_one_backend: bool
+        self,
+        network: Network,
+        directory: Path,
+        frontends: Sequence[Frontend],
+        programs: Sequence[str],
+        *,
+        has_one_backend: bool,
     ) -> None:
         self._network = network
         self._directory = directory
-        self._program = str(program)
-        self._state = f"--state-dir={directory}/state"
+        self._programs = dict(enumerate(programs, 1))
         self._of_haproxy = [it for it in frontends if it.proxy.startswith("haproxy")]
         self._of_kubevip = [it for it in frontends if it not in self._of_haproxy]
-        self._node = network.add_host("node", SUBNET[11])
-        self._switch = evolve(self._node, name="switch", namespace=os.open("/proc/self/ns/net", os.O_RDONLY))
+        self._nodes = {it: network.add_host(f"node{it}", SUBNET[30 + it]) for it in self._programs}
+        self._switch = evolve(self._nodes[1], name="switch", namespace=os.open("/proc/self/ns/net", os.O_RDONLY))
         self.client = network.add_host("client", SUBNET[12])
         names = ("a",) if has_one_backend else ("a", "b")
         self._backends = {name: network.add_host(name, SUBNET[last]) for last, name in enumerate(names, 21)}
@@ -87,14 +106,15 @@ class Rig:
 
     def start(self) -> None:
         """Start all programs, and wait until each port answers."""
-        self._network.forward("node")
         for name, host in self._backends.items():
             self._start_nginx(name)
             wait_until(partial(self._answers, str(host.address), 80), f"backend {name} answers")
         self._start_haproxy()
-        self._start_kubevip()
+        for node, host in self._nodes.items():
+            self._network.forward(host.name)
+            self._start_kubevip(node)
         for it in (*self._of_haproxy, *self._of_kubevip):
-            wait_until(partial(self._answers, str(VIP), it.port), f"{it.proxy} answers")
+            wait_until(partial(self._answers, it.address, it.port), f"{it.proxy} answers")
 
     def list_writes(self, frontend: Frontend) -> list[int]:
         """Return the numbers of the writes to `frontend`, in the order in which the backends have served them."""
@@ -116,22 +136,28 @@ class Rig:
         for it in self._of_haproxy:
             check = "check" if it.has_check else ""
             lines += [f"listen p{it.port}", f"mode {it.mode}", f"bind :{it.port}"]
+            if it.mode == "http":
+                lines += HTTP_RETRIES
             lines += [f"server {name} {host.address}:80 {check}" for name, host in self._backends.items()]
         file = self._directory / "haproxy.cfg"
         file.write_text("\n".join(lines) + "\n")
-        self._node.start(["haproxy", "-db", "-f", str(file)])
+        self._nodes[1].start(["haproxy", "-db", "-f", str(file)])
 
-    def _start_kubevip(self) -> None:
+    def _start_kubevip(self, node: int) -> None:
         backends = [f"{host.address}:80" for host in self._backends.values()]
         balancers: list[dict[str, object]] = []
-        for it in self._of_kubevip:
+        frontends = [it for it in self._of_kubevip if it.node == node]
+        for it in frontends:
             check = {"healthCheck": {"type": "http"}} if it.has_check else {}
             keys = {"name": f"p{it.port}", "type": it.mode, "proxy": it.proxy, "port": it.port, "bindTo": ["web"]}
             balancers.append({**keys, **check, "backends": backends})
-        file = self._directory / "config.yaml"
-        file.write_text(KUBEVIP.format(address=VIP, balancers=json.dumps(balancers)))
-        command = [self._program, "run", f"--config={file}", self._state, "--log-level=error"]
-        self._node.start(command, errors=sys.stderr.fileno())
+        file = self._directory / f"config{node}.yaml"
+        file.write_text(KUBEVIP.format(address=frontends[0].address, balancers=json.dumps(balancers)))
+        command = self._make_command(node, "run", f"--config={file}", "--log-level=error")
+        self._nodes[node].start(command, errors=sys.stderr.fileno())
+
+    def _make_command(self, node: int, *arguments: str) -> list[str]:
+        return [self._programs[node], *arguments, f"--state-dir={self._directory}/state{node}"]
 
     async def revive(self) -> None:
         """Let a frozen or unreachable backend serve the requests that still wait for it."""
@@ -172,7 +198,8 @@ class Rig:
 
     async def drain(self) -> None:
         """Drain the backend in each proxy, and stop nginx two seconds later."""
-        await run_process([self._program, "backend", "drain", f"{self._backends['a'].address}:80", self._state])
+        for node in self._nodes:
+            await run_process(self._make_command(node, "backend", "drain", f"{self._backends['a'].address}:80"))
         for it in self._of_haproxy:
             async with await connect_unix(self._directory / "haproxy.sock") as control:
                 await control.send(f"set server p{it.port}/a state drain\n".encode())

@@ -33,6 +33,7 @@ class Subject:
     address: str = "127.0.0.1"
     port: int
     pid: int
+    """Its first process; 0 if no process carries the traffic."""
 
 
 def add_programs_option(parser: argparse.ArgumentParser) -> None:
@@ -94,6 +95,7 @@ def compare(
     for _ in range(rounds):
         for subject in random.sample(subjects, len(subjects)):
             values[subject.name].append(measure(subject))
+    keep_faster_peer(values)
     return beside_peer(case, unit, values, peer)
 
 
@@ -102,13 +104,14 @@ def compare_rates(
 ) -> list[Row]:
     """Return rows for the rate at which `send` gets responses, and for the CPU time of each; see `wrk`."""
     rates: dict[str, list[float]] = {it.name: [] for it in subjects}
-    costs: dict[str, list[float]] = {it.name: [] for it in subjects}
+    costs: dict[str, list[float]] = {it.name: [] for it in subjects if it.pid}
     for _ in range(rounds):
         for subject in random.sample(subjects, len(subjects)):
-            pids = list_processes(subject.pid)
+            pids = list_processes(subject.pid) if subject.pid else []
             before = sum(map(processor_seconds, pids))
             found = send(subject)
-            costs[subject.name].append((sum(map(processor_seconds, pids)) - before) * 1e6 / found["requests"])
+            if pids:
+                costs[subject.name].append((sum(map(processor_seconds, pids)) - before) * 1e6 / found["requests"])
             rates[subject.name].append(found["rate"])
     keep_faster_peer(rates, costs)
     return beside_peer(case, "requests/s", rates) + beside_peer(f"{case}: CPU time", "µs", costs)
@@ -141,22 +144,9 @@ def list_processes(pid: int) -> list[int]:
     return [pid, *(it for child in children for it in list_processes(child))]
 
 
-def workers(subject: Subject) -> list[int]:
-    """Return the processes that relay: those that the first one started, or itself."""
-    children = Path(f"/proc/{subject.pid}/task/{subject.pid}/children").read_text().split()
-    return [int(pid) for pid in children] or [subject.pid]
-
-
 def processor_seconds(pid: int) -> float:
     """Return how long a process has had a processor: its clock (clock_getcpuclockid(3)) has this number."""
     return time.clock_gettime(~pid << 3 | 2)
-
-
-def megabytes(pid: int) -> float:
-    """Return what a process takes, its part of shared memory included."""
-    found = re.search(r"Pss:\s+(\d+)", Path(f"/proc/{pid}/smaps_rollup").read_text())
-    assert found is not None
-    return int(found[1]) / 1024
 
 
 def wait_until(is_so: Callable[[], bool], what: str, *, seconds: float = 60.0) -> float:

@@ -3,6 +3,7 @@
 wrk asks at full speed, on kept connections and on a new one for each request, through `type: http` and `type: tcp`.
 Meanwhile the limit of connections is changed and reloaded, one edit after the other: kubevip through its control
 socket, HAProxy through that of its master, which passes the sockets on. A failure is any error that wrk counts.
+HAProxy has `option idle-close-on-response`, without which a reload closes idle connections.
 
 `address_edits.py` describes the other part, which adds and removes 1,000 virtual IPs.
 
@@ -51,6 +52,7 @@ listen bench
     timeout connect 5s
     timeout client 60s
     timeout server 60s
+    option idle-close-on-response
     bind :{port}
     server one 127.0.0.1:{backend} check
 """

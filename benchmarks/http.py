@@ -55,17 +55,19 @@ class Load(NamedTuple):
     traffic: str = "browsers"
     port: str = "plain"
     connections: int = 64
+    min_seconds: int = 1
 
 
 LOADS = {
     "browsers": Load("Browsers"),
     "api": Load("API calls", "api"),
-    "tls": Load("Browsers, HTTPS", port="tls"),
-    "tls-api": Load("API calls, HTTPS", "api", "tls"),
+    # Few connections and more time, because a handshake can cost as much as a hundred requests.
+    "tls": Load("Browsers, HTTPS", port="tls", connections=16, min_seconds=3),
+    "tls-api": Load("API calls, HTTPS", "api", "tls", connections=16, min_seconds=3),
     "routes": Load(f"Browsers, {len(SECTIONS)} routes", port="routed"),
     "cdn": Load("Behind a trusted proxy, with an access log", "cdn", "trusting"),
     "chunks": Load(f"Responses of {CHUNKS} small chunks", port="chunked", connections=16),
-    "handshakes": Load("A new HTTPS connection each", "closing", "tls", 8),
+    "handshakes": Load("New HTTPS connections, resumed sessions", "closing", "tls", connections=8),
     "64kB": Load("Bodies of 64 KB", "64kB", connections=16),
     "1MB": Load("Bodies of 1 MB", "1MB", connections=8),
 }
@@ -92,8 +94,8 @@ def measure_memory(subject: Subject) -> float:
 def measure(running: Sequence[Subject], directory: Path, options: argparse.Namespace) -> Iterator[Row]:
     def send(load: Load, subject: Subject) -> dict[str, float]:
         script = prepare_script(load.traffic, directory)
-        url = make_url(subject, load)
-        return wrk(subject, url, connections=load.connections, seconds=options.seconds, script=script)
+        seconds = max(options.seconds, load.min_seconds)
+        return wrk(subject, make_url(subject, load), connections=load.connections, seconds=seconds, script=script)
 
     def measure_p99(load: Load, max_rate: float, subject: Subject) -> float:
         script = prepare_script(load.traffic, directory)

@@ -4,7 +4,8 @@
 Each round makes a cluster of three nodes with `kubevip init`, `join` and `apply`. It has one virtual IP with a TCP load
 balancer. Several programs, such as those of two packages, take turns, and are compared with the first. Needs root.
 
-Memory counts shared pages in proportion. `kubevip lab idle` shows each process, and measures the other elections.
+Memory is what a node would need alone on its machine; see `memory.py`. `kubevip lab idle` shows each process, and
+measures the other elections.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from statistics import median
 from tempfile import TemporaryDirectory
 
 from attrs import evolve
+from memory import count_megabytes
 from report import Row, argument_parser, publish, row
 
 from kubevip_lab._commands.idle import measure_at_rest
@@ -32,7 +34,7 @@ SECONDS = 30
 #: New members compare their configurations more often for this long.
 SETTLE_SECONDS = 15
 
-FIGURES = (("cpu_percent", "CPU", "%"), ("switches_per_second", "switches", "/s"), ("proportional_mb", "memory", "MB"))
+UNITS = {"CPU": "%", "switches": "/s", "memory": "MB"}
 NODES_BY_ROLE = {"holder": 1, "follower": 2}
 
 
@@ -43,10 +45,13 @@ def measure(program: tuple[str, ...], timing: str) -> dict[str, float]:
         with open_lab(plan(), prepare) as lab:
             time.sleep(SETTLE_SECONDS)  # noqa: TID251 -- there is no event loop here
             result = measure_at_rest(lab, Show(), seconds=SECONDS, timeout=30, timing=timing)
+            memory = {node: count_megabytes(daemon.tree()) for node, daemon in lab.subject.daemons.items()}
     figures = defaultdict[str, float](float)
-    for process in result.processes:
-        for field, name, _ in FIGURES:
-            figures[f"{process.role}: {name}"] += getattr(process, field) / NODES_BY_ROLE[process.role]
+    for it in result.processes:
+        figures[f"{it.role}: CPU"] += it.cpu_percent / NODES_BY_ROLE[it.role]
+        figures[f"{it.role}: switches"] += it.switches_per_second / NODES_BY_ROLE[it.role]
+    for node, role in {(it.node, it.role) for it in result.processes}:
+        figures[f"{role}: memory"] += memory[node] / NODES_BY_ROLE[role]
     return dict(figures)
 
 
@@ -54,7 +59,7 @@ def run(programs: Sequence[tuple[str, ...]], rounds: int, timing: str) -> Sequen
     names = [subprocess.check_output([*program, "--version"], text=True).split()[1] for program in programs]
     measured = [[sandbox.call(partial(measure, program, timing)) for program in programs] for _ in range(rounds)]
     rows: list[Row] = []
-    for case, unit in [(f"{role}: {name}", unit) for _, name, unit in FIGURES for role in NODES_BY_ROLE]:
+    for case, unit in [(f"{role}: {name}", unit) for name, unit in UNITS.items() for role in NODES_BY_ROLE]:
         for index, name in enumerate(names):
             found = row(case, [each[index][case] for each in measured], unit, subject=name)
             ratio = median(each[index][case] / each[0][case] for each in measured)

@@ -4,7 +4,8 @@
 nodes and the client share this machine. Also shown: how long after the start all are held, for how long two nodes
 answered, how many elections there were, what was written to the log, and the processor time of all nodes at rest. The
 faults are `kill` (of the control process; its keeper cleans up), `crash` (all processes, then the link) and `term`.
-keepalived has one instance for all addresses, with an advert every 0.1 s. Needs root and the package keepalived.
+keepalived has one instance for all addresses, with an advert every 0.1 s. It does not run with `--groups own`, where
+only a part of kubevip's addresses move. Needs root and the package keepalived.
 
 The client is right to 4 ms for each address, to 20 ms for the last of 1,000 that move together, to 60 ms for that of
 3,000, and takes a seventh of a processor: `kubevip_lab/_watch/pinger.py` says how it asks. Of groups that a
@@ -50,12 +51,15 @@ def rows(case: dict[str, Any], what: str) -> Iterator[Row]:
 def measure(addresses: int, groups: str, arguments: list[str]) -> tuple[list[Row], bool]:
     """Return the rows, kubevip's beside the peer's, and whether all went well."""
     command = [sys.executable, "-P", "-m", "kubevip", "lab", "many", "--json", "--addresses", str(addresses)]
+    if groups == "one":
+        command += ["--against", PEER]
     done = subprocess.run([*command, "--groups", groups, *arguments], stdout=subprocess.PIPE, check=False)
     if done.returncode not in (0, 1) or not done.stdout:
         sys.exit(done.returncode)
     report: Any = json.loads(done.stdout)
     what = f"{addresses} in {'one group' if groups == 'one' else 'groups of their own'}"
-    ours, theirs = ([*rows(case, what)] for case in report["cases"])
+    ours = list(rows(report["cases"][0], what))
+    theirs = [it for case in report["cases"][1:] for it in rows(case, what)]
     for case in report["cases"]:
         if case["problem"]:
             print(f"{what}: {case['subject']}: {case['problem']}", file=sys.stderr)
@@ -78,7 +82,7 @@ if __name__ == "__main__":
     parser.add_argument("--timeout", default="60s", help="until all are held")
     parser.add_argument("--rest", default="5", metavar="N", help="seconds at rest; 0: not measured")
     options = parser.parse_args()
-    passed = ["--against", PEER, "--rounds", str(options.rounds), "--timing", options.timing]
+    passed = ["--rounds", str(options.rounds), "--timing", options.timing]
     passed += ["--timeout", options.timeout, "--rest", options.rest]
     passed += [word for fault in options.fault or () for word in ("--fault", fault)]
     measured = [measure(addresses, options.groups, passed) for addresses in options.addresses]

@@ -23,7 +23,7 @@ def count_megabytes(pids: Iterable[int]) -> float:
         rollup = Path(f"/proc/{pid}/smaps_rollup").read_text()
         anonymous_bytes += 1024 * int(rollup.partition("Pss_Anon:")[2].split()[0])
         file_pages.update(_list_file_pages(pid))
-    return (anonymous_bytes + len(file_pages) * mmap.PAGESIZE) / (1 << 20)
+    return (anonymous_bytes + len(file_pages) * mmap.PAGESIZE) / 1e6
 
 
 def _list_file_pages(pid: int) -> Iterator[tuple[str, str, int]]:

@@ -12,12 +12,20 @@ import os
 import statistics
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
 from attrs import asdict, frozen
 
 CLONE_NEWNET = 0x40000000
+#: What the manual calls the subjects.
+TITLES = {
+    "haproxy": "HAProxy",
+    "haproxy-http": "HAProxy, HTTP",
+    "haproxy-tcp": "HAProxy, TCP",
+    "kernel": "kubevip, `proxy: nft`",
+    **{it: f"`{it}`" for it in ("http", "tcp", "nft")},
+}
 
 if sys.path[0] == str(Path(__file__).parent):  # last from now on: http.py beside this would hide a standard module
     sys.path.append(sys.path.pop(0))
@@ -62,21 +70,21 @@ def publish(rows: Sequence[Row], file: Path | None) -> None:
 
 
 def print_markdown(rows: Sequence[Row]) -> None:
-    """Print the medians as a table for the manual, with a column for each subject and the ratios in brackets."""
-    subjects = list(dict.fromkeys(it.subject for it in rows))
-    lines: dict[str, dict[str, str]] = {}
+    """Print the medians as a table for the manual, with the ratios in brackets."""
+    cells: dict[tuple[str, str], str] = {}
     for it in rows:
-        cells = lines.setdefault(f"{it.case}, {it.unit}", dict.fromkeys(subjects, ""))
-        cells[it.subject] = format_figure(it.median) + ("" if it.ratio is None else f" ({format_figure(it.ratio)})")
-    print_table(["Measure", *subjects], [[title, *cells.values()] for title, cells in lines.items()])
+        ratio = "" if it.ratio is None else f" ({format_figure(it.ratio)})"
+        cells[f"{it.case}, {it.unit}", it.subject] = format_figure(it.median) + ratio
+    print_table("Measure", cells)
 
 
-def print_table(titles: Sequence[str], lines: Sequence[Sequence[str]]) -> None:
-    """Print a table in Markdown."""
-    print(f"\n| {' | '.join(titles).replace('haproxy', 'HAProxy')} |")
-    print("|---" * len(titles) + "|")
-    for cells in lines:
-        print(f"| {' | '.join(cells)} |")
+def print_table(heading: str, cells: Mapping[tuple[str, str], str]) -> None:
+    """Print cells, given by line and subject, in Markdown. Subjects of further releases, as in `tcp #2`, stay out."""
+    subjects = dict.fromkeys(subject for _, subject in cells if "#" not in subject)
+    print(f"\n| {heading} | {' | '.join(TITLES.get(it, it) for it in subjects)} |")
+    print("|---" * (1 + len(subjects)) + "|")
+    for line in dict.fromkeys(line for line, _ in cells):
+        print(f"| {line} | {' | '.join(cells.get((line, it), '') for it in subjects)} |")
 
 
 def format_figure(value: float) -> str:

@@ -4,7 +4,7 @@
 and the client share this machine, in namespaces. Needs root and the package bird2.
 
     holder    raft and no BFD: a move; the control process killed; the control process frozen; the link cut
-    anycast   BFD of 100 ms x 3: all processes of a node killed; its link cut; a drain; the shares; the speaker's cost
+    anycast   BFD of 100 ms x 3: all processes of a node killed; its link cut; a drain; the shares; a node's cost
     bird      the same faults and cost with BIRD on the nodes in the place of kubevip
     many      1,000 addresses of one holder, whose control process is killed
 
@@ -24,7 +24,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from ipaddress import IPv4Address, IPv4Network
@@ -33,11 +33,12 @@ from pathlib import Path
 from typing import Any
 
 from attrs import asdict, evolve
+from memory import count_megabytes
 from report import Row, argument_parser, publish, row
 
 from kubevip.control import Client
 from kubevip.errors import KubevipError
-from kubevip_lab._network.daemon import Daemon, command_line, send
+from kubevip_lab._network.daemon import send
 from kubevip_lab._network.lab import BACKEND_PORT, Lab, Plan, open_lab, plan
 from kubevip_lab._network.network import Network
 from kubevip_lab._network.sandbox import call
@@ -201,15 +202,15 @@ def measure_faults(lab: Lab, holders: int, rounds: int, faults: dict[str, str]) 
     return rows
 
 
-def measure_cost(lab: Lab, find: Callable[[Daemon], Sequence[int]]) -> list[Row]:
-    speakers = [find(it) for it in lab.subject.daemons.values()]
-    before = [sum(usage(it).cpu_seconds for it in pids) for pids in speakers]
+def measure_cost(lab: Lab) -> list[Row]:
+    nodes = [it.tree() for it in lab.subject.daemons.values()]
+    before = [sum(usage(it).cpu_seconds for it in pids) for pids in nodes]
     time.sleep(REST_SECONDS)  # noqa: TID251
-    used = [sum(usage(it).cpu_seconds for it in pids) - then for pids, then in zip(speakers, before, strict=True)]
-    memory = [sum(usage(it).resident_bytes for it in pids) / 1e6 for pids in speakers]
+    used = [sum(usage(it).cpu_seconds for it in pids) - then for pids, then in zip(nodes, before, strict=True)]
+    memory = [count_megabytes(pids) for pids in nodes]
     return [
-        row("speaker: processor", [100 * it / REST_SECONDS for it in used], "%", subject=lab.subject.name),
-        row("speaker: resident memory", memory, "MB", subject=lab.subject.name),
+        row("idle node: CPU", [100 * it / REST_SECONDS for it in used], "%", subject=lab.subject.name),
+        row("idle node: memory", memory, "MB", subject=lab.subject.name),
     ]
 
 
@@ -235,7 +236,7 @@ def measure_anycast(rounds: int) -> list[Row]:
 
     with open_site("anycast") as lab:
         wait_until_calm(lab, 3)
-        rows = measure_cost(lab, lambda daemon: [it for it in daemon.tree() if b"announce_bgp" in command_line(it)])
+        rows = measure_cost(lab)
         accepted = sum(connect(lab) for _ in range(CONNECTIONS))
         wait_for(lambda: "" if sum(count_accepted()) >= accepted else "the nodes have not counted all connections")
         shares = [100 * it / CONNECTIONS for it in count_accepted()]
@@ -260,7 +261,7 @@ def measure_anycast(rounds: int) -> list[Row]:
 def measure_bird(rounds: int) -> list[Row]:
     with open_site("") as lab:
         wait_until_calm(lab, 3)
-        return [*measure_cost(lab, Daemon.tree), *measure_faults(lab, 3, rounds, ANYCAST_FAULTS)]
+        return [*measure_cost(lab), *measure_faults(lab, 3, rounds, ANYCAST_FAULTS)]
 
 
 def measure_many(rounds: int, count: int = 1000) -> list[Row]:

@@ -8,13 +8,17 @@ ratio is the median of the rounds' ratios. In the kernel no process relays, so t
 "returning" is the kernel with direct return. It is compared by the whole processor time of a request, that of client,
 balancer and server together, all on one processor: what each balancer adds to "direct", beside what HAProxy adds.
 
-Bulk comes from `sendfile` and is thrown away uncopied (MSG_TRUNC), so that client and server take little. At the end
-each balancer is started anew with 1,000 ports of 10 backends each, and then one port gets other backends: HAProxy and
-nginx read a new file, kubevip is told by its core. It is timed until every fiftieth port answers, and until the new
-backends do.
+Each balancer runs from its configuration file. CPU time and memory are those of all its processes.
+
+Bulk comes from `sendfile` and is thrown away uncopied (MSG_TRUNC), so that client and server take little. HAProxy
+carries it with and without splicing, and the faster one is reported.
+
+For "listeners", each balancer starts with 1,000 ports of 10 backends each, and is timed until every fiftieth port
+answers. Then one port gets other backends in the file. That is timed from `kubevip reload`, or from the signal to
+HAProxy and nginx, until the new backends answer. This part has at most three rounds.
 
 Needs root, HAProxy, nginx with its module stream, and wrk (Debian: haproxy libnginx-mod-stream wrk). `make bench-tcp`,
-or python benchmarks/tcp.py [--json FILE] [--rounds N] [--seconds N] [--only CASE ...].
+or python benchmarks/tcp.py [--json FILE] [--rounds N] [--seconds N] [--only CASE ...] [--subjects NAME ...].
 """
 
 from __future__ import annotations
@@ -25,38 +29,41 @@ import os
 import random
 import resource
 import shutil
-import signal
 import socket
 import statistics
 import sys
 import tempfile
 import threading  # noqa: TID251 -- clients that block, while no loop runs
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from pathlib import Path
 
+from attrs import evolve
 from balancers import (
     DIRECT,
+    PEER,
     SPLICING,
     Subject,
+    add_programs_option,
     beside_peer,
     compare,
+    compare_rates,
     half_load,
-    megabytes,
+    list_processes,
+    name_programs,
     processor_seconds,
-    wait_until,
-    workers,
     wrk,
 )
-from report import Row, argument_parser, publish, row
-from tcp_rig import BACKENDS, CHANGED, FEW, IDLE, LISTENERS, MANY, OTHER_WEB, RETURNING, STREAM, WEB, Rig, configure
+from memory import count_megabytes
+from report import Row, argument_parser, print_markdown, publish, row
+from tcp_rig import BACKENDS, FEW, IDLE, KERNEL, LISTENERS, MANY, RETURNING, STREAM, WEB, Rig
 
 from kubevip.errors import KubevipError
 from kubevip_lab._network import sandbox
 from kubevip_lab._network.host import Host
 
-SUBJECTS = ("kubevip", "kernel", "haproxy", "nginx")
+SUBJECTS = ("kubevip", KERNEL, PEER, "nginx", DIRECT)
 CASES = ("connections", "requests", "p99", "bulk", "idle", "workers", "listeners", "whole")
 CLOSING = 'wrk.headers["Connection"] = "close"'
 
@@ -83,27 +90,10 @@ def bulk(client: Host, subject: Subject, streams: int, seconds: float) -> float:
         return sum(totals) * 8 / 1e9 / (time.monotonic() - start)
 
 
-def rates(
-    client: Host, subjects: Sequence[Subject], rounds: int, seconds: int, *, is_kept: bool
-) -> tuple[list[Row], float]:
-    """Measure requests a second, and what each takes of the workers' time; return HAProxy's rate, too."""
-    case = "requests on kept connections" if is_kept else "new connections"
-    costs: dict[str, list[float]] = {subject.name: [] for subject in subjects if subject.name not in ("kernel", DIRECT)}
-
-    def ask(subject: Subject) -> float:
-        pids = workers(subject) if subject.name in costs else []
-        before = sum(map(processor_seconds, pids))
-        script = "" if is_kept else CLOSING
-        url = f"http://{subject.address}:{WEB}/"
-        with client.entered():
-            found = wrk(subject, url, connections=64, seconds=seconds, script=script)
-        if subject.name in costs:
-            costs[subject.name].append((sum(map(processor_seconds, pids)) - before) * 1e6 / found["requests"])
-        return found["rate"]
-
-    rows = compare(case, "1/s", subjects, rounds, ask)
-    peer = next(each.median for each in rows if each.subject == "haproxy")
-    return rows + beside_peer(f"processor, {case}", "us", costs), peer
+def send(client: Host, subject: Subject, seconds: int, script: str = "") -> dict[str, float]:
+    """Send requests at full speed; see `wrk`."""
+    with client.entered():
+        return wrk(subject, f"http://{subject.address}:{WEB}/", connections=64, seconds=seconds, script=script)
 
 
 def p99(client: Host, subject: Subject, rate: float, seconds: int) -> float:
@@ -115,16 +105,15 @@ def p99(client: Host, subject: Subject, rate: float, seconds: int) -> float:
 def two_workers(rig: Rig, rounds: int, seconds: int) -> list[Row]:
     """Put two workers beside one: new connections a second, and for each second of the busiest thread's time."""
 
-    def spent(subject: Subject) -> list[float]:
-        threads = [file for pid in workers(subject) for file in sorted(Path(f"/proc/{pid}/task").glob("*/schedstat"))]
-        return [int(file.read_text().split()[0]) / 1e9 for file in threads]
+    def spent(subject: Subject) -> dict[Path, float]:
+        pids = list_processes(subject.pid)
+        threads = [file for pid in pids for file in Path(f"/proc/{pid}/task").glob("*/schedstat")]
+        return {file: int(file.read_text().split()[0]) / 1e9 for file in threads}
 
     def ask(subject: Subject, carried: dict[str, list[float]]) -> float:
         before = spent(subject)
-        url = f"http://{subject.address}:{WEB}/"
-        with rig.client.entered():
-            found = wrk(subject, url, connections=64, seconds=seconds, script=CLOSING)
-        busiest = max(after - start for start, after in zip(before, spent(subject), strict=True))
+        found = send(rig.client, subject, seconds, CLOSING)
+        busiest = max(after - before.get(thread, 0) for thread, after in spent(subject).items())
         carried.setdefault(subject.name, []).append(found["requests"] / busiest)
         return found["rate"]
 
@@ -140,24 +129,20 @@ def two_workers(rig: Rig, rounds: int, seconds: int) -> list[Row]:
 def whole_time(rig: Rig, rounds: int, seconds: int) -> list[Row]:
     """Measure the processor time of all programs for one request, and how much of it each balancer adds."""
 
-    def list_processes() -> list[int]:
-        return [int(it.name) for it in Path("/proc").iterdir() if it.name.isdigit()]  # those of the sandbox
-
     def spent() -> float:
         ended = resource.getrusage(resource.RUSAGE_CHILDREN)
         return ended.ru_utime + ended.ru_stime + sum(map(processor_seconds, running))
 
     def ask(subject: Subject, script: str) -> float:
         before = spent()
-        with rig.client.entered():
-            found = wrk(subject, f"http://{subject.address}:{WEB}/", connections=64, seconds=seconds, script=script)
+        found = send(rig.client, subject, seconds, script)
         return (spent() - before) * 1e6 / found["requests"]
 
     rows: list[Row] = []
     with contextlib.ExitStack() as stack:
-        subjects = [stack.enter_context(rig.balancer(name, FEW))[0] for name in (RETURNING, "kernel", "haproxy")]
+        subjects = [stack.enter_context(rig.balancer(name, FEW))[0] for name in (RETURNING, KERNEL, PEER)]
         subjects.append(Subject(name=DIRECT, address=BACKENDS[0], port=WEB, pid=0))
-        running = list_processes()
+        running = [int(it.name) for it in Path("/proc").iterdir() if it.name.isdigit()]  # those of the sandbox
         one = {max(os.sched_getaffinity(0))}
         for pid in running:
             os.sched_setaffinity(pid, one)
@@ -173,65 +158,71 @@ def whole_time(rig: Rig, rounds: int, seconds: int) -> list[Row]:
 
 
 def idle(client: Host, subject: Subject) -> float:
-    """Return the megabytes that the workers take with many connections that say nothing."""
+    """Return the megabytes of all processes with many connections that say nothing."""
     with contextlib.ExitStack() as stack, client.entered():
         for _ in range(IDLE):
             sock = stack.enter_context(socket.create_connection((subject.address, WEB), 10))
             sock.sendall(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
             assert sock.recv(4096).startswith(b"HTTP/1.1 200")
-        return sum(map(megabytes, workers(subject)))
+        return count_megabytes(list_processes(subject.pid))
 
 
-def many(rig: Rig, name: str) -> dict[str, float]:
-    """Return what 1,000 listeners cost: seconds until they answer, and one changes; megabytes of all processes."""
-    with rig.balancer(name, MANY) as (subject, took):
-        time.sleep(1)  # noqa: TID251 -- no loop runs here; the start is over then
-        taken = megabytes(subject.pid) + sum(megabytes(pid) for pid in workers(subject) if pid != subject.pid)
-        if name in ("haproxy", "nginx"):
-            configure(name, CHANGED, rig.folder)
-        os.kill(subject.pid, signal.SIGHUP if name in ("haproxy", "nginx") else signal.SIGUSR1)
-        changed = wait_until(lambda: rig.answers(subject.address, max(MANY), OTHER_WEB), f"{name} changes")
-    return {"start": took, "one change": changed, "memory": taken}
+def measure_listeners(rig: Rig, names: Sequence[str], rounds: int) -> Iterator[Row]:
+    """Measure the start of 1,000 listeners, their memory, and the change of one."""
+    starts: dict[str, list[float]] = {it: [] for it in names}
+    sizes: dict[str, list[float]] = {it: [] for it in names}
+    changes: dict[str, list[float]] = {it: [] for it in names}
+    for name in [*names] * rounds:
+        with rig.balancer(name, MANY) as (subject, took):
+            starts[name].append(took)
+            time.sleep(1)  # noqa: TID251 -- no loop runs here; the start is over then
+            sizes[name].append(count_megabytes(list_processes(subject.pid)))
+            changes[name].append(rig.change_listener(subject))
+    yield from beside_peer(f"Time to start {LISTENERS:,} listeners with {len(BACKENDS)} backends each", "s", starts)
+    yield from beside_peer("Time to reload after an edit of one of those listeners", "s", changes)
+    yield from beside_peer("Memory with those listeners", "MB", sizes)
 
 
-def measure(options: argparse.Namespace, folder: Path) -> list[Row]:
+def measure_traffic(client: Host, running: Sequence[Subject], options: argparse.Namespace) -> Iterator[Row]:
     rounds = options.rounds
     seconds = options.seconds
-    rows = list[Row]()
-    is_asked: Callable[[str], bool] = (options.only or CASES).__contains__
-    rig = Rig(folder, options.python)
-    with contextlib.closing(rig), contextlib.ExitStack() as stack:
-        rig.start_servers()
-        asked = [name for name in (*SUBJECTS, SPLICING) if not options.subjects or name in options.subjects]
-        running = [stack.enter_context(rig.balancer(name, FEW))[0] for name in asked]
-        if not options.subjects:
+    plain = [it for it in running if it.name != SPLICING]
+    if "connections" in options.only:
+        yield from compare_rates("New connections", plain, rounds, lambda it: send(client, it, seconds, CLOSING))
+    if "requests" in options.only:
+        yield from compare_rates("Keep-alive connections", plain, rounds, lambda it: send(client, it, seconds))
+    if "p99" in options.only:
+        max_rate = min(send(client, it, seconds)["rate"] for it in plain)
+        case = f"99th percentile latency at {round(max_rate / 2, -2):,.0f} requests/s"
+        yield from compare(case, "ms", plain, rounds, lambda it: p99(client, it, max_rate, seconds))
+    if "bulk" in options.only:
+        for case, streams in (("1 bulk stream", 1), ("8 bulk streams", 8)):
+            yield from compare(case, "Gbit/s", running, rounds, partial(bulk, client, streams=streams, seconds=seconds))
+    if "idle" in options.only:
+        relaying = [it for it in plain if it.pid]
+        yield from compare(f"Memory with {IDLE:,} idle connections", "MB", relaying, 1, partial(idle, client))
+
+
+def measure(rig: Rig, options: argparse.Namespace) -> None:
+    proxies = [it for it in ("kubevip", KERNEL) if it in options.subjects]
+    names = [*(name for it in proxies for name in name_programs(it, options.kubevip)), PEER]
+    if "nginx" in options.subjects:
+        names.append("nginx")
+    with contextlib.ExitStack() as stack:
+        started = [stack.enter_context(rig.balancer(name, FEW))[0] for name in (*names, SPLICING)]
+        running = [evolve(it, pid=0) if it.name.startswith(KERNEL) else it for it in started]
+        if DIRECT in options.subjects:
             running.append(Subject(name=DIRECT, address=BACKENDS[0], port=WEB, pid=0))
-        plain = [it for it in running if it.name != SPLICING]
-        client = rig.client
-        if is_asked("connections"):
-            rows += rates(client, plain, rounds, seconds, is_kept=False)[0]
-        if is_asked("requests") or is_asked("p99"):
-            found, peer = rates(client, plain, rounds, seconds, is_kept=True)
-            rows += found
-            if is_asked("p99"):
-                case = f"p99 at {peer / 2:,.0f} requests a second"
-                rows += compare(case, "ms", plain, rounds, lambda it: p99(client, it, peer, seconds))
-        for streams in (1, 8) if is_asked("bulk") else ():
-            measured = partial(bulk, client, streams=streams, seconds=seconds)
-            rows += compare(f"bulk, {streams} stream{'s' * (streams > 1)}", "Gbit/s", running, rounds, measured)
-        if is_asked("idle"):
-            relaying = [it for it in plain if it.name not in ("kernel", DIRECT)]
-            rows += compare(f"memory, {IDLE:,} idle connections", "MB", relaying, 1, partial(idle, client))
-        stack.close()
-        if is_asked("workers"):
-            rows += two_workers(rig, rounds, seconds)
-        if is_asked("listeners"):
-            costs = {it.name: many(rig, it.name) for it in plain if it.name != DIRECT}
-            for what, unit in (("start", "s"), ("one change", "s"), ("memory", "MB")):
-                rows += [row(f"{LISTENERS:,} listeners, {what}", [costs[it][what]], unit, subject=it) for it in costs]
-        if is_asked("whole"):  # last: it leaves all processes on one processor
-            rows += whole_time(rig, rounds, seconds)
-    return rows
+        rows = list(measure_traffic(rig.client, running, options))
+    if "listeners" in options.only:
+        rows += measure_listeners(rig, names, min(options.rounds, 3))
+    for_manual = [it for it in rows if it.subject != DIRECT]
+    if "workers" in options.only:
+        rows += two_workers(rig, options.rounds, options.seconds)
+    if "whole" in options.only:  # last: it leaves all processes on one processor
+        rows += whole_time(rig, options.rounds, options.seconds)
+    publish(rows, options.json)
+    print_markdown(for_manual)
 
 
 def main(options: argparse.Namespace) -> None:
@@ -242,8 +233,9 @@ def main(options: argparse.Namespace) -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
 
     def body() -> None:
-        with tempfile.TemporaryDirectory() as name:
-            publish(measure(options, Path(name)), options.json)
+        with tempfile.TemporaryDirectory() as name, contextlib.closing(Rig(Path(name), options.kubevip)) as rig:
+            rig.start_servers()
+            measure(rig, options)
 
     try:
         sandbox.call(body)
@@ -254,7 +246,7 @@ def main(options: argparse.Namespace) -> None:
 if __name__ == "__main__":
     parser = argument_parser(__doc__, rounds=5)
     parser.add_argument("--seconds", type=int, default=1, help="how long each measurement takes")
-    parser.add_argument("--python", default=sys.executable, help="the interpreter of kubevip, if not this one")
-    parser.add_argument("--only", nargs="+", choices=CASES, help="what to measure; default: everything")
-    parser.add_argument("--subjects", nargs="+", choices=SUBJECTS, help="whom to ask, haproxy included; default: all")
+    parser.add_argument("--only", nargs="+", choices=CASES, default=CASES, help="what to measure; default: everything")
+    parser.add_argument("--subjects", nargs="+", choices=SUBJECTS, default=SUBJECTS, help="haproxy always runs")
+    add_programs_option(parser)
     main(parser.parse_args())

@@ -9,13 +9,11 @@ import signal
 import socket
 import subprocess
 import sys
-import tempfile
 import threading  # noqa: TID251 -- clients that block, while no loop runs
-from collections.abc import Generator, Mapping
+from collections.abc import Generator, Mapping, Sequence
 from pathlib import Path
 
-from anyio import create_task_group, open_signal_receiver, run, sleep, sleep_forever
-from balancers import SPLICING, Subject, wait_until
+from balancers import SPLICING, Subject, name_programs, wait_until
 
 from kubevip_lab._network.network import SUBNET, open_network
 
@@ -29,6 +27,7 @@ LISTENERS = 1000
 #: A connection takes two descriptors of a balancer: as many idle ones as this process may have, 10,000 at most.
 IDLE = min(10_000, resource.getrlimit(resource.RLIMIT_NOFILE)[1] // 2 - 200)
 BACKENDS = tuple(str(SUBNET[256 + last]) for last in range(1, 11))
+KERNEL = "kernel"
 #: The balancer with direct return, and its virtual IP, which the servers have, too.
 RETURNING = "returning"
 VIP = SUBNET[100]
@@ -48,7 +47,7 @@ stream {{ {listeners} }}
 """
 NGINX_LISTENER = """
     upstream u{port} {{ {servers} }}
-    server {{ listen {port} backlog=4096; proxy_pass u{port}; }}
+    server {{ listen {port} backlog=4096; proxy_pass u{port}; proxy_buffer_size {buffer}; }}
 """
 HAPROXY = """
 global
@@ -59,6 +58,8 @@ defaults
     timeout connect 5s
     timeout client 600s
     timeout server 600s
+    option tcp-smart-accept
+    option tcp-smart-connect
     {options}
 {listeners}
 """
@@ -66,6 +67,18 @@ HAPROXY_LISTENER = """
 listen l{port}
     bind :{port} backlog 4096
     {servers}
+"""
+KUBEVIP = """
+apiVersion: kubevip/v1
+{sections}
+loadBalancers:{listeners}
+"""
+KUBEVIP_LISTENER = """
+- name: l{port}
+  type: tcp
+  port: {port}
+  {keys}
+  backends: [{servers}]
 """
 PLAIN = {"tuning": f"maxconn {IDLE + 100}", "options": ""}
 #: HAProxy's best for bulk: it splices, with long pipes.
@@ -85,17 +98,39 @@ def count_workers(name: str) -> int:
     return 2 if name.endswith(" x 2") else 1
 
 
-def configure(name: str, ports: Ports, folder: Path) -> list[str]:
-    """Write the file of a balancer; return the command that starts it."""
-    file = folder / f"{name}.conf"
+def write_kubevip_file(name: str, ports: Ports, file: Path) -> None:
+    if name == RETURNING:
+        sections = f"elections: {{single: {{}}}}\nvirtualIPs: [{{name: web, address: {VIP}}}]"
+        keys = ["bindTo: [web]", "proxy: nft", "nft: {direct: true}"]
+    elif name.startswith(KERNEL):
+        sections = ""
+        keys = ["bindTo: all", "proxy: nft"]
+    else:
+        sections = f"proxies: {{tcp: {{workers: {count_workers(name)}}}}}"
+        keys = ["bindTo: all"]
+    listeners = [
+        KUBEVIP_LISTENER.format(port=port, keys="\n  ".join(keys), servers=", ".join(f'"{it}:{to}"' for it in BACKENDS))
+        for port, to in ports.items()
+    ]
+    file.write_text(KUBEVIP.format(sections=sections, listeners="".join(listeners)))
+
+
+def configure_peer(name: str, ports: Ports, file: Path) -> list[str]:
+    """Write the file of HAProxy or nginx; return the command that starts it."""
     if name == "nginx":
         listeners = [
-            NGINX_LISTENER.format(port=port, servers=" ".join(f"server {host}:{to};" for host in BACKENDS))
+            NGINX_LISTENER.format(
+                port=port,
+                servers=" ".join(f"server {host}:{to};" for host in BACKENDS),
+                buffer="256k" if port == STREAM else "16k",
+            )
             for port, to in ports.items()
         ]
         load = f"load_module {STREAM_MODULE};" if STREAM_MODULE.exists() else ""  # others have it built in
         file.write_text(
-            NGINX.format(load=load, folder=folder, name=name, connections=2 * IDLE + 200, listeners="".join(listeners))
+            NGINX.format(
+                load=load, folder=file.parent, name=name, connections=2 * IDLE + 200, listeners="".join(listeners)
+            )
         )
         return ["nginx", "-c", str(file)]
     listeners = [
@@ -112,14 +147,15 @@ def configure(name: str, ports: Ports, folder: Path) -> list[str]:
 class Rig:
     """Clients, servers and balancers, each on a host of its own."""
 
-    def __init__(self, folder: Path, python: str) -> None:
+    def __init__(self, folder: Path, programs: Sequence[Path]) -> None:
         self.folder = folder
-        self._python = python
+        self._programs = name_programs("kubevip", programs) | name_programs(KERNEL, programs)
+        self._programs |= dict.fromkeys(("kubevip x 2", RETURNING), self._programs["kubevip"])
         self._stack = contextlib.ExitStack()
         self.network = self._stack.enter_context(open_network())
         self.client = self.network.add_host("client", SUBNET[11])
         self._servers = self.network.add_host("servers", SUBNET[12])
-        self._count = 20
+        self._count = 512  # above the virtual IP and the backends
 
     def close(self) -> None:
         self._stack.close()
@@ -133,7 +169,7 @@ class Rig:
         settings = {"folder": self.folder, "filling": 120 * ".", "connections": 2 * IDLE + 200}
         file.write_text(SERVERS.format(**settings, web=WEB, other=OTHER_WEB))
         self._servers.start(["nginx", "-c", str(file)])
-        self._servers.start([sys.executable, __file__, "stream"])
+        self._servers.start([sys.executable, __file__])
         for port in (WEB, STREAM):
             wait_until(lambda port=port: self.answers(BACKENDS[0], port), "the servers listen")  # type: ignore[misc]
 
@@ -145,20 +181,36 @@ class Rig:
         with host.entered():
             Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
             Path("/proc/sys/net/ipv4/ip_local_port_range").write_text("20000 65000")  # not the ports that it listens on
-            if name == RETURNING:
-                subprocess.run(["ip", "address", "add", f"{VIP}/32", "dev", "e0"], check=True)
         address = str(VIP if name == RETURNING else host.address)
-        if name.startswith(("kubevip", "kernel", RETURNING)):
-            command = [self._python, __file__, name, "many" if ports is MANY else "few"]
-        else:
-            command = configure(name, ports, self.folder)
-        with host.start(command, environment=environment(), errors=subprocess.DEVNULL) as started:
+        command = self._configure(name, ports, address)
+        with host.start(
+            command, errors=sys.stderr.fileno() if name in self._programs else subprocess.DEVNULL
+        ) as started:
             try:
                 some = [*list(ports)[::50], max(ports)]
                 took = wait_until(lambda: all(self.answers(address, it) for it in some), f"{name} answers")
                 yield Subject(name=name, address=address, port=min(ports), pid=started.pid), took
             finally:
                 started.terminate()
+
+    def change_listener(self, subject: Subject) -> float:
+        """Give the last of many ports other backends in the file; return the seconds until they answer."""
+        self._configure(subject.name, CHANGED, subject.address)
+        with contextlib.ExitStack() as stack:
+            if subject.name in self._programs:
+                command = [self._programs[subject.name], "reload", f"--state-dir={self.folder / subject.address}"]
+                stack.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL))
+            else:
+                os.kill(subject.pid, signal.SIGHUP)
+            return wait_until(lambda: self.answers(subject.address, max(MANY), OTHER_WEB), f"{subject.name} changes")
+
+    def _configure(self, name: str, ports: Ports, address: str) -> list[str]:
+        file = self.folder / f"{address}.conf"
+        if name not in self._programs:
+            return configure_peer(name, ports, file)
+        write_kubevip_file(name, ports, file)
+        state = self.folder / address
+        return [self._programs[name], "run", f"--config={file}", f"--state-dir={state}", "--log-level=error"]
 
     def answers(self, address: str, port: int, by: int = WEB) -> bool:
         """Whether the server at the port `by` answers clients of `port`; of the stream, whether it comes."""
@@ -171,54 +223,6 @@ class Rig:
             while more := sock.recv(4096):
                 said += more
             return f"\r\n\r\n{by} ".encode() in said
-
-
-def environment() -> dict[str, str]:
-    packages = [place for place in sys.path[1:] if not place.startswith(sys.base_prefix)]
-    return {**os.environ, "PYTHONPATH": os.pathsep.join(packages)}  # for an interpreter outside of the environment
-
-
-# What the processes do that this file starts
-
-
-async def serve(name: str, ports: Ports) -> None:
-    """Be kubevip's balancer; with SIGUSR1 the last listener gets other backends."""
-    from contextlib import AsyncExitStack
-
-    from kubevip import Backend, Listener, Serving
-    from kubevip.testing import make_host
-    from kubevip_proxy_nft._config import NftConfig, NftOptions
-    from kubevip_proxy_nft.plugin import NFT
-    from kubevip_proxy_tcp._config import TcpConfig, TcpOptions
-    from kubevip_proxy_tcp.plugin import TCP
-
-    def backends(port: int) -> tuple[Backend, ...]:
-        return tuple(Backend(address=address, port=port) for address in BACKENDS)
-
-    async with AsyncExitStack() as stack:
-        host = make_host(Path(stack.enter_context(tempfile.TemporaryDirectory())))
-        is_kernel = name in ("kernel", RETURNING)
-        opened = NFT.open(NftConfig(), host) if is_kernel else TCP.open(TcpConfig(workers=count_workers(name)), host)
-        proxy = await stack.enter_async_context(opened)
-        address = VIP if name == RETURNING else None
-        options = NftOptions(direct=name == RETURNING) if is_kernel else TcpOptions(max_connections=IDLE + 100)
-        signals = stack.enter_context(open_signal_receiver(signal.SIGUSR1))
-        serving: dict[int, Serving] = {}
-
-        async def listen(port: int, to: int) -> None:
-            listener = Listener(
-                name=f"l{port}", protocol="tcp", address=address, port=port, backends=backends(to), options=options
-            )
-            async with proxy.serve(listener, lambda health: None) as serving[port]:
-                await sleep_forever()
-
-        async with create_task_group() as tg:  # each in a task of its own, as the core has it
-            for pair in ports.items():
-                tg.start_soon(listen, *pair)
-            async for _ in signals:
-                while max(ports) not in serving:  # the kernel may balance before this process knows that it does
-                    await sleep(0.001)
-                serving[max(ports)].set_backends(backends(OTHER_WEB))
 
 
 def stream() -> None:
@@ -240,7 +244,4 @@ def stream() -> None:
 
 
 if __name__ == "__main__":
-    if sys.argv[1] == "stream":
-        stream()
-    else:
-        run(serve, sys.argv[1], MANY if sys.argv[2] == "many" else FEW)
+    stream()

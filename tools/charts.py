@@ -30,8 +30,8 @@ FAULTS = {
     "poweroff": "powered off",
 }
 THROUGHPUTS = {
-    ("tcp", "new connections"): "TCP, new connections",
-    ("tcp", "requests on kept connections"): "TCP, kept connections",
+    ("tcp", "New connections"): "TCP, new connections",
+    ("tcp", "Keep-alive connections"): "TCP, keep-alive connections",
     ("http", "Browsers"): "HTTP, browsers",
     ("http", "API calls"): "HTTP, API calls",
     ("http", "Browsers, HTTPS"): "HTTPS, browsers",
@@ -105,16 +105,20 @@ def draw(title: str, groups: Mapping[str, Sequence[Bar]]) -> Iterator[str]:
 
 
 def main(benchmarks: Path, pictures: Path) -> None:
-    """Write takeovers.svg and throughput.svg."""
-    try:
-        rows = {name: read_rows(benchmarks / f"{name}.json") for name in ("failover", "tcp", "http")}
-    except FileNotFoundError as error:
-        sys.exit(f"{error.filename} is missing: run make bench-failover bench-tcp bench-http")
-    for name, title, groups in (
-        ("takeovers", "Median time without an answer to HTTP; shorter is better", takeovers(rows["failover"])),
-        ("throughput", "Throughput of one worker, as a ratio to HAProxy; longer is better", throughputs(rows)),
-    ):
-        (pictures / f"{name}.svg").write_text("\n".join(draw(title, groups)) + "\n")
+    """Write takeovers.svg and throughput.svg, each only if its benchmarks have run."""
+    files = [benchmarks / f"{name}.json" for name in ("failover", "tcp", "http")]
+    rows = {file.stem: read_rows(file) for file in files if file.exists()}
+    charts: dict[str, Iterator[str]] = {}
+    if "failover" in rows:
+        title = "Median time without an answer to HTTP; shorter is better"
+        charts["takeovers"] = draw(title, takeovers(rows["failover"]))
+    if "tcp" in rows and "http" in rows:
+        title = "Throughput of one worker, as a ratio to HAProxy; longer is better"
+        charts["throughput"] = draw(title, throughputs(rows))
+    if not charts:
+        sys.exit(f"{benchmarks} lacks results: run make bench-failover, or make bench-tcp bench-http")
+    for name, lines in charts.items():
+        (pictures / f"{name}.svg").write_text("\n".join(lines) + "\n")
 
 
 if __name__ == "__main__":

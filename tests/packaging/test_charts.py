@@ -24,7 +24,7 @@ def test_charts_show_medians_overlaps_and_ratios(tmp_path) -> None:
             row("freeze, HTTP", "keepalived", 40),
             row("freeze, two that answer (worst)", "keepalived", 2000),
         ],
-        "tcp": [row("new connections", "kubevip", 900, 0.9), row("new connections", "haproxy", 1000)],
+        "tcp": [row("New connections", "kubevip", 900, 0.9), row("New connections", "haproxy", 1000)],
         "http": [],
     }
     for name, rows in benchmarks.items():
