@@ -179,6 +179,7 @@ simulate: setup  ## Run SEEDS seeded schedules of the raft simulator on all CPUs
 
 judge: setup     ## As root: let HAProxy and keepalived judge the import of SEEDS seeded files each; takes hours
 	$(BIN)/python -m tests.judges haproxy --seeds $(or $(SEEDS),2000) --first $(or $(FIRST),0)
+	$(BIN)/python -m tests.judges haproxy-tcp --seeds $(or $(SEEDS),2000) --first $(or $(FIRST),0)
 	$(BIN)/python -m tests.judges keepalived --seeds $(or $(SEEDS),2000) --first $(or $(FIRST),0)
 
 constraints: setup ## Write down the versions that are installed now

@@ -625,13 +625,19 @@ def run_tcp(rules: str, options: str = "", app: str = "server s 192.0.2.82:1"):
     return balancer, lost
 
 
-@pytest.mark.parametrize("start", [DELAY, WAIT])
+@pytest.mark.parametrize(("start", "reject"), [(DELAY, f"{REJECT} if WAIT_END"), (WAIT, REJECT)])
 @pytest.mark.parametrize("test", ["HTTP", "WAIT_END", "{ req.payload(0,3) -m str SSH }", "{ req_ssl_ver 2:3.1 }"])
-def test_unknown_accept_is_lost_only_with_a_later_reject(start, test) -> None:
+def test_unknown_accept_is_lost_only_with_a_later_reject(start, reject, test) -> None:
     accept = f"tcp-request content accept if {test}"
     plain, _ = run_tcp("")
     assert run_tcp(start + accept) == (plain, [])
-    assert run_tcp(f"{start}{accept}\n{REJECT}") == (plain, [accept, REJECT])
+    assert run_tcp(f"{start}{accept}\n{reject}") == (plain, [accept, reject])
+
+
+def test_lost_accept_of_a_client_certificate_opens_no_port() -> None:
+    rules = "tcp-request content accept if { ssl_c_used }\n" + REJECT
+    config, _ = run(LISTEN % (rules, "") + "listen other\nbind :81\nserver s 192.0.2.82:1\n")
+    assert [it["name"] for it in config["loadBalancers"]] == ["other"]
 
 
 def test_lost_accept_does_not_open_an_allowlist(tmp_path) -> None:

@@ -217,12 +217,6 @@ class Conditions:
             return opposite(condition)
         return ALWAYS if () in condition else condition
 
-    def tests_source(self, line: Statement) -> bool:
-        """Return whether a rule or one of its ACLs uses the client's address, even if `read` cannot convert it."""
-        _, words = split_rule(line)
-        fetches = [acl.word(2) for word in words for acl in self._acls.get(word.lstrip("!"), ())]
-        return any(it.partition(",")[0] == "src" for it in (*words, *fetches))
-
     def _read_term(self, name: str, rest: Iterable[str], line: Statement) -> Condition:
         """Return the condition of a named ACL, or of an anonymous ACL in braces, whose words come from `rest`.
 

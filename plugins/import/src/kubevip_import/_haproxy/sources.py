@@ -60,7 +60,7 @@ def _read_stage(lines: list[Statement], conditions: Conditions, draft: Draft, *,
     """Return the condition under which the first matching line is a `reject`."""
     rejected: Condition = []
     undecided = ALWAYS  # the clients that no earlier rule has accepted
-    lost_accepts: list[Statement] = []
+    has_lost_accept = False
     for line in lines:
         try:
             condition = _read_rule(line, conditions)
@@ -69,18 +69,17 @@ def _read_stage(lines: list[Statement], conditions: Conditions, draft: Draft, *,
                 continue
             condition = all_of([undecided, condition])
             _check_rejected(condition, sees_hello=sees_hello)
-            if lost_accepts:
-                # A limit on the sources stays, because a private port must not become public.
-                tested = {it.of for tests in condition for it in tests}
-                limits_sources = tested == {"source"} if tested else any(map(conditions.tests_source, lost_accepts))
-                if not limits_sources:
+            if has_lost_accept:
+                # A rule that may control access stays, because a private port must not become public.
+                is_by_protocol = "WAIT_END" in line.words or any(it.reads_hello for tests in condition for it in tests)
+                if is_by_protocol:
                     raise UnsupportedError("it would also reject the clients of an earlier `accept`, which is lost")
                 draft.remark_lost(line, "it now also rejects the clients of an earlier `accept`, which is lost")
             rejected += condition
         except UnsupportedError as error:
             draft.remark_lost(line, str(error))
             if line.word(2) == "accept":
-                lost_accepts.append(line)
+                has_lost_accept = True
     return rejected
 
 
