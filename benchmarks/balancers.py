@@ -75,9 +75,15 @@ def wrk(subject: Subject, url: str, *, connections: int, seconds: int, script: s
     }
 
 
+def find_common_rate(subjects: Sequence[Subject], send: Callable[[Subject], Mapping[str, float]]) -> float:
+    """Return the rate of the slowest subject. Further releases do not count, so that they change no other figure."""
+    return min(send(it)["rate"] for it in subjects if "#" not in it.name)
+
+
 def half_load(subject: Subject, url: str, rate: float, *, seconds: int, script: str = "") -> float:
     """Return the slowest hundredth in milliseconds at half of `rate` requests a second; clients ask when they like."""
     connections = 256
+    seconds = max(seconds, 5)  # otherwise the first requests of the connections would be the slowest hundredth
     script += f"function delay() return math.random(0, {round(4000 * connections / rate)}) end"
     return wrk(subject, url, connections=connections, seconds=seconds, script=script)["p99"]
 

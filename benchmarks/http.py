@@ -35,6 +35,7 @@ from balancers import (
     add_programs_option,
     compare,
     compare_rates,
+    find_common_rate,
     half_load,
     list_processes,
     name_programs,
@@ -110,7 +111,7 @@ def measure(running: Sequence[Subject], directory: Path, options: argparse.Names
             yield from compare_rates(load.title, subjects, options.rounds, partial(send, load))
     if "p99" in options.only:
         for load in (LOADS["browsers"], LOADS["api"]):
-            max_rate = min(send(load, it)["rate"] for it in plain)
+            max_rate = find_common_rate(plain, partial(send, load))
             title = f"{load.title}: 99th percentile latency at {round(max_rate / 2, -2):,.0f} requests/s"
             yield from compare(title, "ms", plain, options.rounds, partial(measure_p99, load, max_rate))
 

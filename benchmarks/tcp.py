@@ -49,6 +49,7 @@ from balancers import (
     beside_peer,
     compare,
     compare_rates,
+    find_common_rate,
     half_load,
     list_processes,
     name_programs,
@@ -187,20 +188,20 @@ def measure_traffic(client: Host, running: Sequence[Subject], options: argparse.
     rounds = options.rounds
     seconds = options.seconds
     plain = [it for it in running if it.name != SPLICING]
+    if "idle" in options.only:  # first, because processes keep the buffers of earlier traffic
+        relaying = [it for it in plain if it.pid]
+        yield from compare(f"Memory with {IDLE:,} idle connections", "MB", relaying, 1, partial(idle, client))
     if "connections" in options.only:
         yield from compare_rates("New connections", plain, rounds, lambda it: send(client, it, seconds, CLOSING))
     if "requests" in options.only:
         yield from compare_rates("Keep-alive connections", plain, rounds, lambda it: send(client, it, seconds))
     if "p99" in options.only:
-        max_rate = min(send(client, it, seconds)["rate"] for it in plain)
+        max_rate = find_common_rate(plain, lambda it: send(client, it, seconds))
         case = f"99th percentile latency at {round(max_rate / 2, -2):,.0f} requests/s"
         yield from compare(case, "ms", plain, rounds, lambda it: p99(client, it, max_rate, seconds))
     if "bulk" in options.only:
         for case, streams in (("1 bulk stream", 1), ("8 bulk streams", 8)):
             yield from compare(case, "Gbit/s", running, rounds, partial(bulk, client, streams=streams, seconds=seconds))
-    if "idle" in options.only:
-        relaying = [it for it in plain if it.pid]
-        yield from compare(f"Memory with {IDLE:,} idle connections", "MB", relaying, 1, partial(idle, client))
 
 
 def measure(rig: Rig, options: argparse.Namespace) -> None:
