@@ -60,13 +60,13 @@ def test_role_reloads_a_node_whose_unit_is_still_starting(fleet):
     fleet.sh("n2", f"mkdir -p {directory}; printf '{unit}' >{directory}/slow.conf; systemctl daemon-reload")
     fleet.sh("n2", "sed -i 's/name: echo/name: outdated/' /etc/kubevip/config.yaml")
     fleet.sh("n2", "systemctl --no-block restart kubevip")
-    fleet.sh("n2", "until kubevip status --local | grep -q outdated; do sleep 1; done")
+    fleet.sh("n2", "timeout 300 sh -c 'until kubevip status --local | grep differs; do sleep 1; done'")
     show = "systemctl show --property ActiveState,InvocationID kubevip"
     before = fleet.sh("n2", show)
     assert "ActiveState=activating" in before
 
     play(fleet, "--limit n2")
-    assert "outdated" not in fleet.sh("n2", "kubevip status --local")
+    assert "differs" not in fleet.sh("n2", "kubevip status --local")
     assert fleet.sh("n2", show) == before
     fleet.sh("n2", f"rm {directory}/slow.conf; systemctl daemon-reload; systemctl restart kubevip")
 
