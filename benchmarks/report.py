@@ -18,7 +18,7 @@ from pathlib import Path
 from attrs import asdict, frozen
 
 CLONE_NEWNET = 0x40000000
-#: What the manual calls the subjects.
+#: The subjects' names in the manual.
 TITLES = {
     "haproxy": "HAProxy",
     "haproxy-http": "HAProxy, HTTP",

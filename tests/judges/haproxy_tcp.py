@@ -32,13 +32,13 @@ _NAMES = (None, "a.test", "b.test", "ab.test", "x.b.test", "y.b.test", "c.test",
 _BACKENDS = {"one": (1,), "two": (2,), "both": (1, 3), "choosy": (4,), "closed": (5,), "empty": ()}
 
 
-def write(seed: int, folder: Path) -> Written:
-    """Return the file of a seed. `folder` has the files of `haproxy_servers.prepare`."""
+def write(seed: int, directory: Path) -> Written:
+    """Return the file of a seed. `directory` has the files of `haproxy_servers.prepare`."""
     rng = Random(seed)
     port = Port(10000 + seed % 10000, "tls" if rng.random() < 0.2 else "name")
     is_tls = port.kind == "tls"
     lines = ["global", "maxconn 100", "nbthread 1", "defaults", "timeout connect 5s", "frontend f"]
-    lines.append(f"bind :{port.number}" + f" ssl crt {folder}/other.test.pem" * is_tls)
+    lines.append(f"bind :{port.number}" + f" ssl crt {directory}/other.test.pem" * is_tls)
 
     def write_term():
         name = f"{'ssl_fc_sni' if is_tls else 'req.ssl_sni'} {rng.choice(_NAME_TESTS)}"
@@ -76,10 +76,10 @@ def write(seed: int, folder: Path) -> Written:
     return Written(lines=lines, ports=[port])
 
 
-def judge(seeds, folder: Path) -> dict:
+def judge(seeds, directory: Path) -> dict:
     """Return the differences by seed, and which seeds were compared. Only in the lab's sandbox."""
-    haproxy_servers.prepare(folder)
-    files = {seed: write(seed, folder) for seed in seeds}
+    haproxy_servers.prepare(directory)
+    files = {seed: write(seed, directory) for seed in seeds}
     imported = {seed: found for seed, it in files.items() if (found := haproxy.import_file(it)) is not None}
     files = {seed: files[seed] for seed in imported}
     with open_network() as network, ExitStack() as stack, ThreadPoolExecutor(2 * BATCH) as pool:
@@ -88,7 +88,7 @@ def judge(seeds, folder: Path) -> dict:
             with host.entered():
                 listening = socket.create_server(("", _SERVER_PORT), backlog=1024)
             threading.Thread(target=_serve, args=(listening,), daemon=True).start()
-        haproxy.start_all(files, imported, hosts, folder, stack)
+        haproxy.start_all(files, imported, hosts, directory, stack)
         with hosts[0].entered():
             wait_until(lambda: all(_is_open(it.ports[0]) for it in files.values()))
         seen = {seed: [pool.submit(_observe, host, it.ports[0]) for host in hosts] for seed, it in files.items()}

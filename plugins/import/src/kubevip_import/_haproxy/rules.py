@@ -48,7 +48,7 @@ _PATH = ":path"  # stands for the path in a set of header names; see `_list_chan
 
 @frozen(kw_only=True)
 class Route:
-    """What happens to a request or connection that passes all tests: it goes to a backend, or gets a local response.
+    """Sends a request or connection that passes all tests to a backend, or gives it a local response.
 
     A TCP route without a backend rejects the connection.
     """

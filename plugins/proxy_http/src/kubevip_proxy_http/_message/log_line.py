@@ -12,6 +12,7 @@ import re
 from kubevip_proxy_http._message.fields import Fields
 from kubevip_proxy_http._message.messages import Request
 
+#: Finds `Referer`, which sets the first group, and `User-Agent`. `re` skips other lines faster by a plain first letter.
 _find_logged_headers = re.compile(rb"\n(?:[Rr](?i:(eferer))|[Uu](?i:ser-agent)):[ \t]*+([^\r]*+)").findall
 
 #: The bytes that need no escape between quotes. Outside of quotes, a space must be escaped too.
