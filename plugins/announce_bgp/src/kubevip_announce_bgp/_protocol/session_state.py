@@ -8,7 +8,8 @@ the `RouteTable`, and turns the differences into ExaBGP commands, which `dialogu
 Two things make routers prefer one node's route to another's:
 
 - The *rank* is a number from the election that grows with each new holder of a virtual IP. A higher rank gives a lower
-  MED, so the new holder's route wins even if a router still has the old one.
+  MED, so the new holder's route wins even if a router still has the old one. The rank can fall when a Lease is deleted,
+  or when raft recovers from a shorter log. The old route then wins until its session ends.
 - A route is *demoted* when an anycast node cannot serve all its clients. The route gets a longer AS path and the lowest
   local preference, so routers use it only if they have no other.
 """

@@ -120,7 +120,11 @@ class Timing:
         return evolve(self, heartbeat_seconds=heartbeat_seconds, promise_seconds=promise_seconds)
 
     def for_only_member(self) -> Timing:
-        """Return the timing for a member that no other member could take over from."""
+        """Return the timing for a member that no other member could take over from.
+
+        A single voter with non-voting members keeps the usual timing. Long promises would delay both a failover after
+        its crash and the transfer of its vote when it stops.
+        """
         return evolve(self, promise_seconds=max(self.promise_seconds, ALONE_PROMISE_SECONDS))
 
     def towards(self, other: Timing) -> Timing:
