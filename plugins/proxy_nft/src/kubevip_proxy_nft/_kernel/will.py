@@ -2,6 +2,9 @@
 
 The daemon registers `FUNCTION` with the keeper, which runs the cleanup actions in `ORDER` if the daemon dies. The
 keeper notifies the other nodes as soon as each action has reached its `yield`.
+
+The conntrack entries of the dead process stay in the kernel, those of idle connections for days. If the address returns
+to this node, a client that has reused the source port of such an entry gets no reset.
 """
 
 from __future__ import annotations
