@@ -34,6 +34,11 @@ TURN_SECONDS = 2 * schedule.SLOT_SECONDS
 CLOCK_ERROR = ContextVar("CLOCK_ERROR")
 
 
+def round_seconds(nodes):
+    """Return the time in which a node asks each of its peers once."""
+    return (nodes - 1) * TURN_SECONDS
+
+
 def vip_in(vlan):
     return ip_address(f"10.{vlan}.0.100")
 
@@ -244,10 +249,11 @@ async def test_holder_on_a_dead_link_becomes_unfit_alone(open_switch, nodes, has
         assert (
             "no other node" if fault == "island" and nodes + has_gateway > 2 else "no neighbour replies"
         ) in holder.health.reason
-        await sleep(nodes / 2)  # the standby nodes take turns
+        await sleep(round_seconds(nodes))
         assert all(node.health.down_reason for node in others)
-        for node in others:
-            assert node.watch.end_outage(VIP, current_time()) == pytest.approx(began, abs=0.6)
+        starts = [node.watch.end_outage(VIP, current_time()) for node in others]
+        assert min(starts) == pytest.approx(began, abs=0.6)  # the node whose turn came first
+        assert max(starts) < began + round_seconds(nodes)
         assert max(node.count_peak() for node in (holder, *others)) <= 10
 
         switch.cut()
@@ -412,7 +418,7 @@ async def test_number_of_frames_does_not_depend_on_addresses(open_switch, first)
 
 
 @pytest.mark.parametrize("delay", range(6))
-async def test_outage_of_a_holder_of_few_addresses_is_exact(open_switch, delay):
+async def test_outage_of_a_holder_of_few_addresses_is_dated(open_switch, delay):
     async with open_switch() as switch:
         vips = [ip_address("10.0.1.0") + number for number in range(9)]
         first, second, standby = await switch.start(3, vips)
@@ -424,8 +430,8 @@ async def test_outage_of_a_holder_of_few_addresses_is_exact(open_switch, delay):
         assert standby.sent - sent <= (10 + delay) * 7  # its requests, and the replies to those of two peers
         switch.cut(second)
         began = current_time()
-        await sleep(3)
-        assert standby.watch.end_outage(vips[0], current_time()) == pytest.approx(began, abs=0.55)
+        await sleep(MOVE_SECONDS)
+        assert began - 0.55 < standby.watch.end_outage(vips[0], current_time()) < began + round_seconds(3)
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -446,16 +452,16 @@ async def test_two_holders_that_fail_together_are_noticed(open_switch, nodes, is
         if is_cut_off:
             switch.cut(*first.ports, *second.ports)
         began = current_time()
-        await sleep(MOVE_SECONDS)
+        await sleep(round_seconds(nodes) + 2.5)  # for three misses
         assert all(any(health.value != Health() for health in node.healths) for node in others)
         await sleep(1)
         starts = [node.watch.end_outage(vip, current_time()) for node in others for vip in (VIP, VIP + 1)]
-        assert starts == pytest.approx([began] * len(starts), abs=1)
+        assert all(began - 1 < start < began + round_seconds(nodes) for start in starts)
         assert max(node.count_peak() for node in others) <= 10
 
 
-@pytest.mark.parametrize(("seed", "seconds"), [(0, 8), (1, 13), (2, 8), (3, 10)])  # depends on the nodes' turns
-async def test_holders_soon_notice_the_loss_of_a_quorum(open_switch, seed, seconds):
+@pytest.mark.parametrize("seed", range(4))
+async def test_holders_soon_notice_the_loss_of_a_quorum(open_switch, seed):
     vips = [VIP, VIP + 1, VIP + 2]
     async with open_switch() as switch:
         nodes = await switch.start(5, vips, seed=seed, vlans=2)
@@ -466,7 +472,7 @@ async def test_holders_soon_notice_the_loss_of_a_quorum(open_switch, seed, secon
         for node in nodes:
             for port in node.ports:
                 port.addresses.difference_update(node.vips)
-        await sleep(seconds)
+        await sleep(13)
         assert all(health.value.down_reason for node in nodes for health in node.healths[:3])
         assert max(node.count_peak() for node in nodes) <= 10
 
@@ -530,7 +536,7 @@ async def test_others_ask_in_place_of_a_stopped_peer(open_switch, others_restart
         began = current_time()
         await sleep(MOVE_SECONDS)
         starts = [node.watch.end_outage(VIP, current_time()) for node in standbys]
-        assert starts == pytest.approx([began] * 3, abs=0.6)
+        assert min(starts) == pytest.approx(began, abs=0.6)
 
 
 @pytest.mark.parametrize("turns", range(4))
@@ -933,10 +939,10 @@ async def test_many_nodes_see_an_address_return(open_switch):
     async with open_switch() as switch:
         holder, *others = await switch.start(16)
         holder.addresses.remove(VIP)
-        await sleep(12)
+        await sleep(round_seconds(16) + 3)
         assert all(node.health.down_reason for node in others)
         holder.addresses.add(VIP)  # without an announcement
-        await sleep(10)
+        await sleep(round_seconds(16) + 3)
         assert not any(node.health.down_reason for node in others)
 
 
@@ -996,6 +1002,16 @@ async def test_peer_with_a_new_mac_address_replaces_itself(open_switch):
         switch.tasks.start_soon(standby.run, ())
         await assert_stays(10, lambda: not holder.is_unfit)
         assert holder.read_peers() == ["10.0.0.2"]
+
+
+async def test_greeting_names_no_silent_holder_to_version_0_5(open_switch):
+    """That version reads a MAC address and a number of seconds behind the turn."""
+    async with open_switch() as switch:
+        holder, *standbys = await switch.start(3)
+        holder.addresses.remove(VIP)
+        await sleep(20)
+        claims = filter(None, (frames.read_claim(frame) for node in standbys for _, frame in node.frames))
+        assert {claim.marks[1] for claim in claims if claim.marks} == {frames.MARK_BEGIN + b"\0\0\0\2" + bytes(8)}
 
 
 async def test_greetings_of_any_content_break_nothing(open_switch):

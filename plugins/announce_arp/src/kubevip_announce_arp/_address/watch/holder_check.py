@@ -105,14 +105,6 @@ class HolderCheck:
         if any(observed.holder == machine for observed in self.observed.values()):
             self._silent_since[machine] = min(self._silent_since.get(machine, at), at)
 
-    def note_silence(self, holder: bytes, at: float) -> None:
-        """Note that a holder has missed two requests of a peer. This node then sends the third, also out of turn."""
-        observed = next((it for it in self.observed.values() if it.holder == holder), None)
-        if observed is not None and observed.state is not Answer.DOWN and observed.answered_at < at:
-            observed.state = Answer.MISSED_TWICE
-            self.note_miss(holder, at)
-            self.confirmed_at = max(self.confirmed_at, at)
-
     def note_probe(self, probe: Claim, at: float) -> None:
         """Note that a machine wants an address. Unless a member has it, the elected node may have met a stranger."""
         observed = self.observed.get(probe.address)

@@ -11,10 +11,6 @@ Each slot calls `find_need`, `make_frames` and `record`. The link gets one frame
 
 After a restart, the holders announce their addresses to this node (`conflict_probe.py`). So the link listens until no
 further address is announced. Meanwhile it takes no spare frame, and greets in its turn.
-
-Only one node asks a holder in each turn, because the holder's replies are limited too. Yet every node has to report a
-silent holder within seconds, and the next holder has to know when the outage began. So a node that has missed two
-replies names the holder and the time in a greeting. Each peer then sends the third request itself.
 """
 
 from __future__ import annotations
@@ -26,7 +22,7 @@ from kubevip import Health
 from kubevip_announce_arp._address.watch.holder_check import SUSPECTED, Answer
 from kubevip_announce_arp._address.watch.link_check import LinkCheck, State
 from kubevip_announce_arp._address.watch.neighbours import GREETING_TURNS
-from kubevip_announce_arp._address.watch.requests import Greeting, Requests, read_greeting
+from kubevip_announce_arp._address.watch.requests import Requests
 from kubevip_announce_arp._address.watch.schedule import Need
 from kubevip_announce_arp._arp.marks import HELLO, HERE
 
@@ -42,7 +38,6 @@ if TYPE_CHECKING:
 
 _LISTENING_SLOTS = 4
 _MAX_ASKERS = 2  # the nodes that may ask for an address by broadcast in the same second
-_MAX_NEWS_SECONDS = 60.0  # a greeting names no holder that has been silent for longer
 _URGENT_NEEDS = {State.SUSPECT: Need.CONFIRM_LINK, State.FAILING: Need.RETRY_LINK}
 
 
@@ -64,7 +59,6 @@ class Link:
         self._due_greeting: bytes | None = HELLO
         self._greeted_as: tuple[Requests, Turn] | None = None
         self._turns_since_greeting = 0
-        self._missed: Observed | None = None  # for the next greeting
         self._asked: list[Neighbour] = []  # in this slot, for the link check
         self._asked_for: list[Observed] = []  # in this slot, for the holder check
 
@@ -90,7 +84,7 @@ class Link:
             return Need.NOTHING
         return Need.SPARE_FRAME if unanswered or self._due_greeting else Need.NOTHING
 
-    def make_frames(self, slot: int, turn: Turn, extras: int, now: float) -> list[bytes]:
+    def make_frames(self, slot: int, turn: Turn, extras: int) -> list[bytes]:
         """Return the frames of a slot: at most `extras`, and one more in the link's turn."""
         self._listening_slots = max(self._listening_slots - 1, 0)
         self._asked = []
@@ -111,7 +105,7 @@ class Link:
         # Nodes that start together greet before they ask. Otherwise they would all ask the first that has greeted.
         has_room = extras or self.check.state is State.SEARCHING or (self._listening_slots and self._got_reply)
         if has_room and self._due_greeting and (has_changed or self.check.state not in _URGENT_NEEDS):
-            frames.append(self._greet(self._due_greeting, turn, now))
+            frames.append(self._greet(self._due_greeting, turn))
         takes_turn = unanswered and unanswered.state in SUSPECTED and not self._needs_reply(unanswered)
         if unanswered and len(frames) < (count if takes_turn else extras):
             frames.append(self._ask_for(unanswered, unanswered.holder if unanswered.state is Answer.ANSWERED else None))
@@ -126,9 +120,6 @@ class Link:
                 self.holders.note_miss(neighbour.mac, asked_at)
         for claim in (*received.others, *received.replies):
             self.neighbours.learn(claim, self.requests.can_ask)
-            greeting = read_greeting(claim)
-            if greeting and 0 < greeting.silent_seconds < _MAX_NEWS_SECONDS:
-                self.holders.note_silence(greeting.silent_holder, asked_at - greeting.silent_seconds)
             if HELLO in claim.marks:
                 self._due_greeting = self._due_greeting or HERE
             if claim.is_probe and not claim.marks:
@@ -138,7 +129,6 @@ class Link:
         self.check.record(self._asked, received, self.requests)
         if has_failed and self.check.state is State.WORKING:  # after a common fault, the peers should ask again at once
             self._due_greeting = HERE
-            self._missed = None
         if self._asked or self._asked_for:
             self._record_answers(received.replies, asked_at)
 
@@ -148,9 +138,6 @@ class Link:
             before = observed.state
             if self._may_ask(observed.address) and (replies or not self._needs_reply(observed)):
                 self.holders.record(observed, replies, asked_at)
-            if observed.holder and (before, observed.state) == (Answer.MISSED_ONCE, Answer.MISSED_TWICE):
-                self._due_greeting = HERE
-                self._missed = observed
             if (before, observed.state) == (Answer.MISSED_TWICE, Answer.DOWN):
                 self._suspect_next(observed.holder, asked_at)
         self._got_reply = bool(replies)
@@ -173,16 +160,12 @@ class Link:
         """Return whether some machine has to reply before a second miss counts, because this link may be dead."""
         return observed.state is Answer.MISSED_ONCE and not self._got_reply
 
-    def _greet(self, mark: bytes, turn: Turn, now: float) -> bytes:
-        greeting = Greeting(turn)
-        if self._missed and self._missed.holder and 0 < now - self._missed.missed_at < _MAX_NEWS_SECONDS:
-            greeting = Greeting(turn, self._missed.holder, now - self._missed.missed_at)
+    def _greet(self, mark: bytes, turn: Turn) -> bytes:
         self._due_greeting = None
         self._greeted_as = self.requests, turn
         self._turns_since_greeting = 0
-        self._missed = None
         unheard_gateway = None if self.neighbours.heard_gateway else self.neighbours.gateway
-        return self.requests.greet(mark, greeting, unheard_gateway)
+        return self.requests.greet(mark, turn, unheard_gateway)
 
     def _ask(self, neighbour: Neighbour) -> bytes:
         """Return a request to a neighbour; if possible, for the next of its virtual IPs."""

@@ -78,15 +78,16 @@ class Neighbours:
         mac = claim.hardware_address
         sender = self.peers.get(mac) or self.others.pop(mac, None) or Neighbour(mac=mac)
         sender.is_silent = False
-        greeting = read_greeting(claim)
+        turn = read_greeting(claim)
+        is_greeting = turn is not None
         address = None if claim.is_probe or claim.address in self._vips else claim.address
-        if greeting and address and address != sender.address:  # the peer may have had another MAC address
+        if is_greeting and address and address != sender.address:  # the peer may have had another MAC address
             self.peers = {key: peer for key, peer in self.peers.items() if peer.address != address}
-        if greeting:
-            sender.turn = greeting.turn
+        if turn is not None:
+            sender.turn = turn
         is_replaceable = sender.is_restored or mac not in self.peers
         is_better = not sender.address or (is_replaceable and can_ask(address))
-        if address and (greeting or (is_better and not claim.marks)):
+        if address and (is_greeting or (is_better and not claim.marks)):
             sender.address = address
             sender.is_restored = False
         if claim.marks and len(self.peers) < _MAX_PEERS:

@@ -200,7 +200,7 @@ class NetworkWatch:
         if is_turn or extras:
             self._read_interface(link, device)
         asked_at = current_time()
-        received = await sockets.ask(link.make_frames(slot, turn, extras, asked_at), _REPLY_SECONDS)
+        received = await sockets.ask(link.make_frames(slot, turn, extras), _REPLY_SECONDS)
         link.record(received, asked_at)
         own = {address.ip for address in link.requests.addresses}
         asked_for = (it.address for it in received.questions if it.hardware_address in link.neighbours.peers)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import struct
 from ipaddress import IPv4Address, IPv6Address
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from attrs import field, frozen
 
@@ -23,25 +23,18 @@ if TYPE_CHECKING:
     from kubevip import IPAddress
 
 _NOBODY = IPv4Address("192.0.0.8")  # the dummy address of RFC 7600, which no machine has
-_SECOND_MARK = struct.Struct("!4sHH6se")  # the prefix of all marks, and the fields of a `Greeting`
+#: The prefix of all marks, and the sender's `Turn`. The padding must be zeros, because version 0.5.0 reads it.
+_SECOND_MARK = struct.Struct("!4sHH8x")
 
 
-class Greeting(NamedTuple):
-    """The content of a greeting: the sender's turn on the link, and a holder that has stopped replying to it."""
-
-    turn: Turn = Turn()
-    silent_holder: bytes = b""
-    silent_seconds: float = 0.0
-
-
-def read_greeting(claim: frames.Claim) -> Greeting | None:
-    """Return the greeting in a frame, if it has one. Version 0.4.0 sends only the first mark."""
+def read_greeting(claim: frames.Claim) -> Turn | None:
+    """Return the sender's turn on the link if a frame is a greeting. Version 0.4.0 sends only the first mark."""
     if claim.is_probe or not claim.marks or claim.marks[0] not in (HELLO, HERE):  # `ask_for_vip` marks its probes
         return None
     if len(claim.marks) == 1:
-        return Greeting()
-    _, offset, period, holder, seconds = _SECOND_MARK.unpack(claim.marks[1])
-    return Greeting(Turn(offset, period), holder, seconds) if offset < period else None
+        return Turn()
+    _, offset, period = _SECOND_MARK.unpack(claim.marks[1])
+    return Turn(offset, period) if offset < period else None
 
 
 @frozen
@@ -62,10 +55,9 @@ class Requests:
         """Whether the node has no sender address, so that it can ask only for virtual IPs."""
         return not self.addresses and not self.held
 
-    def greet(self, mark: bytes, greeting: Greeting, gateway: IPv4Address | None) -> bytes:
+    def greet(self, mark: bytes, turn: Turn, gateway: IPv4Address | None) -> bytes:
         """Return the broadcast that tells other kubevip nodes an address of this node. Only `gateway` replies to it."""
-        turn, holder, seconds = greeting
-        marks = mark + _SECOND_MARK.pack(frames.MARK_BEGIN, *turn, holder, seconds)
+        marks = mark + _SECOND_MARK.pack(frames.MARK_BEGIN, *turn)
         if sender := self._source4(_NOBODY):
             return frames.arp_request(gateway or _NOBODY, self.hardware_address, sender) + marks
         if source := self._source6():
