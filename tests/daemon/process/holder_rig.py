@@ -11,7 +11,7 @@ from kubevip_daemon._process.events.move_logs import logging_moves
 @asynccontextmanager
 async def logging_holders(node, addresses=None):
     """Yield the `holders` of a node, its `events`, and `elect`, which passes on a report of the election."""
-    holders = Holders(node, lambda: None)
+    holders = Holders(node)
     events = []
 
     async def list_addresses():

@@ -70,7 +70,6 @@ async def standby_of_n2(directory, leader="n2", **group_options):
         await sleep(10)
         yield SimpleNamespace(
             announcer=announcer,
-            election=election,
             report=report,
             lead=lambda cause: report(Leading(term=1, valid_until=current_time() + 1000, cause=cause)),
             status=app.status,
@@ -141,22 +140,6 @@ async def test_outage_begins_when_the_election_lost_contact(tmp_path, named, nam
         assert round(node.status().vips[0].last_outage.milliseconds, -2) == expected_ms
 
 
-@pytest.mark.parametrize(("answer", "expected_ms"), [(True, 500), (False, 5500), (None, 5500)])
-async def test_outage_begins_after_the_last_holder_that_answered(tmp_path, answer, expected_ms):
-    """This node's election cannot reach n3, so its last contact is older than the tenure of n3."""
-    async with standby_of_n2(tmp_path) as node:
-        cause = Cause(why="n3 is silent", kind="lost", silent_since=current_time())
-        node.report(Following())
-        await sleep(5)
-        announced_at = current_time() - 0.02  # just before the election's report
-        node.announcer.has_answered = lambda vip, since: answer and announced_at >= since
-        node.report(Following(leader="n3"))
-        await sleep(0.5)
-        node.lead(cause)
-        await sleep(1)
-        assert round(node.status().vips[0].last_outage.milliseconds, -2) == expected_ms
-
-
 @pytest.mark.parametrize("seconds", [1, 8])
 async def test_announcer_corrects_the_start_of_an_outage(tmp_path, seconds):
     async with standby_of_n2(tmp_path) as node:
@@ -220,49 +203,20 @@ async def test_blind_standby_skips_a_winner_that_is_soon_lost(tmp_path, seconds)
         assert node.moves() == [("failover", "n4")]
 
 
-async def test_answer_of_a_successor_confirms_no_earlier_winner(tmp_path):
-    async with standby_of_n2(tmp_path) as node:
-        node.report(Following(leader="n3"))
-        await sleep(2)
-        node.announcer.answered_at = current_time()
-        node.report(Following(leader="n4"))
-        await sleep(5)
-        assert node.moves() == [("failover", "n4")]
-
-
 @pytest.mark.parametrize("holder", ["n2", "n3"])
-@pytest.mark.parametrize(("answers", "seconds"), [(True, 1), (False, 5)])
-async def test_status_awaits_the_first_holder_of_a_new_cluster(tmp_path, holder, answers, seconds):
+async def test_status_names_the_elected_node_before_it_answers(tmp_path, holder):
     async with standby_of_n2(tmp_path) as node:
         node.report(Following())
         await sleep(6)
-        node.report(Following(leader=holder, cause=Cause(why="first", kind="first")))
-        await sleep(0.8)
-        assert node.status().vips[0].holder is None
-        node.announcer.has_answered = lambda vip, since: answers
-        await sleep(seconds)
-        assert node.status().vips[0].holder == holder
-
-
-@pytest.mark.parametrize(
-    ("holder", "restarts", "named"), [("n2", False, "n2"), ("n2", True, None), ("n3", False, None)]
-)
-async def test_returning_node_names_an_unchanged_holder_at_once(tmp_path, holder, restarts, named):
-    async with standby_of_n2(tmp_path) as node:
-        node.report(Following(cause=Cause(why="", silent_since=current_time())))
-        await sleep(1)
-        if restarts:  # as a member does that joins a new cluster
-            node.election.fail("api")
-        await sleep(10)
         node.report(Following(leader=holder, cause=FIRST))
         await sleep(0.01)
-        assert node.status().groups[0].leader == named
-        await sleep(5)
-        assert node.status().groups[0].leader == holder
+        assert (node.status().groups[0].leader, node.status().vips[0].holder) == (holder, holder)
+        await sleep(10)
+        assert node.moves() == []
 
 
 @pytest.mark.parametrize(("health", "is_reported"), [(Health(), False), (DOWN, True)])
-async def test_awaited_holder_is_reported_only_if_it_is_down(tmp_path, health, is_reported):
+async def test_elected_node_is_reported_only_if_it_is_down(tmp_path, health, is_reported):
     async with standby_of_n2(tmp_path) as node:
         node.report(Following())
         await sleep(4.3)
@@ -283,10 +237,8 @@ async def test_status_keeps_the_holder_of_a_withdrawing_group(tmp_path):
             assert node.status().vips[0].holder == "n3"
 
 
-@pytest.mark.parametrize(
-    ("answer", "expected"), [(None, ("move", "n3", "stopped")), (False, ("failover", "n1", "unfit"))]
-)
-async def test_brief_holder_is_named_only_if_it_may_have_served(tmp_path, answer, expected):
+@pytest.mark.parametrize("answer", [None, False])
+async def test_group_that_comes_back_at_once_keeps_its_fault(tmp_path, answer):
     async with standby_of_n2(tmp_path) as node:
         node.announcer.has_answered = lambda vip, since: answer
         node.lead(silent())
@@ -296,7 +248,7 @@ async def test_brief_holder_is_named_only_if_it_may_have_served(tmp_path, answer
         node.lead(Cause(why="n3 stopped", kind="stopped"))
         await sleep(3)
     event = [event for event in node.events if "previous" in event.fields][-1]
-    assert (event.name, event.fields["previous"], event.fields["cause"]) == expected
+    assert (event.name, event.fields["previous"], event.fields["cause"]) == ("failover", "n1", "unfit")
 
 
 async def test_own_partition_is_no_outage_of_the_first_holder(tmp_path):

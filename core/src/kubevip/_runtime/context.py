@@ -96,4 +96,4 @@ class Context:
     interruptions: Interruptions = field(factory=Interruptions)  # the restarts that the last edit has caused
     stalls: StallWatch = field(factory=StallWatch)  # detects addresses that hang while they start
     pauses: Pauses = field(factory=Pauses)
-    holders: Holders = Factory(lambda self: Holders(self.store.node, self.store.touch), takes_self=True)
+    holders: Holders = Factory(lambda self: Holders(self.store.node), takes_self=True)

@@ -234,7 +234,6 @@ class GroupTask:
         An election with `SupportsFitness` moves the group itself. Then this node steps down only if it may not hold it.
         """
         self._problem = ""
-        self._holders.note_election_opened(self._group.name)
         fitness = self._state.fitness
         campaign = partial(
             self._state.campaign.run,
@@ -429,12 +428,11 @@ class GroupTask:
         reason = fitness.unexpected_reason if is_held_elsewhere or self._group.has_many_holders else fitness.reason
         if self._must_withdraw and reason:
             reason += _WITHDRAWN
-        is_awaited = self._holders.is_awaited(self._group.name)
         return GroupStatus(
             name=self._group.name,
             election=self._group.election,
             is_leading=tenure is not None,
-            leader=now.leader if isinstance(now, Following) and not is_awaited else None,
+            leader=now.leader if isinstance(now, Following) else None,
             term=tenure.term if tenure is not None else 0,
             lease_seconds_left=tenure.remaining_seconds if tenure is not None else None,
             fitness=fitness.value.value,

@@ -7,10 +7,7 @@ addresses. So a `Move` is emitted only when the new holder is confirmed, and no 
 |----------|--------------------------------------------------------------------|-----------------|
 | UNHELD   | This node is elected, and an address is up.                        | PRESUMED        |
 | UNHELD   | Another node is elected, and not all addresses are known as down.  | PRESUMED        |
-| UNHELD   | The same, but the election has forgotten the earlier holder.       | AWAITED         |
-| AWAITED  | The outage is over, as far as this node can tell.                  | PRESUMED        |
 | PRESUMED | `has_proof` is true for this group, or for one that moves with it. | HELD, a `Move`  |
-| AWAITED  | The same.                                                          | HELD, a `Move`  |
 | any      | The election names another node or none, or all addresses go down. | UNHELD          |
 
 A group that stays UNHELD, or that this node has lost, emits a `Vacancy`, and another when that is over.
@@ -53,7 +50,6 @@ class State(Enum):
     """How sure this node is that a group has a holder."""
 
     UNHELD = auto()
-    AWAITED = auto()  # the elected node probably still probes for the addresses, so the status does not name it
     PRESUMED = auto()  # the status names the holder, but the history does not yet
     HELD = auto()
 
@@ -92,8 +88,6 @@ class HolderState:
     """The reason for each address that is known to be down."""
     elected: Elected | None = None
     """The election's last report; None while this node is no candidate."""
-    still_elected: str | None = None
-    """The node of that report, or of the one before if this node has only lost contact with the others."""
     state: State = State.UNHELD
     move: Move | None = None
     """How the holder got the group; None while UNHELD."""
@@ -103,12 +97,11 @@ class HolderState:
     _gap: _Gap | None = None
     _known_since: float = math.inf  # when the first holder was named
     _down_since: float | None = None  # the start of the outage that no holder has ended yet
-    _served_at: float = -math.inf  # when the last holder that this node saw answer was elected
 
     @property
     def holder(self) -> str | None:
         """The node that holds the group, as far as this node knows."""
-        return None if self.move is None or self.state is State.AWAITED else self.move.change.holder
+        return None if self.move is None else self.move.change.holder
 
     @property
     def unconfirmed(self) -> Change | None:
@@ -123,12 +116,9 @@ class HolderState:
         if elected.loss is not None and not elected.loss.is_planned and self.holder == self.node:
             self._gap = _Gap(now, is_lost=True, reason=elected.loss.why_not_candidate)
         if elected.holder == self.node:  # a new tenure, which has no address yet
-            self._vacate(elected, now)
+            self._vacate(now)
         self._loss = elected.loss or self._loss
         self.follow(now)
-        is_cut_off = elected.holder is None and elected.cause is not None and elected.cause.silent_since is not None
-        if not is_cut_off:
-            self.still_elected = elected.holder
 
     def follow(self, now: float, *, is_up_here: bool = False) -> None:
         """Change the state after `elected` or `down` has changed, or an address has come up on this node."""
@@ -140,12 +130,12 @@ class HolderState:
         else:
             is_up = len(self.down) < len(self.addresses)
         if elected.holder is None or (self.addresses and not is_up):
-            self._vacate(elected, now)
+            self._vacate(now)
             if self._down_since is None and self._previous is not None:
                 noticed_late = elected.cause.silent_since if elected.cause and elected.holder is None else None
                 self._down_since = now if noticed_late is None else noticed_late
         elif self.move is None or self.move.change.holder != elected.holder:
-            self._vacate(elected, now)
+            self._vacate(now)
             self._begin_move(elected, elected.holder, now)
         self._follow_gap(now)
 
@@ -170,12 +160,10 @@ class HolderState:
         """Do what is due; return the time of the next review, or infinity."""
         if self.holder != self.node:  # an address that comes up later on this node still needs the outage's start
             self._review_outage(now)
-        if self.state is State.AWAITED and self._down_since is None:
-            self.state = State.PRESUMED
         self._follow_gap(now)
         gap = self._gap
         due_at = math.inf
-        if gap is not None and (gap.is_lost or self.state is not State.AWAITED):  # an awaited holder may be serving
+        if gap is not None:
             if gap.due_at <= now:
                 self._report_gap(gap)
             due_at = gap.due_at
@@ -202,8 +190,7 @@ class HolderState:
         """Return when the outage that this node ends began, as far as the election has shown; None if it has not."""
         starts: list[float] = []
         if cause is not None and cause.silent_since is not None:
-            # After a partition, the last contact with a holder may be older than its tenure.
-            heard_at = max(cause.silent_since, self._served_at)
+            heard_at = cause.silent_since
             knew_none = self.move is None or self.move.change.previous is None
             if cause.kind in _SILENT_KINDS and (knew_none or heard_at < self._known_since - _MIN_UNHELD_SECONDS):
                 return None  # this process never saw the group held, so the outage may be older than the process
@@ -229,18 +216,14 @@ class HolderState:
     def _begin_move(self, elected: Elected, holder: str, now: float) -> None:
         """Leave UNHELD."""
         previous = self._previous
-        is_forgotten = previous is not None and elected.cause is not None and elected.cause.kind == "first"
-        # With `whenUnfit: withdraw`, this report comes late, and the status has named the node already.
-        is_new = holder not in (self.node, self.still_elected) and not elected.withdraws_when_unfit
-        is_awaited = is_forgotten and is_new and self._down_since is not None
-        self.state = State.AWAITED if is_awaited else State.PRESUMED
+        self.state = State.PRESUMED
         loss = self._loss if previous == self.node else None
-        change = self._describe_change(elected, holder, loss, now)
+        change = self._describe_change(elected, holder, loss)
         self.move = Move(self.group, change, now, loss.own_fault if loss else "")
         self._previous = previous or holder
         self._known_since = min(self._known_since, now)
 
-    def _describe_change(self, elected: Elected, holder: str, loss: Loss | None, now: float) -> Change:
+    def _describe_change(self, elected: Elected, holder: str, loss: Loss | None) -> Change:
         """Add to the election's cause what the election cannot know."""
         previous = self._previous
         skipped = self._skipped
@@ -253,19 +236,13 @@ class HolderState:
             cause = Cause(why=f"{previous} failed its health check or stopped", kind="stopped", may_be_fault=True)
         elif previous is not None and cause.kind == "first":
             cause = evolve(cause, why="the group had lost its holder", may_be_fault=True)
-        elif skipped is not None and holder == self.node and cause.kind == "lost":
-            previous = skipped.holder  # the cause names that node
-        elif skipped is not None and previous == holder == self.node and self._has_answered(now) is None:
-            previous = skipped.holder  # it may have served, because this node cannot watch the addresses
         elif skipped is not None and cause.is_planned and not skipped.is_planned:  # that fault began the outage
             cause = skipped.cause or cause
         return Change(previous, holder, cause)
 
-    def _vacate(self, successor: Elected, now: float) -> None:
+    def _vacate(self, now: float) -> None:
         """Enter UNHELD, after a last look at whether the holder has served."""
-        if self.state is State.AWAITED:  # that caution is only for the status
-            self.state = State.PRESUMED
-        if self.has_proof(now) and not self._is_refuted(successor, now):
+        if self.has_proof(now):
             self.confirm(now)
         self._review_outage(now)
         if self.unconfirmed is not None and self.unconfirmed.holder != self._previous:
@@ -273,20 +250,11 @@ class HolderState:
         self.state = State.UNHELD
         self.move = None
 
-    def _is_refuted(self, successor: Elected, now: float) -> bool:
-        """Return whether the election says that another node never served, or the answer may be its successor's."""
-        if self.holder == self.node or successor.holder is None:
-            return False
-        is_unserved = successor.cause is not None and successor.cause.kind == "unserved"
-        return is_unserved or (successor.holder != self.node and self._has_answered(now) is True)
-
     def _review_outage(self, now: float) -> None:
         """End the outage, unless the holder is known not to have answered."""
         move = self.move
         if move is None or self._is_brief(move, now):
             return
-        if move.change.holder != self.node and self._has_answered(move.at):
-            self._served_at = move.at
         is_over = self.state is State.HELD or now > move.at + _MAX_UNSEEN_SECONDS
         if self._down_since is not None and (is_over or self._has_answered(self._down_since) is not False):
             self._down_since = None

@@ -9,11 +9,9 @@ from anyio import Event, current_time, move_on_at, sleep_until
 
 from kubevip._contract.toolbox.sizes import CHEAP_PER_TURN
 from kubevip._contract.toolbox.turns import in_turns
-from kubevip._runtime.reports.holder_state import HolderState, State
+from kubevip._runtime.reports.holder_state import HolderState
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from kubevip._runtime.reports.holder_state import Address
     from kubevip._runtime.reports.moves import Elected, Move, Vacancy
 
@@ -23,11 +21,10 @@ MAX_SECONDS = 3.0
 
 
 class Holders:
-    """The holder of each group, as `node` sees it. `touch_status` is called when a review has named a holder."""
+    """The holder of each group, as `node` sees it."""
 
-    def __init__(self, node: str, touch_status: Callable[[], None]) -> None:
+    def __init__(self, node: str) -> None:
         self._node = node
-        self._touch_status = touch_status
         self._groups: dict[str, HolderState] = {}
         self._unsettled: dict[str, HolderState] = {}  # the groups that need a review
         self._records: list[Move | Vacancy] = []
@@ -38,11 +35,6 @@ class Holders:
     def note_elected(self, group: str, elected: Elected) -> None:
         """Note that the election names another holder, or none."""
         self._change(group).note_elected(elected, current_time())
-
-    def note_election_opened(self, group: str) -> None:
-        """Note that the election starts again, perhaps in a new cluster that elects the same node."""
-        if group in self._groups:
-            self._groups[group].still_elected = None
 
     def note_up(self, group: str) -> HolderState:
         """Note that an address of the group has come up on this node."""
@@ -77,10 +69,6 @@ class Holders:
             state.addresses = before.addresses
             state.down = before.down
 
-    def is_awaited(self, group: str) -> bool:
-        """Return whether the status must not name the elected node yet."""
-        return group in self._groups and self._groups[group].state is State.AWAITED
-
     async def wait_for_records(self) -> list[Move | Vacancy]:
         """Review the groups until there are records, and return those. A cancellation loses none."""
         while not self._records:
@@ -112,15 +100,12 @@ class Holders:
                 if not state.addresses:
                     del self._groups[group]
                 continue
-            holder = state.holder
             if state.unconfirmed in proven:
                 state.confirm(now)
             review_at = state.review(now)
             if review_at < math.inf:
                 self._unsettled[group] = state
                 self._review_at = min(self._review_at, review_at)
-            if state.holder != holder:
-                self._touch_status()
 
     def _change(self, group: str) -> HolderState:
         """Return the state of a group, and plan its review."""
