@@ -9,8 +9,8 @@ import pytest
 from anyio import sleep
 from tests.daemon.process.holder_rig import logging_holders
 
-from kubevip._runtime.reports.holder_state import LOST_SECONDS, UNKNOWN_SECONDS
 from kubevip._runtime.reports.moves import Loss
+from kubevip._runtime.reports.vacancies import LOST_SECONDS, UNKNOWN_SECONDS
 
 pytestmark = pytest.mark.anyio
 
