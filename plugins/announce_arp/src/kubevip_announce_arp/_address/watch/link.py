@@ -1,9 +1,11 @@
-"""Spends the frames that one link gets in a slot, and passes what arrives to its two checks. No I/O.
+"""Chooses the frames that one link sends in a slot, and passes what arrives to its two checks. No I/O.
+
+`link_check.py` judges this node's link, and `holder_check.py` judges the virtual IPs of other nodes.
 
 Each slot calls `find_need`, `make_frames` and `record`. The link gets one frame in its turn, and the extra frames that
-`schedule.py` grants for its need. It spends them in this order:
+`schedule.py` grants for its need. It uses them in this order:
 
-1. A greeting, if one is due. HELLO asks the peers to greet too, and HERE does not.
+1. A greeting, if one is due (`greetings.py`).
 2. A request for an address that no peer is known to answer for, usually by broadcast. Unless the address is
    suspected, this needs an extra frame.
 3. Requests to the neighbours that the link check chooses. A peer is asked for a virtual IP that it holds, so at rest
@@ -19,12 +21,12 @@ import math
 from typing import TYPE_CHECKING
 
 from kubevip import Health
+from kubevip_announce_arp._address.watch.greetings import Greetings
 from kubevip_announce_arp._address.watch.holder_check import SUSPECTED, Answer
 from kubevip_announce_arp._address.watch.link_check import LinkCheck, State
-from kubevip_announce_arp._address.watch.neighbours import GREETING_TURNS
 from kubevip_announce_arp._address.watch.requests import Requests
 from kubevip_announce_arp._address.watch.schedule import Need
-from kubevip_announce_arp._arp.marks import HELLO, HERE
+from kubevip_announce_arp._arp.marks import HELLO
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -56,9 +58,7 @@ class Link:
         self._got_reply = False  # from any machine, in the last slot with requests
         self._may_ask = may_ask
         self._listening_slots = 0  # that are left
-        self._due_greeting: bytes | None = HELLO
-        self._greeted_as: tuple[Requests, Turn] | None = None
-        self._turns_since_greeting = 0
+        self._greetings = Greetings()
         self._asked: list[Neighbour] = []  # in this slot, for the link check
         self._asked_for: list[Observed] = []  # in this slot, for the holder check
 
@@ -82,7 +82,7 @@ class Link:
             return Need.CONFIRM_ADDRESS
         if self._listening_slots:
             return Need.NOTHING
-        return Need.SPARE_FRAME if unanswered or self._due_greeting else Need.NOTHING
+        return Need.SPARE_FRAME if unanswered or self._greetings.due else Need.NOTHING
 
     def make_frames(self, slot: int, turn: Turn, extras: int) -> list[bytes]:
         """Return the frames of a slot: at most `extras`, and one more in the link's turn."""
@@ -90,25 +90,18 @@ class Link:
         self._asked = []
         self._asked_for = []
         is_turn = turn.count_slots_since(slot) == 0
-        self._turns_since_greeting += is_turn
         count = extras + is_turn
         if not count:
             return []
-        has_changed = self._greeted_as != (self.requests, turn)
         unanswered = self._find_unanswered(slot)
-        # A regular greeting waits one turn for an address. Otherwise it might take this node's chance to ask each time.
-        greeting_turns = GREETING_TURNS + 1 if unanswered else GREETING_TURNS
-        if has_changed or self._turns_since_greeting >= greeting_turns:
-            self._due_greeting = self._due_greeting or HELLO
+        self._greetings.note_slot(self.requests, turn, is_turn=is_turn, has_waiting_address=unanswered is not None)
 
         frames: list[bytes] = []
-        # Nodes that start together greet before they ask. Otherwise they would all ask the first that has greeted.
-        has_room = extras or self.check.state is State.SEARCHING or (self._listening_slots and self._got_reply)
-        if has_room and self._due_greeting and (has_changed or self.check.state not in _URGENT_NEEDS):
-            frames.append(self._greet(self._due_greeting, turn))
-        takes_turn = unanswered and unanswered.state in SUSPECTED and not self._needs_reply(unanswered)
-        if unanswered and len(frames) < (count if takes_turn else extras):
-            frames.append(self._ask_for(unanswered, unanswered.holder if unanswered.state is Answer.ANSWERED else None))
+        if self._greetings.due and self._may_greet(turn, extras):
+            frames.append(self._greet(self._greetings.due, turn))
+        if unanswered and len(frames) < (count if self._may_use_turn(unanswered) else extras):
+            holder = unanswered.holder if unanswered.state is Answer.ANSWERED else None
+            frames.append(self._ask_for(unanswered, holder))
         if left := count - len(frames):
             frames += map(self._ask, self.check.choose(left, self.requests.hardware_address, turn, slot))
         return [frame for frame in frames if frame]
@@ -121,14 +114,14 @@ class Link:
         for claim in (*received.others, *received.replies):
             self.neighbours.learn(claim, self.requests.can_ask)
             if HELLO in claim.marks:
-                self._due_greeting = self._due_greeting or HERE
+                self._greetings.note_hello()
             if claim.is_probe and not claim.marks:
                 self.holders.note_probe(claim, asked_at)
 
         has_failed = self.check.has_failed
         self.check.record(self._asked, received, self.requests)
-        if has_failed and self.check.state is State.WORKING:  # after a common fault, the peers should ask again at once
-            self._due_greeting = HERE
+        if has_failed and self.check.state is State.WORKING:
+            self._greetings.note_recovery()
         if self._asked or self._asked_for:
             self._record_answers(received.replies, asked_at)
 
@@ -160,10 +153,21 @@ class Link:
         """Return whether some machine has to reply before a second miss counts, because this link may be dead."""
         return observed.state is Answer.MISSED_ONCE and not self._got_reply
 
+    def _may_greet(self, turn: Turn, extras: int) -> bool:
+        """Return whether a greeting may have a frame of this slot."""
+        if self.check.state in _URGENT_NEEDS and not self._greetings.has_changed(self.requests, turn):
+            return False  # the link check needs all frames
+        if extras:
+            return True
+        # A node that has just started uses its turn. Otherwise all nodes would ask the first that has greeted.
+        return self.check.state is State.SEARCHING or (self._listening_slots > 0 and self._got_reply)
+
+    def _may_use_turn(self, observed: Observed) -> bool:
+        """Return whether the request for an address may replace that of the link check."""
+        return observed.state in SUSPECTED and not self._needs_reply(observed)
+
     def _greet(self, mark: bytes, turn: Turn) -> bytes:
-        self._due_greeting = None
-        self._greeted_as = self.requests, turn
-        self._turns_since_greeting = 0
+        self._greetings.note_sent(self.requests, turn)
         unheard_gateway = None if self.neighbours.heard_gateway else self.neighbours.gateway
         return self.requests.greet(mark, turn, unheard_gateway)
 
@@ -193,9 +197,11 @@ class Link:
         if missed := next(self._find(lambda it: it.missed_at < math.inf and it.state in SUSPECTED), None):
             return missed  # this node has missed a reply itself, so it asks again at once
         alive = {peer.mac for peer in self.neighbours.list_alive()}
+        # All nodes would ask the same machine, whose replies are limited too. So they take turns, by MAC address.
         place = sum(mac < self.requests.hardware_address for mac in alive)
-        if (slot // 2 + place) % math.ceil((len(alive) + 1) / _MAX_ASKERS):
-            return None  # all nodes would ask the same machine, so they take turns
+        period = math.ceil((len(alive) + 1) / _MAX_ASKERS)
+        if (slot // 2 + place) % period:
+            return None
         unanswered = self._find(lambda it: it.holder not in alive or it.state is not Answer.ANSWERED)
         return next(self._find(lambda it: it.state in SUSPECTED), None) or next(unanswered, None)
 

@@ -10,7 +10,8 @@ from __future__ import annotations
 from enum import Enum, auto
 from typing import TYPE_CHECKING
 
-from kubevip_announce_arp._address.watch.neighbours import GREETING_TURNS, Neighbour
+from kubevip_announce_arp._address.watch.greetings import GREETING_TURNS
+from kubevip_announce_arp._address.watch.neighbours import Neighbour
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 from attrs import define, field
 
+from kubevip_announce_arp._address.watch.greetings import GREETING_TURNS
 from kubevip_announce_arp._address.watch.requests import read_greeting
 from kubevip_announce_arp._address.watch.schedule import Turn
 
@@ -27,7 +28,6 @@ if TYPE_CHECKING:
 
 _MAX_PEERS = 1000
 _MAX_OTHERS = 3
-GREETING_TURNS = 8
 _MAX_ABSENT_TURNS = 5 * GREETING_TURNS
 _RETRIES = 6  # before a machine is asked that does not decide
 

@@ -1,0 +1,62 @@
+"""Decides when this node greets the other kubevip nodes on one link. No I/O.
+
+A *greeting* is a broadcast with an address of the node and its `Turn`. Nodes find each other by greetings, and forget a
+peer that stops greeting (`neighbours.py`). The mark HELLO asks the peers to greet too, and HERE does not.
+
+| event                                                   | the greeting that becomes due, unless one is due already |
+|---------------------------------------------------------|----------------------------------------------------------|
+| The node starts, or its addresses or its turn change.   | HELLO                                                    |
+| `GREETING_TURNS` turns have passed since the last one.  | HELLO                                                    |
+| A peer has sent HELLO.                                  | HERE                                                     |
+| The link works again.                                   | HERE, which also replaces a HELLO                        |
+
+A greeting stays due until `link.py` has a frame for it.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from kubevip_announce_arp._arp.marks import HELLO, HERE
+
+if TYPE_CHECKING:
+    from kubevip_announce_arp._address.watch.requests import Requests
+    from kubevip_announce_arp._address.watch.schedule import Turn
+
+GREETING_TURNS = 8
+
+
+class Greetings:
+    """The timing of the greetings on one link."""
+
+    def __init__(self) -> None:
+        self.due: bytes | None = HELLO
+        """The mark of the greeting that waits for a frame."""
+        self._sent_with: tuple[Requests, Turn] | None = None
+        self._turns_since_sent = 0
+
+    def has_changed(self, requests: Requests, turn: Turn) -> bool:
+        """Return whether the last greeting is outdated, so that the peers ask at a wrong address or time."""
+        return self._sent_with != (requests, turn)
+
+    def note_slot(self, requests: Requests, turn: Turn, *, is_turn: bool, has_waiting_address: bool) -> None:
+        """Note a slot in which the link may send."""
+        self._turns_since_sent += is_turn
+        # A regular greeting waits one turn for an address. Otherwise it might take this node's chance to ask each time.
+        max_turns = GREETING_TURNS + 1 if has_waiting_address else GREETING_TURNS
+        if self.has_changed(requests, turn) or self._turns_since_sent >= max_turns:
+            self.due = self.due or HELLO
+
+    def note_hello(self) -> None:
+        """Note that a peer asks for a greeting."""
+        self.due = self.due or HERE
+
+    def note_recovery(self) -> None:
+        """Note that the link works again. After a fault of all links, a greeting makes the peers ask again at once."""
+        self.due = HERE
+
+    def note_sent(self, requests: Requests, turn: Turn) -> None:
+        """Note that the due greeting was sent."""
+        self.due = None
+        self._sent_with = requests, turn
+        self._turns_since_sent = 0
