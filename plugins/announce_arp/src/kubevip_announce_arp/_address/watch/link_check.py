@@ -36,7 +36,7 @@ class State(Enum):
 class Event(Enum):
     """The result of a slot."""
 
-    REPLY = auto()  # a neighbour that decides has replied
+    REPLY = auto()  # a trusted neighbour has replied
     SILENCE = auto()  # `_MAX_UNANSWERED` requests got no such reply
     NO_EVIDENCE = auto()  # the silence proves nothing
     PEER_HEARD = auto()  # a frame of a peer has arrived, which proves only one direction
@@ -63,7 +63,7 @@ class LinkCheck:
     def __init__(self, neighbours: Neighbours) -> None:
         self.state = State.SEARCHING
         self.reaches_others = False
-        """Whether a machine replies that does not decide. If all peers' links are dead, only this node can serve."""
+        """Whether a machine replies that is not trusted. If all peers' links are dead, only this node can serve."""
         self.loss = 0.0
         """The recent share of requests that got no reply although the link worked."""
         self._neighbours = neighbours
@@ -122,7 +122,7 @@ class LinkCheck:
         if self.state not in (State.SEARCHING, State.WORKING):
             replies = [*received.replies, *received.late_replies]
 
-        if replier := next(filter(None, map(neighbours.find_decider, replies)), None):
+        if replier := next(filter(None, map(neighbours.find_trusted_sender, replies)), None):
             if self.state is State.SUSPECT and (received.late_replies or not asked):  # the missing reply was not lost
                 self.loss = max(self.loss - 1 / _LOSS_SAMPLES, 0.0)
             neighbours.last_replier = replier
@@ -144,7 +144,7 @@ class LinkCheck:
             return True
         if self.state is not State.SUSPECT or not neighbours.needs_others:
             return False
-        # Other machines have to decide. Some of them send but never reply, and this node may be unable to ask them.
+        # Other machines are trusted. But some of them send and never reply, and this node may be unable to ask them.
         if senders & neighbours.others.keys():
             return True
         addresses = [other.address for other in neighbours.others.values() if other.address]

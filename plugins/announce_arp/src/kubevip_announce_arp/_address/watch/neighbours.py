@@ -1,8 +1,8 @@
 """Remembers the machines on one link, and chooses which of them to ask. No I/O.
 
-The replies that decide are those of the gateway and of the *peers*, the other machines that run kubevip. Any other
-machine may be cut off together with this node, on the same hypervisor. But if there is only one peer and no gateway,
-its silence may just mean that it is switched off. Other machines then decide.
+Only the reply of a *trusted* neighbour proves that the link works. These are the gateway and the *peers*, the other
+machines that run kubevip. Any other machine may be cut off together with this node, on the same hypervisor. But if
+there is only one peer and no gateway, its silence may just mean that it is switched off. All machines are then trusted.
 
 The nodes form a ring in the order of their MAC addresses. In each turn, all nodes ask the peer that is the same number
 of places ahead of them. So each node replies once, however many nodes there are.
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 _MAX_PEERS = 1000
 _MAX_OTHERS = 3
 _MAX_ABSENT_TURNS = 5 * GREETING_TURNS
-_RETRIES = 6  # before a machine is asked that does not decide
+_RETRIES = 6  # before a machine is asked that is not trusted
 
 
 @define(eq=False)
@@ -64,7 +64,7 @@ class Neighbours:
         gateway = self.gateway if self.heard_gateway else None
         return len({gateway, *(peer.address for peer in self.peers.values())} - {None}) < 2
 
-    def find_decider(self, reply: Claim) -> Neighbour | None:
+    def find_trusted_sender(self, reply: Claim) -> Neighbour | None:
         """Return the sender of a reply, if that proves that the link works."""
         if reply.address == self.gateway:
             return self.heard_gateway
@@ -130,9 +130,9 @@ class Neighbours:
         gateways = [Neighbour(self.gateway)] if self.gateway else []
         peers = _rotate(self.peers.values(), own_mac, slot)
         others = sorted(reversed(self.others.values()), key=lambda other: other.is_silent)
-        deciders = [*gateways, *(others if self.needs_others else ()), *peers[:: 1 + len(peers) // _RETRIES]]
-        first = [self.last_replier] if self.last_replier else deciders[:1]
-        return [*first, *islice(cycle(deciders), _RETRIES - 1), *others[:1]]
+        trusted = [*gateways, *(others if self.needs_others else ()), *peers[:: 1 + len(peers) // _RETRIES]]
+        first = [self.last_replier] if self.last_replier else trusted[:1]
+        return [*first, *islice(cycle(trusted), _RETRIES - 1), *others[:1]]
 
 
 def _rotate(peers: Iterable[Neighbour], own_mac: bytes, places: int) -> list[Neighbour]:

@@ -5,6 +5,9 @@ Time is divided into slots by the wall clock, so that all nodes count the same s
     the node            frames in one slot                                                 in a second
     is at rest          1 request, 1 reply, and a spare frame in every second slot         5
     suspects a fault    3 requests and 2 replies; fewer requests after more replies        10
+
+These rates assume synchronized clocks, and the same number of links on all nodes. Lost frames, a busy node that sends
+late, or a restarted standby can add a few frames to a second.
 """
 
 from __future__ import annotations
