@@ -459,7 +459,7 @@ def test_answer_does_not_count_for_a_group_placed_after_it() -> None:
     holder.withdraw(["g"], 10.06)
     holder.release(["g"], 10.06)
     holder.place(["g"], grant(5), TAKEOVER, is_committed=True, now=10.07)
-    assert holder.claims == ()  # a grant that was given back is spent
+    assert holder.claims == ()  # a released grant cannot be used again
     holder.place(["g"], grant(9), TAKEOVER, is_committed=True, now=10.07)
     for voter in ("a", "b", "c"):
         holder.answer(voter, answer(2), 10.08)

@@ -226,14 +226,14 @@ class Leases:
             self._apply_placements(released, {}, now)  # they may have been placed here again meanwhile
         return released
 
-    def find_spent(self, groups: Iterable[str]) -> dict[str, Grant]:
+    def find_released_grants(self, groups: Iterable[str]) -> dict[str, Grant]:
         """Return the `groups` that are placed here under a grant that was already released, each with that grant."""
         return {
             group: placement.grant
             for placement, run in groupby(groups, self._log.agreed.placements.get)
             if placement is not None and placement.process == self._process
             for group in run
-            if self.holder.is_spent(group, placement.grant)
+            if self.holder.has_released(group, placement.grant)
         }
 
     def _apply_placements(self, groups: Iterable[str], before: Mapping[str, Placement], now: float) -> None:

@@ -345,10 +345,10 @@ class Node:
         self._awake_since = now  # a first offer moves the election timer into the past; that is not a delay
         raft = self.raft
         roster = self.roster
-        # A released group cannot be held again under the same log entry. `spent` tells the leader to write a new one.
-        spent = self.leases.find_spent(self.leases.holder.released)
+        # A released group cannot be held again under the same log entry. The offer asks the leader for a new one.
+        released = self.leases.find_released_grants(self.leases.holder.released)
         marked = tuple(
-            [it if it.spent == spent.get(it.group) else evolve(it, spent=spent.get(it.group)) for it in offers]
+            [it if it.spent == released.get(it.group) else evolve(it, spent=released.get(it.group)) for it in offers]
         )
         if marked and not roster.offers.offers:  # delays while groups were starting do not indicate overload
             self.overload.forget()
@@ -398,9 +398,9 @@ class Node:
     def release(self, groups: Iterable[str], now: float) -> Ready:
         """Give back the promises for `groups`: their addresses are withdrawn."""
         self._begin_step(now)
-        spent = self.leases.find_spent(self.leases.release(groups, now))
+        released = self.leases.find_released_grants(self.leases.release(groups, now))
         offers = self.roster.offers
-        if any(group in offers.by_group for group in spent):
+        if any(group in offers.by_group for group in released):
             seconds = self.leases.holder.min_promise_seconds
             return self.offer(offers.offers, now, is_leaving=offers.is_leaving, promise_seconds=seconds)
         return self._finish_step(now)

@@ -248,7 +248,7 @@ class Holder:
         self._claim_sets.separate_all()
         self._update_holdings(now)
 
-    def is_spent(self, group: str, grant: Grant) -> bool:
+    def has_released(self, group: str, grant: Grant) -> bool:
         """Return whether this process has released `group` under `grant` or a newer grant."""
         return group in self.released and grant <= self.released[group]
 

@@ -188,6 +188,7 @@ class Offer:
     - `prefer`: the names of the preferred members, best first.
     - `fail_back_seconds`: how long a preferred member must be up before the group returns to it; None for never.
     - `spent`: a grant that the member has already released. The member needs a new grant to hold the group again.
+      The name is part of the wire format.
     - `is_drained`: the fitness is low on purpose. This changes only the reason that is reported for a move.
     """
 
