@@ -2,14 +2,14 @@
 
 A plugin starts its worker processes with `open_pool`, and gives the core a `WorkerProxy`, which opens listeners in
 those workers. Proxies that relay elsewhere, such as in the kernel, use single parts: `BackendWatch` for DNS and health
-checks, and `HealthTeller` for reports. `kubevip_dataplane.worker` is the API for the workers' side.
+checks, and `HealthReporter` for reports. `kubevip_dataplane.worker` is the API for the workers' side.
 """
 
 from __future__ import annotations
 
 from kubevip_dataplane._backends.active import Inactive, SingleBackend, find_spare_backups
 from kubevip_dataplane._backends.choice import MachineRendezvous, Rendezvous, RoundRobin
-from kubevip_dataplane._backends.health import HealthTeller, Traffic, read_requests
+from kubevip_dataplane._backends.health import HealthReporter, Traffic, read_requests
 from kubevip_dataplane._control.listening import close_sockets, reserve_port, show_place
 from kubevip_dataplane._control.port_owner import read_proc_address
 from kubevip_dataplane._control.proxy import WorkerProxy
@@ -22,6 +22,7 @@ from kubevip_dataplane._messages import Message
 
 __all__ = [
     "BackendWatch",
+    "HealthReporter",
     "HealthTeller",
     "Inactive",
     "MachineRendezvous",
@@ -45,3 +46,6 @@ __all__ = [
     "stand_by",
     "usable_cpus",
 ]
+
+#: The released name of `HealthReporter`.
+HealthTeller = HealthReporter

@@ -13,7 +13,7 @@ from anyio import Event
 from attrs import evolve
 
 from kubevip import Backend, BackendCheck, Duration, ListenerHealth
-from kubevip_dataplane.pool import BackendWatch, HealthTeller
+from kubevip_dataplane.pool import BackendWatch, HealthReporter
 from kubevip_proxy_envoy._backends import BackendConnections, ResponseCounts
 from kubevip_proxy_envoy._settings import Settings, files_of
 
@@ -54,7 +54,7 @@ class Balancer:
         self.connections = BackendConnections()
         self.responses = ResponseCounts()
         self._changed = changed
-        self._health = HealthTeller(listener.name, report)
+        self._health = HealthReporter(listener.name, report)
         self.front: Serving | None = None
         """The workers, which pass connections on to Envoy."""
         self.settings: Settings | None = None

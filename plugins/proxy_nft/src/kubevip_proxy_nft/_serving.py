@@ -22,7 +22,7 @@ from kubevip import BackendCheck, Duration
 from kubevip.errors import ProxyError
 from kubevip_dataplane.pool import (
     BackendWatch,
-    HealthTeller,
+    HealthReporter,
     Inactive,
     SingleBackend,
     Traffic,
@@ -78,7 +78,7 @@ class KernelListener(ABC):
     ) -> None:
         self._table = table
         self._listener = listener
-        self._health = HealthTeller(listener.name, report)
+        self._health = HealthReporter(listener.name, report)
         self._watch = BackendWatch(pool, listener.backends, _check_of(listener), self._update)
         self._watch.uses_drained = listener.protocol == "udp"  # their flows have to end when they go down
         self._single = SingleBackend(pool.active_records, self._update)

@@ -1,8 +1,8 @@
 """Reports the health of a listener's backends to the core, and logs when a backend goes down or comes up.
 
-A proxy keeps one `HealthTeller` for each listener (a load balancer on one address and port), and calls `tell` with all
-that it currently knows. The core gets a report only if something has changed, and shows it in `kubevip status` and in
-metrics.
+A proxy keeps one `HealthReporter` for each listener (a load balancer on one address and port), and calls `tell` with
+all that it currently knows. The core gets a report only if something has changed, and shows it in `kubevip status` and
+in metrics.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ def add_encoded_requests(counts: Iterable[Sequence[Any]]) -> RequestCounts:  # A
     return parts[0] if len(parts) == 1 else add_requests(parts)
 
 
-class HealthTeller:
+class HealthReporter:
     """Builds the health report of the listener `name`, and passes it to `report` when it has changed.
 
     It caches the status row of each backend, and rebuilds a row only when that backend's state has changed.

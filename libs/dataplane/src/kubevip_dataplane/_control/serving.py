@@ -21,7 +21,7 @@ from attrs import field, frozen
 
 from kubevip import Serving
 from kubevip_dataplane._backends.differences import Sums, encode_update
-from kubevip_dataplane._backends.health import HealthTeller, Traffic, add_encoded_requests, add_traffic
+from kubevip_dataplane._backends.health import HealthReporter, Traffic, add_encoded_requests, add_traffic
 from kubevip_dataplane._control.listening import close_sockets, listen, open_sockets, show_place, stop_listening
 from kubevip_dataplane._control.setup import Setup
 
@@ -80,7 +80,7 @@ class ServedListener:
         self._setup = setup
         self._sockets = tuple(sockets)
         self._is_bound = is_bound
-        self._health = HealthTeller(setup.listener.name, report)
+        self._health = HealthReporter(setup.listener.name, report)
         self._drain_seconds = 0.0 if is_bound else None  # None: the listener's `drain`
         self._reports: dict[int, _Report] = {}  # by the index of the worker
         # These add up the counters of all workers.
