@@ -6,6 +6,9 @@ Linux answers ARP for such an address on all interfaces, so every node would cla
 kubevip's fence normally blocks all traffic of a virtual IP on every node but its holder. For a parked address the fence
 blocks only the ARP and NDP answers, as `strictARP` does for a whole cluster, and lets IP packets pass. This continues
 as long as the address is parked, even if this node is no longer on standby for it.
+
+While an edit leaves a parked address in different groups on different nodes, the holders of both groups answer ARP for
+it, unless `strictARP` is set.
 """
 
 from __future__ import annotations
