@@ -3,12 +3,12 @@
 A *greeting* is a broadcast with an address of the node and its `Turn`. Nodes find each other by greetings, and forget a
 peer that stops greeting (`neighbours.py`). The mark HELLO asks the peers to greet too, and HERE does not.
 
-| event                                                   | the greeting that becomes due, unless one is due already |
-|---------------------------------------------------------|----------------------------------------------------------|
-| The node starts, or its addresses or its turn change.   | HELLO                                                    |
-| `GREETING_TURNS` turns have passed since the last one.  | HELLO                                                    |
-| A peer has sent HELLO.                                  | HERE                                                     |
-| The link works again.                                   | HERE, which also replaces a HELLO                        |
+| event                                                       | greeting that becomes due |
+|-------------------------------------------------------------|---------------------------|
+| The node starts, or its addresses or its turn change.       | HELLO, if none is due     |
+| `GREETING_TURNS` turns have passed since the last greeting. | HELLO, if none is due     |
+| A peer has sent HELLO.                                      | HERE, if none is due      |
+| The link works again.                                       | HERE                      |
 
 A greeting stays due until `link.py` has a frame for it.
 """
@@ -42,7 +42,8 @@ class Greetings:
     def note_slot(self, requests: Requests, turn: Turn, *, is_turn: bool, has_waiting_address: bool) -> None:
         """Note a slot in which the link may send."""
         self._turns_since_sent += is_turn
-        # A regular greeting waits one turn for an address. Otherwise it might take this node's chance to ask each time.
+        # A node may ask for an unanswered address only in some slots. If its regular greeting had the same period, the
+        # greeting would take that frame each time. So the greeting comes a turn later while an address waits.
         max_turns = GREETING_TURNS + 1 if has_waiting_address else GREETING_TURNS
         if self.has_changed(requests, turn) or self._turns_since_sent >= max_turns:
             self.due = self.due or HELLO
@@ -52,7 +53,7 @@ class Greetings:
         self.due = self.due or HERE
 
     def note_recovery(self) -> None:
-        """Note that the link works again. After a fault of all links, a greeting makes the peers ask again at once."""
+        """Note that the link works again. Peers whose links have failed too retry at once when they hear this node."""
         self.due = HERE
 
     def note_sent(self, requests: Requests, turn: Turn) -> None:

@@ -67,6 +67,11 @@ class Observed:
     prober: bytes | None = None
     probed_at: float = -math.inf
 
+    @property
+    def has_missed(self) -> bool:
+        """Whether the holder has missed a request of this node since it last answered."""
+        return self.missed_at < math.inf
+
     def has_new_holder(self, since: float) -> bool:
         """Return whether the holder that was elected at the time `since` has answered."""
         # The previous holder's last frames may be read late. Or this node has learned of the election late.
@@ -79,7 +84,7 @@ class HolderCheck:
     def __init__(self, changed: Callable[[IPAddress], None]) -> None:
         self.observed: dict[IPAddress, Observed] = {}  # the next in turn first
         self.confirmed_at = -math.inf
-        """When a silent machine last missed a further request, although the asking node's link passed frames."""
+        """When a silent machine last missed a further request, although this node's link passed frames."""
         self._changed = changed
         self._silent_since: dict[bytes | None, float] = {}  # by holder: the first request that it has missed
 
