@@ -28,7 +28,8 @@ def describe_move(elected: Elected, previous: str | None, own: Cause | None, ski
     cause = Cause(why=elected.cause.why, kind=elected.cause.kind, may_be_fault=elected.cause.may_be_fault)
     if previous is None:
         return cause
-    if elected.withdraws_when_unfit and cause.kind in ("stopped", "first"):  # the election sees a stop in both cases
+    # Such a holder leaves the election when its check fails, which looks like a stop to the other nodes.
+    if elected.withdraws_when_unfit and cause.kind in ("stopped", "first"):
         return Cause(why=f"{previous} failed its health check or stopped", kind="stopped", may_be_fault=True)
     if cause.kind == "first":  # the election has forgotten `previous`
         return evolve(cause, why="the group had lost its holder", may_be_fault=True)

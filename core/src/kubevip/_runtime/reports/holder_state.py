@@ -34,11 +34,11 @@ if TYPE_CHECKING:
 
 #: An announcement may be read this much sooner than the election's report. An election that catches up may also name a
 #: past holder for this long.
-_SKEW_SECONDS = 0.1
+_REPORT_DELAY_SECONDS = 0.1
 #: If this node cannot watch the addresses, the winner of a failover has to last as long as conflict probes take.
 _UNWATCHED_SECONDS = 0.8
 #: After this time an outage is presumed to be over, because this node may have missed the announcements.
-_MAX_UNSEEN_SECONDS = 3.0
+_MAX_WAIT_SECONDS = 3.0
 
 
 class State(Enum):
@@ -98,9 +98,9 @@ class HolderState:
         if elected.holder == self.node:  # a new tenure, which has no address yet
             self._vacate(now)
         self._loss = elected.loss or self._loss
-        self.follow(now)
+        self.update_state(now)
 
-    def follow(self, now: float, *, is_up_here: bool = False) -> None:
+    def update_state(self, now: float, *, is_up_here: bool = False) -> None:
         """Change the state after `elected` or `down` has changed, or an address has come up on this node."""
         elected = self.elected
         if elected is None:
@@ -150,9 +150,9 @@ class HolderState:
             self._vacancies.report(self.holder, explain)
         if self.move is None or self.state is State.HELD:
             return self._vacancies.due_at
-        # The longer a proof is overdue, the less often this node looks for it.
+        # `Holders` pauses between two reviews. The longer a proof is overdue, the longer this group adds to that pause.
         overdue_seconds = max(now - self.move.at - _UNWATCHED_SECONDS, 0)
-        return min(self._vacancies.due_at, now + min(overdue_seconds / 2, _MAX_UNSEEN_SECONDS))
+        return min(self._vacancies.due_at, now + min(overdue_seconds / 2, _MAX_WAIT_SECONDS))
 
     # Questions
 
@@ -161,7 +161,8 @@ class HolderState:
         move = self.move
         if move is None or self.state is State.HELD or self._is_recent(move, now):
             return False
-        if self.holder in (self.node, self._previous):  # the same holder announces nothing, if this node was cut off
+        # The previous holder may have served all the time, while this node was cut off. It then announces nothing.
+        if self.holder in (self.node, self._previous):
             return True
         answer = self._has_answered(move.at)
         if answer is None:
@@ -177,20 +178,21 @@ class HolderState:
         """Return whether another node has answered for any address since then; None if this node cannot tell."""
         answers: set[bool | None] = set()
         for address in self.addresses:
-            answers.add(address.has_answered(since - _SKEW_SECONDS))
+            answers.add(address.has_answered(since - _REPORT_DELAY_SECONDS))
             if True in answers:
                 return True
         return False if answers == {False} else None
 
     def _is_recent(self, move: Move, now: float) -> bool:
         """Return whether it is too early to judge a move to another node."""
-        return move.change.holder != self.node and now < move.at + _SKEW_SECONDS
+        return move.change.holder != self.node and now < move.at + _REPORT_DELAY_SECONDS
 
     # Transitions
 
     def _begin_move(self, elected: Elected, holder: str, now: float) -> None:
         """Enter PRESUMED."""
         previous = self._previous
+        # If the group leaves this node, this node may know more about the reason than the election tells it.
         loss = self._loss if previous == self.node else None
         own_cause = loss.cause if loss is not None and holder != self.node else None
         cause = describe_move(elected, previous, own_cause, self._skipped)
@@ -205,18 +207,18 @@ class HolderState:
             self.confirm(now)
         self._review_outage(now)
         if self.unconfirmed is not None and self.unconfirmed.holder != self._previous:
-            self._skipped = self.unconfirmed.cause
+            self._skipped = self.unconfirmed.cause  # this move gets no record, so the next one may need its cause
         self.state = State.UNHELD
         self.move = None
 
     def _review_outage(self, now: float) -> None:
-        """End the outage, unless the holder is known not to have answered."""
+        """End the outage if the holder has answered, or if this node cannot tell."""
         move = self.move
         down_since = self._outage.down_since
         if move is None or down_since is None or self._is_recent(move, now):
             return
-        is_over = self.state is State.HELD or now > move.at + _MAX_UNSEEN_SECONDS
-        if is_over or self._has_answered(down_since) is not False:
+        is_over = self.state is State.HELD or now > move.at + _MAX_WAIT_SECONDS
+        if is_over or self._has_answered(down_since) in (True, None):
             self._outage.note_up()
 
 

@@ -39,7 +39,7 @@ class Holders:
     def note_up(self, group: str) -> HolderState:
         """Note that an address of the group has come up on this node."""
         state = self._change(group)
-        state.follow(current_time(), is_up_here=True)
+        state.update_state(current_time(), is_up_here=True)
         return state
 
     def set_address(self, group: str, address: Address, down_reason: str) -> None:
@@ -52,7 +52,7 @@ class Holders:
         state.down.pop(address, None)
         if down_reason:
             state.down[address] = down_reason
-        state.follow(current_time())
+        state.update_state(current_time())
 
     def remove_address(self, group: str, address: Address) -> None:
         """Note that an address has left its group."""

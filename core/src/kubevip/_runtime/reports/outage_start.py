@@ -12,8 +12,10 @@ from attrs import define
 if TYPE_CHECKING:
     from kubevip._contract.tenure import Cause
 
-#: A shorter time without a holder does not date an outage. Any election names no holder for a moment.
+#: A shorter time without a holder is no outage. Any election reports no holder for a moment.
 _MIN_UNHELD_SECONDS = 0.5
+#: An election may report a holder this much later than it last heard from that node.
+_REPORT_DELAY_SECONDS = 0.5
 #: The causes for which the election knows only its last contact with the previous holder.
 _SILENT_KINDS = ("lost", "restarted", "unserved")
 
@@ -24,16 +26,16 @@ class OutageStart:
 
     down_since: float | None = None
     """When the group lost its holder; None if another holder has ended that outage."""
-    _first_named_at: float | None = None
+    _first_holder_at: float | None = None
 
     def note_holder(self, now: float) -> None:
-        """Note that a holder is named. Only then can the group have an outage."""
-        if self._first_named_at is None:
-            self._first_named_at = now
+        """Note that the group has a holder. It can have an outage only after its first holder."""
+        if self._first_holder_at is None:
+            self._first_holder_at = now
 
     def note_down(self, since: float) -> None:
         """Note that the group has no holder. An outage that has not ended keeps its start."""
-        if self.down_since is None and self._first_named_at is not None:
+        if self.down_since is None and self._first_holder_at is not None:
             self.down_since = since
 
     def note_up(self) -> None:
@@ -44,7 +46,7 @@ class OutageStart:
         """Return when the outage began that this node ends, after its election for `cause`; None if that is unknown."""
         starts: list[float] = []
         if cause is not None and cause.silent_since is not None:
-            has_seen_holder = has_previous_holder and self._was_named_by(cause.silent_since + _MIN_UNHELD_SECONDS)
+            has_seen_holder = has_previous_holder and self._had_holder_by(cause.silent_since + _REPORT_DELAY_SECONDS)
             if cause.kind in _SILENT_KINDS and not has_seen_holder:
                 return None  # the outage may be older than this process
             starts.append(cause.silent_since)
@@ -52,5 +54,5 @@ class OutageStart:
             starts.append(self.down_since)
         return min(starts, default=None)
 
-    def _was_named_by(self, moment: float) -> bool:
-        return self._first_named_at is not None and self._first_named_at <= moment
+    def _had_holder_by(self, moment: float) -> bool:
+        return self._first_holder_at is not None and self._first_holder_at <= moment
