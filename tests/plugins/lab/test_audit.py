@@ -45,6 +45,12 @@ def test_audit_demands_a_record_after_a_freeze_by_the_lab(why, thawed_at, untrut
     assert find_untruth("n2", records, outages, {("n2", "web")}, since=0.0, thawed_at=thawed_at) == untruth
 
 
+@pytest.mark.parametrize(("next_at", "group", "is_true"), [(32, "web", True), (36, "web", False), (32, "db", False)])
+def test_standby_may_name_a_holder_that_is_soon_replaced(next_at, group, is_true):
+    records = [STARTED, failover((), holder="n3"), failover((), holder="n4")._replace(time=next_at, groups=(group,))]
+    assert is_true != bool(find_untruth("n2", records, [], {("n4", group)}, since=0.0))
+
+
 @pytest.mark.parametrize(("stopped_at", "is_true"), [(30.4, True), (33.0, False)])
 def test_audit_may_miss_a_holder_that_stops_at_once(stopped_at, is_true):
     records = [STARTED, failover((500.0,)), HistoryRow(time=stopped_at, kind="daemon")]

@@ -18,10 +18,15 @@ if TYPE_CHECKING:
 
 #: The time of a record may differ from the lab's observation by this much.
 TOLERANCE_SECONDS = 1.0
-#: A node needs this long after its start to know the holders, and to notice that an address does not answer.
+#: A node needs this long after its start to know the holders, and to record an outage.
 NOTICE_SECONDS = 5.0
 #: A node that crashes sooner after a failover may not have written its record.
 _WRITE_SECONDS = 1.5
+
+
+def find_status_seconds(nodes: int) -> float:
+    """Return how long a status may miss that an address is down. A node asks one of its peers each second."""
+    return nodes + 3.0
 
 
 @frozen(kw_only=True)
@@ -67,7 +72,8 @@ def find_untruth(
     moves = [record for record in records if record.kind in ("failover", "move") and record.time >= since]
     for record in moves:
         is_unseen = any((record.holder, group) not in held for group in record.groups)
-        if is_unseen and not (record.holder == node and _stops_at_once(records, record)):
+        is_excused = _stops_at_once(records, record) if record.holder == node else _is_replaced_soon(moves, record)
+        if is_unseen and not is_excused:
             return f"{node} recorded `{record.message}`, but {record.holder} never answered"
 
     # A node may not know of an outage that began before its start.
@@ -92,6 +98,12 @@ def _ends_freeze(record: HistoryRow, thawed_at: Iterable[float]) -> bool:
 def _stops_at_once(records: Iterable[HistoryRow], move: HistoryRow) -> bool:
     """Return whether the node stopped right after `move`. It may have held the address between two of our requests."""
     return any(record.kind == "daemon" and 0 <= record.time - move.time <= TOLERANCE_SECONDS for record in records)
+
+
+def _is_replaced_soon(moves: Iterable[HistoryRow], move: HistoryRow) -> bool:
+    """Return whether the group moved on soon. A standby may then take the next holder's answer for this holder's."""
+    later = (record for record in moves if 0 < record.time - move.time <= NOTICE_SECONDS)
+    return any(set(record.groups) & set(move.groups) for record in later)
 
 
 def _is_near(times: Iterable[float], outage: Outage) -> bool:

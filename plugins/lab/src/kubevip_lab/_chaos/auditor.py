@@ -34,15 +34,18 @@ class Auditor:
     monitor: ArpMonitor
     nodes: Sequence[str]
     groups: Mapping[str, str]
+    status_seconds: float
+    """How long a status may miss that an address is down."""
 
     def find_green_status(self) -> str:
         """Return a node whose status has no problem, although no node has answered for an address for a while."""
         for address in self.groups:
             seconds = monotonic() - self.monitor.find_last_answer(address)
-            for node in self.nodes if seconds > NOTICE_SECONDS else ():
+            for node in self.nodes if seconds > self.status_seconds else ():
                 with suppress(KubevipError):  # the node is off
                     status = self.kubevip.read_status(node)
-                    is_green = not problems_of(status) and (status.up_seconds or 0) > 2 * NOTICE_SECONDS
+                    has_had_time = (status.up_seconds or 0) > NOTICE_SECONDS + self.status_seconds
+                    is_green = has_had_time and not problems_of(status)
                     self.monitor.watch_holders(0.1)  # the address may just have come up
                     if is_green and monotonic() - self.monitor.find_last_answer(address) > seconds:
                         return f"the status of {node} shows no problem, but {address} has been down for {seconds:.0f} s"

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 from attrs import define, evolve, field
 
 from kubevip.errors import KubevipError
+from kubevip_lab._chaos.audit import find_status_seconds
 from kubevip_lab._chaos.auditor import Auditor
 from kubevip_lab._chaos.checks import find_unanswered
 from kubevip_lab._network.daemon import send
@@ -104,6 +105,14 @@ class Cluster:
             if self.list_audited() and (untruth := self._make_auditor().find_green_status()):
                 raise KubevipError(untruth)
 
+    def watch_statuses(self) -> None:
+        """Let enough time pass that every status has to show an address that is down now."""
+        self.watch(self._status_seconds + 2)
+
+    @property
+    def _status_seconds(self) -> float:
+        return find_status_seconds(len(self.members))
+
     def list_audited(self) -> list[str]:
         """Return the members whose status and history are compared with the client's observations."""
         if not isinstance(self.lab.subject, Kubevip) or self.setup.config is not None:
@@ -126,7 +135,7 @@ class Cluster:
     def _make_auditor(self) -> Auditor:
         addresses = (*enumerate(self.monitor.vips), *enumerate(self.monitor.second_vips))
         groups = {str(address): self.name_group(number) for number, address in addresses}
-        return Auditor(self.kubevip, self.monitor, self.list_audited(), groups)
+        return Auditor(self.kubevip, self.monitor, self.list_audited(), groups, self._status_seconds)
 
     def _choose_timeout(self) -> float:
         return self.timeout + (_UPGRADE_PROMISE_SECONDS if monotonic() < self._promised_until else 0.0)

@@ -40,7 +40,7 @@ def kill_vlan(cluster: Cluster, planned: Round) -> None:
             cluster.wait_until_served(without=planned.nodes)
             cluster.report_line(f"all addresses answer after {monotonic() - began:.1f} s")
         else:  # another version may keep its addresses, so only the statuses are checked
-            cluster.watch(2 * NOTICE_SECONDS)
+            cluster.watch_statuses()
     finally:
         network.heal()
 
@@ -98,7 +98,7 @@ def add_stranger(cluster: Cluster, planned: Round) -> None:
     cluster.report_line(f"{stranger} takes the address {vip}")
     with network.extra_address(stranger, vip):
         cluster.start(cluster.members)
-        cluster.watch(2 * NOTICE_SECONDS)
+        cluster.watch_statuses()
         cluster.wait_until_true()
         before = _find_leaders(cluster, planned)
         cluster.watch(_STRANGER_SECONDS)
