@@ -73,4 +73,5 @@ def test_groups_leave_a_dead_link_unless_all_are_dead(tmp_path):
             lambda: {group for it in list_outages() for group in it.groups} == set(ELECTIONS), explain=list_outages
         )
         for record in list_outages():
-            assert record.time - sum(record.outage_ms) / 1000 == pytest.approx(began, abs=1.0)
+            # One of the two standby nodes asks the holder a second after the other.
+            assert began - 1.0 < record.time - sum(record.outage_ms) / 1000 < began + 2.1
