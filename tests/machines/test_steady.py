@@ -13,6 +13,15 @@ pytestmark = pytest.mark.packaging
 
 LEASE_SECONDS = 2.42
 
+#: A configuration in which no member has an address of these machines.
+ELSEWHERE = f"""
+apiVersion: kubevip/v1
+elections:
+  raft:
+    members: [{{name: a, address: 192.0.2.1}}, {{name: b, address: 192.0.2.2}}, {{name: c, address: 192.0.2.3}}]
+virtualIPs: [{{name: web, address: {VIP}}}]
+"""
+
 #: Asks one machine for the virtual IP every 10 ms, and prints the time of each reply.
 ASKER = f"""
 import socket, sys, time
@@ -83,18 +92,55 @@ def test_restart_returns_when_the_node_can_vote(cluster):
         cluster.sh(node, "systemctl restart kubevip; kubevip status --ready")
 
 
-def test_package_upgrades_a_node_that_cannot_vote_yet(cluster, rebuilt_package):
-    copy_package(cluster, "n3", rebuilt_package)
+def read_pid(cluster):
+    return cluster.sh("n3", "systemctl show --property MainPID kubevip")
+
+
+def restart_without_a_vote(cluster):
+    """Restart n3 so that it cannot vote for a minute; return its process."""
     cluster.move_to("n2")
     cluster.sh("n3", "sed -i 's/promise: 2900ms/promise: 60s/' /etc/kubevip/config.yaml")
-    ask_pid = partial(cluster.sh, "n3", "systemctl show --property MainPID kubevip")
     cluster.sh("n3", "systemctl stop kubevip; systemctl start --no-block kubevip")
     eventually(lambda: cluster.status("n3")["elections"][0]["quorum"] == "3/3", "the members")
-    pid = ask_pid()
+    return read_pid(cluster)
+
+
+def test_package_upgrades_a_node_that_cannot_vote_yet(cluster, rebuilt_package):
+    copy_package(cluster, "n3", rebuilt_package)
+    pid = restart_without_a_vote(cluster)
 
     cluster.sh("n3", "dpkg -i kubevip_*.deb")
 
     assert cluster.sh("n3", "systemctl is-active kubevip || :") == "activating\n"
     eventually(partial(cluster.sh, "n3", "systemctl is-active kubevip"), "the end of the start")
-    assert ask_pid() == pid
+    assert read_pid(cluster) == pid
     assert "has taken over" in cluster.sh("n3", "journalctl -u kubevip")
+
+
+def test_refused_upgrade_leaves_a_starting_node_running(cluster, package):
+    cluster.sh("n3", "rm kubevip_*.deb")
+    copy_package(cluster, "n3", package)
+    pid = restart_without_a_vote(cluster)
+    cluster.sh("n3", "cp /etc/kubevip/config.yaml good; echo 'misspelt: 1' >>/etc/kubevip/config.yaml")
+
+    said = cluster.sh("n3", "dpkg -i kubevip_*.deb 2>&1")
+
+    assert cluster.sh("n3", "systemctl is-active kubevip || :") == "activating\n"
+    cluster.sh("n3", "cp good /etc/kubevip/config.yaml")
+    eventually(partial(cluster.sh, "n3", "systemctl is-active kubevip"), "the end of the start")
+    assert read_pid(cluster) == pid
+    assert "NOT upgraded" in said
+
+
+def test_package_restarts_a_node_that_waits_for_its_address(cluster, rebuilt_package):
+    """That daemon serves nothing, and refuses an upgrade."""
+    cluster.sh("n3", "rm kubevip_*.deb")
+    copy_package(cluster, "n3", rebuilt_package)
+    cluster.sh("n3", "systemctl stop kubevip; cat >/etc/kubevip/config.yaml", ELSEWHERE)
+    cluster.sh("n3", "systemctl start --no-block kubevip")
+    eventually(partial(cluster.sh, "n3", "kubevip status --local | grep 192.0.2.1"), "the missing address")
+    pid = read_pid(cluster)
+
+    assert "NOT upgraded" not in cluster.sh("n3", "dpkg -i kubevip_*.deb 2>&1")
+
+    eventually(lambda: read_pid(cluster) != pid, "the restart")

@@ -28,19 +28,33 @@ is_allowed() { # ACTION
     [ ! -x /usr/sbin/policy-rc.d ] || /usr/sbin/policy-rc.d kubevip "$1"
 }
 
+# Print the unit's state, or "serving" if the unit is activating only because the node cannot vote yet.
+read_state() {
+    if [ "$(systemctl is-active kubevip)" = activating ] &&
+        /usr/bin/kubevip status --local --json 2>/dev/null | grep -q '"silent_seconds_left": .*[1-9]'; then
+        echo serving
+    else
+        systemctl is-active kubevip || true # again, because the start may have ended meanwhile
+    fi
+}
+
+upgrade_by() { # COMMAND...
+    if is_allowed reload && ! "$@"; then
+        echo "kubevip: the running daemon was NOT upgraded; \`journalctl -u kubevip\` says why." >&2
+        echo "kubevip: fix that and run \`systemctl reload kubevip\`, or run \`systemctl restart kubevip\`." >&2
+    fi
+}
+
 # A start may last until the node has joined its cluster, whose other members may not be installed yet: --no-block.
 start_or_upgrade() {
-    case $(systemctl is-active kubevip || true) in
+    case $(read_state) in
     active | reloading)
-        if is_allowed reload && ! systemctl reload kubevip; then
-            echo "kubevip: the running daemon was NOT upgraded; \`journalctl -u kubevip\` says why." >&2
-            echo "kubevip: fix that and run \`systemctl reload kubevip\`, or run \`systemctl restart kubevip\`." >&2
-        fi
+        upgrade_by systemctl reload kubevip
         ;;
-    activating) # a daemon that may not vote yet serves already, but systemd would not reload it
-        if is_allowed reload && /usr/bin/kubevip reload --upgrade >/dev/null 2>&1; then
-            return
-        fi
+    serving) # systemd would not reload the unit yet
+        upgrade_by /usr/bin/kubevip reload --upgrade
+        ;;
+    activating)
         ! is_allowed restart || systemctl --no-block restart kubevip
         ;;
     *)
