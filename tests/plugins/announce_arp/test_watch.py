@@ -756,6 +756,22 @@ async def test_node_with_many_links_is_asked_less_often(open_switch, count, limi
         assert max(router.count_peak(since) for router in routers) <= 5
 
 
+@pytest.mark.parametrize(("links", "shared"), [(3, 0), (3, 1), (3, 2), (5, 4)])
+async def test_each_standby_asks_a_holder_with_more_links(open_switch, links, shared):
+    async with open_switch() as switch:
+        vip = vip_in(shared)
+        standbys = [Node(switch, number, [vip], [shared]) for number in (1, 2)]
+        holder = Node(switch, 3, [vip], [shared, *(vlan for vlan in range(links) if vlan != shared)])
+        for node in (*standbys, holder):
+            switch.tasks.start_soon(node.run, ("n",))
+            await sleep(0.4)
+        switch.hold(holder, holder.vips)
+        await sleep(20)
+        holder.addresses.remove(vip)
+        await sleep(15)
+        assert all(node.health.down_reason for node in standbys)
+
+
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("clock_error", [0.01, 100])
 async def test_one_of_two_links_is_found_dead_in_time(open_switch, clock_error, seed):

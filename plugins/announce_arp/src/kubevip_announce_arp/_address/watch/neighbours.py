@@ -10,6 +10,7 @@ of places ahead of them. So each node replies once, however many nodes there are
 
 from __future__ import annotations
 
+import math
 from itertools import cycle, islice
 from typing import TYPE_CHECKING
 
@@ -117,7 +118,9 @@ class Neighbours:
         if not alive:
             return self.list_retries(own_mac, slot)[:1]
         due = [peer for peer in alive if peer.turn.count_slots_since(slot) < turn.period]
-        period = max([turn.period, *(peer.turn.period for peer in due)])
+        longest = max([turn.period, *(peer.turn.period for peer in due)])
+        # The two turns meet in the same way again after this period. A faster rotation could pass that peer each time.
+        period = math.lcm(turn.period, longest)
         chosen = _rotate(due, own_mac, slot // period)[:1]
         if not chosen and self.heard_gateway and not self.heard_gateway.is_silent:
             chosen = [self.heard_gateway]
