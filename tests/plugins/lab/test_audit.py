@@ -47,8 +47,10 @@ def test_audit_demands_a_record_after_a_freeze_by_the_lab(why, thawed_at, untrut
 
 @pytest.mark.parametrize(("next_at", "group", "is_true"), [(32, "web", True), (36, "web", False), (32, "db", False)])
 def test_standby_may_name_a_holder_that_is_soon_replaced(next_at, group, is_true):
-    records = [STARTED, failover((), holder="n3"), failover((), holder="n4")._replace(time=next_at, groups=(group,))]
-    assert is_true != bool(find_untruth("n2", records, [], {("n4", group)}, since=0.0))
+    first = failover((), holder="n3")._replace(groups=("web", "db"))
+    second = failover((), holder="n4")._replace(time=next_at, groups=(group,))
+    held = {("n3", "db"), ("n4", group)}
+    assert is_true != bool(find_untruth("n2", [STARTED, first, second], [], held, since=0.0))
 
 
 @pytest.mark.parametrize(("stopped_at", "is_true"), [(30.4, True), (33.0, False)])

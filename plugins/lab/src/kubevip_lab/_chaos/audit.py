@@ -71,9 +71,10 @@ def find_untruth(
     """
     moves = [record for record in records if record.kind in ("failover", "move") and record.time >= since]
     for record in moves:
-        is_unseen = any((record.holder, group) not in held for group in record.groups)
-        is_excused = _stops_at_once(records, record) if record.holder == node else _is_replaced_soon(moves, record)
-        if is_unseen and not is_excused:
+        unseen = {group for group in record.groups if (record.holder, group) not in held}
+        if record.holder != node:
+            unseen -= _find_groups_that_move_on(moves, record)
+        if unseen and not (record.holder == node and _stops_at_once(records, record)):
             return f"{node} recorded `{record.message}`, but {record.holder} never answered"
 
     # A node may not know of an outage that began before its start.
@@ -100,10 +101,10 @@ def _stops_at_once(records: Iterable[HistoryRow], move: HistoryRow) -> bool:
     return any(record.kind == "daemon" and 0 <= record.time - move.time <= TOLERANCE_SECONDS for record in records)
 
 
-def _is_replaced_soon(moves: Iterable[HistoryRow], move: HistoryRow) -> bool:
-    """Return whether the group moved on soon. A standby may then take the next holder's answer for this holder's."""
+def _find_groups_that_move_on(moves: Iterable[HistoryRow], move: HistoryRow) -> set[str]:
+    """Return the groups that soon get another holder. A standby may take its answer for that of the earlier one."""
     later = (record for record in moves if 0 < record.time - move.time <= NOTICE_SECONDS)
-    return any(set(record.groups) & set(move.groups) for record in later)
+    return {group for record in later if record.holder != move.holder for group in record.groups}
 
 
 def _is_near(times: Iterable[float], outage: Outage) -> bool:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from attrs import define, evolve, field
 
 from kubevip.errors import KubevipError
-from kubevip_lab._chaos.audit import find_status_seconds
+from kubevip_lab._chaos.audit import NOTICE_SECONDS, find_status_seconds
 from kubevip_lab._chaos.auditor import Auditor
 from kubevip_lab._chaos.checks import find_unanswered
 from kubevip_lab._network.daemon import send
@@ -106,8 +106,8 @@ class Cluster:
                 raise KubevipError(untruth)
 
     def watch_statuses(self) -> None:
-        """Let enough time pass that every status has to show an address that is down now."""
-        self.watch(self._status_seconds + 2)
+        """Let enough time pass that every status has to show an address that is down now, even after a start."""
+        self.watch(NOTICE_SECONDS + self._status_seconds + 1)
 
     @property
     def _status_seconds(self) -> float:
