@@ -28,7 +28,7 @@ def describe_move(elected: Elected, previous: str | None, own: Cause | None, ski
     cause = Cause(why=elected.cause.why, kind=elected.cause.kind, may_be_fault=elected.cause.may_be_fault)
     if previous is None:
         return cause
-    # Such a holder leaves the election when its check fails, which looks like a stop to the other nodes.
+    # With `whenUnfit: withdraw`, a holder leaves the election when its check fails. To the others that is a stop.
     if elected.withdraws_when_unfit and cause.kind in ("stopped", "first"):
         return Cause(why=f"{previous} failed its health check or stopped", kind="stopped", may_be_fault=True)
     if cause.kind == "first":  # the election has forgotten `previous`

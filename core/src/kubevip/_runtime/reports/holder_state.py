@@ -10,8 +10,10 @@ addresses. So a `Move` is emitted only when the new holder is confirmed, and no 
 | PRESUMED | `has_proof` is true for this group, or for one that moves with it. | HELD, a `Move`  |
 | any      | The election names another node or none, or all addresses go down. | UNHELD          |
 
-The records are exact for one fault at a time. If two nodes are elected in quick succession, an answer of the second can
-confirm the first. `vacancies.py` reports a group that stays UNHELD, and `outage_start.py` remembers since when it is.
+`holders.py` calls `confirm` for all groups that move together. If two nodes are elected in quick succession, an answer
+of the second can confirm the first.
+
+`vacancies.py` reports a group that stays UNHELD, and `outage_start.py` remembers since when it is.
 """
 
 from __future__ import annotations
@@ -150,7 +152,7 @@ class HolderState:
             self._vacancies.report(self.holder, explain)
         if self.move is None or self.state is State.HELD:
             return self._vacancies.due_at
-        # `Holders` pauses between two reviews. The longer a proof is overdue, the longer this group adds to that pause.
+        # Look for a proof in each review at first, and less often once it is overdue.
         overdue_seconds = max(now - self.move.at - _UNWATCHED_SECONDS, 0)
         return min(self._vacancies.due_at, now + min(overdue_seconds / 2, _MAX_WAIT_SECONDS))
 
@@ -198,7 +200,8 @@ class HolderState:
         cause = describe_move(elected, previous, own_cause, self._skipped)
         self.state = State.PRESUMED
         self.move = Move(self.group, Change(previous, holder, cause), now, loss.own_fault if loss else "")
-        self._previous = previous or holder
+        if previous is None:
+            self._previous = holder
         self._outage.note_holder(now)
 
     def _vacate(self, now: float) -> None:
@@ -212,7 +215,7 @@ class HolderState:
         self.move = None
 
     def _review_outage(self, now: float) -> None:
-        """End the outage if the holder has answered, or if this node cannot tell."""
+        """End the outage, unless the holder is new, unconfirmed, and known not to have answered."""
         move = self.move
         down_since = self._outage.down_since
         if move is None or down_since is None or self._is_recent(move, now):

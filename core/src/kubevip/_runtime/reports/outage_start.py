@@ -12,10 +12,10 @@ from attrs import define
 if TYPE_CHECKING:
     from kubevip._contract.tenure import Cause
 
-#: A shorter time without a holder is no outage. Any election reports no holder for a moment.
+#: A shorter time without a holder says nothing about the start. Any election reports no holder for a moment.
 _MIN_UNHELD_SECONDS = 0.5
-#: An election may report a holder this much later than it last heard from that node.
-_REPORT_DELAY_SECONDS = 0.5
+#: The last contact with the first holder may be this much older than the election's report of that holder.
+_MAX_CONTACT_AGE_SECONDS = 0.5
 #: The causes for which the election knows only its last contact with the previous holder.
 _SILENT_KINDS = ("lost", "restarted", "unserved")
 
@@ -46,9 +46,9 @@ class OutageStart:
         """Return when the outage began that this node ends, after its election for `cause`; None if that is unknown."""
         starts: list[float] = []
         if cause is not None and cause.silent_since is not None:
-            has_seen_holder = has_previous_holder and self._had_holder_by(cause.silent_since + _REPORT_DELAY_SECONDS)
+            has_seen_holder = has_previous_holder and self._had_holder_by(cause.silent_since + _MAX_CONTACT_AGE_SECONDS)
             if cause.kind in _SILENT_KINDS and not has_seen_holder:
-                return None  # the outage may be older than this process
+                return None  # this process has never seen the group held, so the outage may be older than the process
             starts.append(cause.silent_since)
         if self.down_since is not None and self.down_since <= elected_at - _MIN_UNHELD_SECONDS:
             starts.append(self.down_since)

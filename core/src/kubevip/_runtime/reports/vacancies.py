@@ -46,7 +46,7 @@ class Vacancies:
         return vacancy.since + (LOST_SECONDS if vacancy.is_lost else UNKNOWN_SECONDS)
 
     def note_loss(self, reason: str, now: float) -> None:
-        """Note that this node has lost the group by a fault. That is reported even if another node takes it in time."""
+        """Note that this node has lost the group by a fault. That is reported even if another node takes it at once."""
         self._open = _Open(now, is_lost=True, reason=reason)
 
     def note_holder(self, holder: str | None, now: float) -> None:

@@ -2,7 +2,8 @@
 
 An address is *answered* while a peer that is alive replies for it. It needs no frame of its own then, because the link
 check asks that peer anyway. Every other address is *unanswered*: its holder is unknown, is no kubevip node, or has
-missed a request. After one or two misses the address is also *suspected*, and after three it is down.
+missed a request. After three misses the address is down. Before that it is *suspected*, and so is an address that
+probably fails together with another.
 """
 
 from __future__ import annotations
@@ -76,7 +77,8 @@ class AddressChoice:
             if (before, observed.state) == (Answer.MISSED_TWICE, Answer.DOWN):
                 self._suspect_next(observed.holder, asked_at)
         self.got_reply = bool(replies)
-        # A client has replied lately, so this link passes frames, and the misses are not its fault.
+        # The peers are silent, but a client has replied in an earlier slot. So this node's link is not the cause of the
+        # misses, and the holder check may take them as the start of an outage.
         if not replies and self._check.reaches_others:
             self._holders.confirmed_at = asked_at
 
@@ -90,7 +92,7 @@ class AddressChoice:
             observed.state = Answer.MISSED_ONCE
             observed.missed_at = at
         elif observed := self._find(lambda it: it.state in unsuspected):
-            observed.state = Answer.MISSED_ONCE  # its holder has missed nothing, so this node waits for its second
+            observed.state = Answer.MISSED_ONCE  # its holder has missed nothing, so the request can wait
 
     def _find(self, matches: Callable[[Observed], bool]) -> Observed | None:
         """Return the first matching address that this node can ask for now."""

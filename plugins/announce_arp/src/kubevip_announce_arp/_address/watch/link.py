@@ -105,6 +105,7 @@ class Link:
             has_extra = len(frames) < extras
             takes_turn = len(frames) < count and self._may_take_turn(unanswered)
             if has_extra or takes_turn:
+                # A holder that is no peer, such as keepalived, is asked directly as long as it replies.
                 holder = unanswered.holder if unanswered.state is Answer.ANSWERED else None
                 frames.append(self._ask_for(unanswered, holder))
         if left := count - len(frames):
@@ -119,7 +120,7 @@ class Link:
             self.neighbours.learn(claim, self.requests.can_ask)
             if HELLO in claim.marks:
                 self._greetings.note_hello()
-            if claim.is_probe and not claim.marks:
+            if claim.is_probe and not claim.marks:  # a marked probe is only a request of these checks
                 self.holders.note_probe(claim, asked_at)
 
         had_failed = self.check.has_failed
@@ -132,7 +133,7 @@ class Link:
     def _note_silent_peers(self, asked_at: float) -> None:
         """Tell the holder check of the peers that have not replied, because an outage may have begun there."""
         for neighbour in self._asked:
-            # A peer from before this node's start may only have another address now.
+            # A peer that is known only from before this node's start may have been asked at an outdated address.
             if neighbour.mac in self.neighbours.peers and not neighbour.is_restored:
                 self.holders.note_miss(neighbour.mac, asked_at)
 
@@ -144,6 +145,7 @@ class Link:
             return True
         # A node that has just started greets in its turn. If nodes that start together asked first, they would know
         # only the one peer that has greeted, and that peer would have to reply to all of them.
+        # After a restart, it gives the turn up only while its link is known to work.
         return self.check.state is State.SEARCHING or (self._listening_slots > 0 and self._addresses.got_reply)
 
     def _may_take_turn(self, observed: Observed) -> bool:
@@ -163,10 +165,11 @@ class Link:
             # that a small cluster finds a dead link as quickly as a large one.
             self._asked.append(neighbour)
             return b""
+        # The holder check gets one request in a slot.
         if not self._asked_for and (observed := self._addresses.find_held(neighbour.mac)):
             frame = self._ask_for(observed, neighbour.mac)
         elif self.check.has_failed and self.requests.can_only_probe:
-            # This node has given its only address away. So it can only ask the new holder for a virtual IP.
+            # The interface has no sender address since its virtual IP has moved. So it can only probe for a virtual IP.
             probes = map(self.requests.ask_for_vip, filter(self._may_ask, self.holders.observed))
             frame = next(filter(None, probes), b"")
         else:
