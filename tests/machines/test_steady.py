@@ -136,8 +136,10 @@ def test_package_restarts_a_node_that_waits_for_its_address(cluster, rebuilt_pac
     """That daemon serves nothing, and refuses an upgrade."""
     cluster.sh("n3", "rm kubevip_*.deb")
     copy_package(cluster, "n3", rebuilt_package)
-    cluster.sh("n3", "systemctl stop kubevip; cat >/etc/kubevip/config.yaml", ELSEWHERE)
-    cluster.sh("n3", "systemctl start --no-block kubevip")
+    cluster.sh("n3", "systemctl stop kubevip")
+    cluster.sh("n3", "rm -r /etc/kubevip/* /var/lib/kubevip/* /etc/systemd/system/kubevip.service.d")
+    cluster.sh("n3", "cat >/etc/kubevip/config.yaml", ELSEWHERE)
+    cluster.sh("n3", "systemctl daemon-reload; systemctl start --no-block kubevip")
     eventually(partial(cluster.sh, "n3", "kubevip status --local | grep 192.0.2.1"), "the missing address")
     pid = read_pid(cluster)
 
