@@ -81,11 +81,11 @@ class Rules:
         self._has_waited = not is_http and (bool(bind.tls) or self._waits_for_hello())
 
     def find_rejected(self, proxy: Proxy) -> Condition:
-        """Return the condition under which a proxy ends connections because of their source. Call `list_routes` first.
+        """Return the condition under which a proxy ends connections because of their source.
 
         Example lines are `tcp-request connection reject if { src 10.0.0.0/8 }`.
         """
-        return [tests for tests in self._rejected[proxy] if not any(it.reads_hello for it in tests)]
+        return [tests for tests in self._rejected_by(proxy) if not any(it.reads_hello for it in tests)]
 
     def list_routes(self, targets: Mapping[Statement, Proxy]) -> list[Route]:
         """Return the routes up to the first catch-all route. `targets` maps each rule to its backend.
@@ -144,7 +144,7 @@ class Rules:
 
     def _list_tcp_refusals(self, proxy: Proxy) -> list[Route]:
         """Return the routes for the connections that a proxy rejects whatever their source."""
-        refused = (tests for tests in self._rejected[proxy] if all(it.reads_hello for it in tests))
+        refused = (tests for tests in self._rejected_by(proxy) if all(it.reads_hello for it in tests))
         return [Route(line=proxy.section, tests=tests) for tests in refused]
 
     def _list_monitors(self) -> Iterator[Route]:
@@ -195,7 +195,6 @@ class Rules:
         """Return the routes for the requests that a backend's own rules deny or redirect."""
         if backend is self._frontend:
             return []
-        self._rejected[backend] = self._read_tcp_rules(backend, has_waited=self._has_waited)
         if not self._is_http:
             return self._list_tcp_refusals(backend)
         refusals = [Route(line=line, tests=it, answer={"status": 403}) for it in self.find_rejected(backend)]
@@ -294,6 +293,11 @@ class Rules:
         if proxy not in self._conditions:
             self._conditions[proxy] = Conditions(proxy, self._bind, self._draft)
         return self._conditions[proxy]
+
+    def _rejected_by(self, proxy: Proxy) -> Condition:
+        if proxy not in self._rejected:
+            self._rejected[proxy] = self._read_tcp_rules(proxy, has_waited=self._has_waited)
+        return self._rejected[proxy]
 
     @contextlib.contextmanager
     def _report_unsupported(self, line: Statement) -> Generator[None]:
