@@ -27,6 +27,8 @@ if TYPE_CHECKING:
     from kubevip_import._haproxy.binds import Bind
     from kubevip_import._haproxy.proxies import Proxy
 
+#: The keys that kubevip refuses if a route has backends.
+SWITCHING_KEYS = ("singleBackend", "closeBackupConnections")
 #: The options of `server` that the import accepts, with the number of their arguments.
 SERVER_OPTIONS = {
     **dict.fromkeys(("check", "no-check", "backup", "disabled", "ssl", "check-ssl", "send-proxy", "send-proxy-v2"), 0),

@@ -10,16 +10,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from attrs import evolve
-
 from kubevip_import._draft import RemarkKind, make_name, without_empty, write_duration
 from kubevip_import._haproxy.answers import LocalResponses
-from kubevip_import._haproxy.backends import Pool, read_connection_mode, read_idle_seconds, read_pool
+from kubevip_import._haproxy.backends import SWITCHING_KEYS, Pool, read_connection_mode, read_idle_seconds, read_pool
 from kubevip_import._haproxy.conditions import ALWAYS
 from kubevip_import._haproxy.rules import Route, Rules
 from kubevip_import._haproxy.sources import list_allowed
 from kubevip_import._haproxy.syntax import read_timeout
-from kubevip_import._haproxy.tcp_routes import Clients, choose_backends, write_tcp_routes
+from kubevip_import._haproxy.tcp_routes import Clients, choose_tcp_backends, write_tcp_keys
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -38,8 +36,6 @@ _ROUTE_KEYS = {
     },
     "tcp": {"healthCheck"},
 }
-#: The keys that kubevip refuses if a route has backends.
-_SWITCHING_KEYS = ("singleBackend", "closeBackupConnections")
 _FORWARD_PROXY_PORTS = (3128, 8118)  # of Squid and Privoxy
 #: For `option abortonclose`. HAProxy passes the client's FIN on, and a quick response still reaches the client.
 _ABORT_SECONDS = 1
@@ -64,7 +60,7 @@ class Balancer:
         routes = self._choose_reachable(routes, pools)
         chosen: dict[Clients, Proxy | None] = {}
         if self._type == "tcp":
-            chosen, pools = self._choose_tcp_backends(routes, pools)
+            chosen, pools = choose_tcp_backends(routes, pools, self._rules, self._bind, self._draft)
         else:
             pools = {it.backend: pools[it.backend] for it in routes if it.backend}
 
@@ -89,11 +85,11 @@ class Balancer:
             keys["tls"] = {key: value for key, value in self._bind.tls.items() if key != "alpn"}
             keys["routes"] = [{"answer": {"status": 503}}]
         elif self._type == "tcp":
-            keys |= self._write_tcp(routes, chosen, pools, own)
+            keys |= write_tcp_keys(routes, chosen, pools, own, self._bind, self._draft)
         else:
             keys |= self._write_http(routes, pools, own, uses_client_address=bool(rejected))
         has_routed_backends = any(route.get("backends") for route in keys.get("routes", ()))
-        for key in _SWITCHING_KEYS:
+        for key in SWITCHING_KEYS:
             if has_routed_backends and keys.pop(key, None):
                 self._draft.remark(RemarkKind.LOST, self._bind.line, f"kubevip lacks `{key}` on a port with routes")
         balancer = {"type": self._type, "port": self._bind.port, "bindTo": self._bind.bind_to}
@@ -110,34 +106,6 @@ class Balancer:
                 reason = "this backend has no server, so its clients go elsewhere"
                 self._draft.remark(RemarkKind.LOST, route.line, reason)
         return chosen
-
-    def _choose_tcp_backends(
-        self, routes: list[Route], pools: Mapping[Proxy, Pool]
-    ) -> tuple[dict[Clients, Proxy | None], dict[Proxy, Pool]]:
-        """Return the backend for each class of clients, and the pools of those backends with the default one last."""
-        # HAProxy closes a connection whose backend has no server.
-        routes = [it if it.backend and pools[it.backend].servers else evolve(it, backend=None) for it in routes]
-        routes = self._without_private(routes)
-        chosen = choose_backends(routes, terminates_tls=bool(self._bind.tls))
-        # The last pool decides the port's settings. Without a default, prefer one that is chosen by name.
-        used = set(chosen.values())
-        ranked = [it.backend for it in sorted(routes, key=lambda it: it.needs_server_name) if it.backend in used]
-        ranked.sort(key=lambda it: it is _find_default(routes))
-        return chosen, _exempt_unchecked({it: pools[it] for it in ranked if it})
-
-    def _without_private(self, routes: list[Route]) -> list[Route]:
-        """Drop the TCP routes by protocol, as for SSH, whose backend would impose its source limits on the others."""
-        limits = {it.backend: self._rules.find_rejected(it.backend) for it in routes if it.backend}
-        kept = list[Route]()
-        for route in routes:
-            is_by_protocol = not route.needs_server_name and route.backend is not _find_default(routes)
-            own = limits[route.backend] if route.backend else []
-            if is_by_protocol and own and any(it != own for it in limits.values()):
-                reason = "this backend's limits on the source would apply to the whole port; give it a port of its own"
-                self._draft.remark(RemarkKind.LOST, route.line, reason)
-            else:
-                kept.append(route)
-        return kept
 
     def _read_pool(self, backend: Proxy) -> Pool:
         """Return a backend's servers and settings; for HTTP, also its changes to headers."""
@@ -213,24 +181,6 @@ class Balancer:
                     self._draft.remark(RemarkKind.LOST, backend.section, reason)
         return [server for server, _, _ in servers.values()]
 
-    def _write_tcp(
-        self,
-        routes: list[Route],
-        chosen: Mapping[Clients, Proxy | None],
-        pools: Mapping[Proxy, Pool],
-        own: Mapping[Proxy, Section],
-    ) -> Section:
-        """Return the TCP routes, and the health check for the servers that no route names."""
-        written = write_tcp_routes(chosen, pools, own)
-        pool = pools[chosen[None] or [*pools][-1]]
-        key = next((it for it in _SWITCHING_KEYS if it in pool.keys), None)
-        # Two servers that are active at once do more harm than clients that the server has to reject.
-        if key and [*pools] == [_find_default(routes)] and any("backends" in it for it in written):
-            reason = f"no client is rejected for its TLS hello, because kubevip lacks `{key}` on a port with routes"
-            self._draft.remark(RemarkKind.LOST, self._bind.line, reason)
-            written.clear()
-        return {"routes": written, "healthCheck": pool.keys.get("healthCheck")}
-
     def _write_http(
         self,
         routes: list[Route],
@@ -303,24 +253,9 @@ class Balancer:
         return ["0.0.0.0/0", "::/0"] if has_backends else []
 
 
-def _find_default(routes: list[Route]) -> Proxy | None:
-    """Return the backend for the clients that match no condition."""
-    return None if routes[-1].tests else routes[-1].backend
-
-
 def _denies_by_source(route: Route) -> bool:
     """Return whether a route comes from a rule such as `http-request deny if { src 10.0.0.0/8 }`."""
     return route.answer == {"status": 403} and {test.of for test in route.tests} == {"source"}
-
-
-def _exempt_unchecked(pools: Mapping[Proxy, Pool]) -> dict[Proxy, Pool]:
-    """Return the pools with `check: false` for the servers of those that have no check, if another pool has one."""
-    has_checks = any("healthCheck" in it.keys for it in pools.values())
-    result = dict(pools)
-    for backend, pool in pools.items():
-        if has_checks and "healthCheck" not in pool.keys:
-            result[backend] = evolve(pool, servers={name: it | {"check": False} for name, it in pool.servers.items()})
-    return result
 
 
 def _write_keys(keys: Section) -> Section:

@@ -10,24 +10,78 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import TYPE_CHECKING
 
-from kubevip_import._draft import without_empty
+from attrs import evolve
+
+from kubevip_import._draft import RemarkKind, without_empty
+from kubevip_import._haproxy.backends import SWITCHING_KEYS
 from kubevip_import._haproxy.conditions import list_server_names
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
-    from kubevip_import._draft import Section
+    from kubevip_import._draft import Draft, Section
     from kubevip_import._haproxy.backends import Pool
+    from kubevip_import._haproxy.binds import Bind
     from kubevip_import._haproxy.conditions import Test
     from kubevip_import._haproxy.proxies import Proxy
-    from kubevip_import._haproxy.rules import Route
+    from kubevip_import._haproxy.rules import Route, Rules
 
 #: A class of clients, written as the `serverName` of its route: a name, `*` and an ending, "*" for all other names, ""
 #: for TLS without a name, or None for clients without TLS.
 Clients = str | None
 
 
-def choose_backends(routes: Sequence[Route], *, terminates_tls: bool) -> dict[Clients, Proxy | None]:
+def choose_tcp_backends(
+    routes: Sequence[Route], pools: Mapping[Proxy, Pool], rules: Rules, bind: Bind, draft: Draft
+) -> tuple[dict[Clients, Proxy | None], dict[Proxy, Pool]]:
+    """Return the backend for each class of clients, and the pools of those backends with the default one last."""
+    # HAProxy closes a connection whose backend has no server.
+    routes = [it if it.backend and pools[it.backend].servers else evolve(it, backend=None) for it in routes]
+    routes = _without_private(routes, rules, draft)
+    chosen = _match_clients(routes, terminates_tls=bool(bind.tls))
+    # The last pool decides the port's settings. Without a default, prefer one that is chosen by name.
+    used = set(chosen.values())
+    ranked = [it.backend for it in sorted(routes, key=lambda it: it.needs_server_name) if it.backend in used]
+    ranked.sort(key=lambda it: it is _find_default(routes))
+    return chosen, _exempt_unchecked({it: pools[it] for it in ranked if it})
+
+
+def write_tcp_keys(
+    routes: Sequence[Route],
+    chosen: Mapping[Clients, Proxy | None],
+    pools: Mapping[Proxy, Pool],
+    own: Mapping[Proxy, Section],
+    bind: Bind,
+    draft: Draft,
+) -> Section:
+    """Return the TCP routes, and the health check for the servers that no route names."""
+    written = _write_routes(chosen, pools, own)
+    pool = pools[chosen[None] or [*pools][-1]]
+    key = next((it for it in SWITCHING_KEYS if it in pool.keys), None)
+    # Two servers that are active at once do more harm than clients that the server has to reject.
+    if key and [*pools] == [_find_default(routes)] and any("backends" in it for it in written):
+        reason = f"no client is rejected for its TLS hello, because kubevip lacks `{key}` on a port with routes"
+        draft.remark(RemarkKind.LOST, bind.line, reason)
+        written.clear()
+    return {"routes": written, "healthCheck": pool.keys.get("healthCheck")}
+
+
+def _without_private(routes: Sequence[Route], rules: Rules, draft: Draft) -> list[Route]:
+    """Drop the routes by protocol, as for SSH, whose backend would impose its source limits on the others."""
+    limits = {it.backend: rules.find_rejected(it.backend) for it in routes if it.backend}
+    kept: list[Route] = []
+    for route in routes:
+        is_by_protocol = not route.needs_server_name and route.backend is not _find_default(routes)
+        own = limits[route.backend] if route.backend else []
+        if is_by_protocol and own and any(it != own for it in limits.values()):
+            reason = "this backend's limits on the source would apply to the whole port; give it a port of its own"
+            draft.remark(RemarkKind.LOST, route.line, reason)
+        else:
+            kept.append(route)
+    return kept
+
+
+def _match_clients(routes: Sequence[Route], *, terminates_tls: bool) -> dict[Clients, Proxy | None]:
     """Return the backend of the first route that matches each class of clients; None if the class is rejected."""
     names = (name for route in routes for test in route.tests for name in list_server_names(test))
     chosen: dict[Clients, Proxy | None] = dict.fromkeys([*names, "", "*", None])
@@ -52,7 +106,7 @@ def choose_backends(routes: Sequence[Route], *, terminates_tls: bool) -> dict[Cl
     return chosen
 
 
-def write_tcp_routes(
+def _write_routes(
     chosen: Mapping[Clients, Proxy | None], pools: Mapping[Proxy, Pool], own: Mapping[Proxy, Section]
 ) -> list[Section]:
     """Return the routes that send each class of clients to its backend. `own` has each backend's keys for a route."""
@@ -76,6 +130,21 @@ def write_tcp_routes(
         action: Section = {"backends": [*pools[backend].servers], **own[backend]} if backend else {"reject": True}
         written.append(match | without_empty(action))
     return written
+
+
+def _find_default(routes: Sequence[Route]) -> Proxy | None:
+    """Return the backend for the clients that match no condition."""
+    return None if routes[-1].tests else routes[-1].backend
+
+
+def _exempt_unchecked(pools: Mapping[Proxy, Pool]) -> dict[Proxy, Pool]:
+    """Return the pools with `check: false` for the servers of those that have no check, if another pool has one."""
+    has_checks = any("healthCheck" in it.keys for it in pools.values())
+    result = dict(pools)
+    for backend, pool in pools.items():
+        if has_checks and "healthCheck" not in pool.keys:
+            result[backend] = evolve(pool, servers={name: it | {"check": False} for name, it in pool.servers.items()})
+    return result
 
 
 def _unify_checks(pools: Mapping[Proxy, Pool], own: Mapping[Proxy, Section]) -> dict[Proxy, Section]:
