@@ -33,7 +33,7 @@ RETURNING = "returning"
 VIP = SUBNET[100]
 
 SERVERS = """
-daemon off; pid {folder}/servers.pid; error_log /dev/null; worker_processes 1;
+daemon off; pid {directory}/servers.pid; error_log /dev/null; worker_processes 1;
 events {{ worker_connections {connections}; }}
 http {{ access_log off; keepalive_requests 1000000000; keepalive_timeout 600s; tcp_nodelay on;
     server {{ listen {web} backlog=4096; listen {other} backlog=4096;
@@ -41,7 +41,7 @@ http {{ access_log off; keepalive_requests 1000000000; keepalive_timeout 600s; t
 """
 STREAM_MODULE = Path("/usr/lib/nginx/modules/ngx_stream_module.so")  # where Debian has it
 NGINX = """
-{load} daemon off; pid {folder}/{name}.pid; error_log /dev/null; worker_processes 1;
+{load} daemon off; pid {directory}/{name}.pid; error_log /dev/null; worker_processes 1;
 events {{ worker_connections {connections}; }}
 stream {{ {listeners} }}
 """
@@ -129,7 +129,7 @@ def configure_peer(name: str, ports: Ports, file: Path) -> list[str]:
         load = f"load_module {STREAM_MODULE};" if STREAM_MODULE.exists() else ""  # others have it built in
         file.write_text(
             NGINX.format(
-                load=load, folder=file.parent, name=name, connections=2 * IDLE + 200, listeners="".join(listeners)
+                load=load, directory=file.parent, name=name, connections=2 * IDLE + 200, listeners="".join(listeners)
             )
         )
         return ["nginx", "-c", str(file)]
@@ -147,8 +147,8 @@ def configure_peer(name: str, ports: Ports, file: Path) -> list[str]:
 class Rig:
     """Clients, servers and balancers, each on a host of its own."""
 
-    def __init__(self, folder: Path, programs: Sequence[Path]) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path, programs: Sequence[Path]) -> None:
+        self.directory = directory
         self._programs = name_programs("kubevip", programs) | name_programs(KERNEL, programs)
         self._programs |= dict.fromkeys(("kubevip x 2", RETURNING), self._programs["kubevip"])
         self._stack = contextlib.ExitStack()
@@ -165,8 +165,8 @@ class Rig:
             for address in BACKENDS:
                 subprocess.run(["ip", "address", "add", f"{address}/16", "dev", "e0"], check=True)
         self.network.park("servers", VIP)
-        file = self.folder / "servers.conf"
-        settings = {"folder": self.folder, "filling": 120 * ".", "connections": 2 * IDLE + 200}
+        file = self.directory / "servers.conf"
+        settings = {"directory": self.directory, "filling": 120 * ".", "connections": 2 * IDLE + 200}
         file.write_text(SERVERS.format(**settings, web=WEB, other=OTHER_WEB))
         self._servers.start(["nginx", "-c", str(file)])
         self._servers.start([sys.executable, __file__])
@@ -198,18 +198,18 @@ class Rig:
         self._configure(subject.name, CHANGED, subject.address)
         with contextlib.ExitStack() as stack:
             if subject.name in self._programs:
-                command = [self._programs[subject.name], "reload", f"--state-dir={self.folder / subject.address}"]
+                command = [self._programs[subject.name], "reload", f"--state-dir={self.directory / subject.address}"]
                 stack.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL))
             else:
                 os.kill(subject.pid, signal.SIGHUP)
             return wait_until(lambda: self.answers(subject.address, max(MANY), OTHER_WEB), f"{subject.name} changes")
 
     def _configure(self, name: str, ports: Ports, address: str) -> list[str]:
-        file = self.folder / f"{address}.conf"
+        file = self.directory / f"{address}.conf"
         if name not in self._programs:
             return configure_peer(name, ports, file)
         write_kubevip_file(name, ports, file)
-        state = self.folder / address
+        state = self.directory / address
         return [self._programs[name], "run", f"--config={file}", f"--state-dir={state}", "--log-level=error"]
 
     def answers(self, address: str, port: int, by: int = WEB) -> bool:
