@@ -10,6 +10,7 @@ import pytest
 from tests.libs.dataplane.bench import Server, reset
 from tests.waiting import wait_until
 
+from kubevip_dataplane.options import BackendLimit
 from kubevip_proxy_http._config import Route
 
 from .bench import GET, OK
@@ -73,6 +74,17 @@ def test_first_write_reuses_a_connection_when_asked_to(make_bench, options, writ
     bench = make_bench([server := Server()], **options)
     _, idle = leave_idle(bench, server)
     respond(bench, idle, send(bench, write))
+
+
+def test_queued_post_sends_its_body_on_a_reused_connection(make_bench):
+    bench = make_bench([server := Server()], backend_limit=BackendLimit(connections=1))
+    client, taken = leave_idle(bench, server)
+    send(bench, GET)
+    body = b"x" * 10_000 + b"end"
+    send(bench, POST[:-2] + b"Content-Length: 10003" + END + body, client)
+    bench.receive(taken, END)
+    taken.send(OK)
+    assert bench.receive(taken, b"end").endswith(END + body)
 
 
 def test_post_avoids_a_connection_whose_fin_is_unread(make_bench):

@@ -233,6 +233,8 @@ class Client(Requester):
             if server is not None:
                 self.server = server
                 server.assign(self, self._message)
+                if self.left:  # the rest of the body may have arrived while the request had no backend
+                    self.resume()
                 return True
 
         self.server = None
