@@ -218,6 +218,20 @@ def test_abandoned_write_is_not_retransmitted(make_bench, close):
 
 
 @pytest.mark.process
+def test_write_that_arrives_with_its_fin_is_abandoned(make_bench):
+    bench = make_bench([server := Server()])
+    client, dead = leave_idle(bench, server)
+    ends = (dead.getpeername(), dead.getsockname())
+    cut_off(dead)
+    client.send(PUT)
+    client.close()
+    bench.settle()
+    wait_until(lambda: read_sender(ends)[1] >= 2)
+    bench.advance(0.3)
+    assert read_sender(ends) == (0, 0)
+
+
+@pytest.mark.process
 def test_write_that_is_abandoned_at_once_expires(make_bench):
     bench, client, ends = send_to_dead_backend(make_bench)
     reset(client)

@@ -3,10 +3,10 @@
 A *head* is the first line of a message together with its headers. A *target* is the worker's record of one backend, a
 *server* is a connection to a backend, and a *service* is the set of options of one route.
 
-`on_head` parses and routes a request. The listener then calls `seek`, at once or after a wait in its queue, and `seek`
-gives the request to a server. The server calls `head_for` when the response begins, and `on_answered` when it ends.
-Only then is the next request read. `refuse` sends the proxy's own responses. The base class `Wire` relays bodies.
-`states.py` has the states of the connection. `request` is set exactly in the state "serving".
+`on_head` parses and routes a request. The listener calls `seek` after the current batch of events, or after a wait in
+its queue, and `seek` gives the request to a server. The server calls `head_for` when the response begins, and
+`on_answered` when it ends. Only then is the next request read. `refuse` sends the proxy's own responses. The base class
+`Wire` relays bodies. `states.py` has the states of the connection. `request` is set exactly in the state "serving".
 """
 
 from __future__ import annotations
@@ -188,7 +188,12 @@ class Client(Requester):
         self._tried = ()
         self._may_wait = True
         self._last_error = ""
-        listener.find_backend(self)
+        listener.forward_after_batch(self._forward)
+
+    def _forward(self) -> None:
+        """Find a backend for the new request, unless the connection has ended since its head was read."""
+        if not self.is_closed:
+            self._listener.find_backend(self)
 
     @property
     def _is_between_requests(self) -> bool:

@@ -14,7 +14,7 @@ from kubevip_proxy_http._relay.settings import HttpSettings
 
 if TYPE_CHECKING:
     import socket
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from kubevip_dataplane.certificates import Certificates
     from kubevip_dataplane.worker import Message, Notices, Target, WorkerResources
@@ -41,7 +41,24 @@ class Frontend(BalancedListener[HttpSettings]):
         self.log: AccessLog | None = None
         self.routes_all_backends = _are_all_routed(targets, settings)
         """Whether each backend belongs to a route, so that none is left for other requests."""
+        self._new_requests: list[Callable[[], None]] = []  # each forwards one request
         super().__init__(resources, listening, targets, settings, notices)
+
+    def forward_after_batch(self, forward: Callable[[], None]) -> None:
+        """Call `forward`, which sends a request to a backend, after the current batch of events.
+
+        Requests that are sent in quick succession need about a tenth less CPU time than requests that are each sent as
+        soon as they are parsed.
+        """
+        if not self._new_requests:
+            self._loop.call_soon(self._forward_new_requests)
+        self._new_requests.append(forward)
+
+    def _forward_new_requests(self) -> None:
+        requests = self._new_requests
+        self._new_requests = []
+        for forward in requests:
+            forward()
 
     def set_options(self, settings: HttpSettings) -> None:
         """Use `settings` from now on; open connections go on."""

@@ -20,6 +20,7 @@ class HttpListener(Frontend):
 
     def edit(self, options: Message) -> None:
         """Use `options` for the next request, also on open connections."""
+        self._forward_new_requests()  # the edit may remove the backends of the routes that they have taken
         self.set_options(HttpSettings(options))
 
     def set_options(self, settings: HttpSettings) -> None:

@@ -200,7 +200,7 @@ class Wire:
             elif events & _LOST:
                 self.on_lost()
             if is_hanging_up and not self.is_closed:
-                self.on_hang_up()
+                self._resources.loop.call_soon(self.on_hang_up)  # a request that was just read has its backend then
 
     def read(self) -> None:
         """Read until the socket is empty, the other side is full, or the read budget is used up."""
