@@ -87,6 +87,16 @@ def test_queued_post_sends_its_body_on_a_reused_connection(make_bench):
     assert bench.receive(taken, b"end").endswith(END + body)
 
 
+def test_refused_post_sends_its_body_to_the_next_backend(make_bench):
+    bench = make_bench([server := Server(), stopped := Server()])
+    stopped.stop()
+    client, taken = leave_idle(bench, server)
+    body = b"x" * 10_000 + b"end"
+    send(bench, POST[:-2] + b"Content-Length: 10003" + END + body, client)
+    assert bench.receive(taken, b"end").endswith(END + body)
+    assert bench.listener.health()["connectErrors"] == 1
+
+
 def test_post_avoids_a_connection_whose_fin_is_unread(make_bench):
     bench = make_bench([server := Server()])
     client, idle = leave_idle(bench, server)
