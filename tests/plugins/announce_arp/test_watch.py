@@ -257,7 +257,7 @@ async def test_holder_on_a_dead_link_becomes_unfit_alone(open_switch, nodes, has
         assert max(node.count_peak() for node in (holder, *others)) <= 10
 
         switch.cut()
-        await sleep(2)
+        await sleep(2 * TURN_SECONDS + schedule.SLOT_SECONDS)  # the first request may go to the client
         assert [node.health for node in (holder, *others)] == [Health()] * nodes
 
 
