@@ -44,7 +44,7 @@ while not os.path.exists("stop"):
 """
 
 
-def with_slow_timing(text: str) -> str:
+def with_steady_timing(text: str) -> str:
     return text.replace("  raft:\n", f"  raft:\n    timing: {TIMING}\n")
 
 

@@ -19,8 +19,8 @@ KUBEVIP = f"{sys.executable} -P -m kubevip_keeper"
 VIP, OWN, CLIENT = "192.168.0.75", "192.168.0.70", "192.168.0.50"
 MEMBERS = ("n2", "n3")
 
-#: An emulated processor is some twenty times slower than a real one.
-TIMING = "{heartbeat: 1s, promise: 8s}"
+#: The timing `steady`, as numbers, because 0.5.0 does not know its name.
+TIMING = "{heartbeat: 200ms, promise: 2900ms}"
 eventually = partial(looking.eventually, seconds=300.0)
 
 

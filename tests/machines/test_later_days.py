@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 from tests.machines.fleet import NODES
-from tests.machines.machines import VIP, eventually
+from tests.machines.machines import TIMING, VIP, eventually
 from tests.machines.test_first_day import join, say, wait_until_healthy
 from tests.machines.test_package import KEEPER_PYTHON, install
 
@@ -51,13 +51,21 @@ def check_apply(fleet, node, comment):
         assert comment in fleet.sh(member, "cat /etc/kubevip/config.yaml")
 
 
+def form_released_cluster(fleet):
+    """Form a cluster with the timing `steady`, which `init` of the last release does not offer."""
+    say(fleet, "n1", f"kubevip init {VIP} --timing relaxed")
+    fleet.sh("n1", f"sed 's/timing: relaxed/timing: {TIMING}/' /etc/kubevip/config.yaml >site.yaml")
+    say(fleet, "n1", "kubevip apply site.yaml")
+    for node in ("n2", "n3"):
+        join(fleet, node, member="n1")
+        assert TIMING in fleet.sh(node, "cat /etc/kubevip/config.yaml")
+    fleet.wait_for_three_members()
+
+
 def test_released_cluster_upgrades_one_machine_at_a_time(fleet, released_package, package):
     for node in NODES:
         install(fleet, node, released_package)
-    say(fleet, "n1", f"kubevip init {VIP} --timing relaxed")
-    for node in ("n2", "n3"):
-        join(fleet, node, member="n1")
-    fleet.wait_for_three_members()
+    form_released_cluster(fleet)
     with under_pings(fleet):
         change_package(fleet, "n1", package)
         check_apply(fleet, "n1", "from an upgraded member")

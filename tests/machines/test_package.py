@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 from tests.checkout import ROOT
-from tests.machines.fleet import BALANCER, LATER, NODES, with_slow_timing
+from tests.machines.fleet import BALANCER, LATER, NODES, with_steady_timing
 from tests.machines.machines import LISTED, VIP, CommandError, documented, eventually
 
 from kubevip import __version__
@@ -25,7 +25,7 @@ def install(fleet, node, package):
 def set_up_by_the_manual(fleet, package):
     for node in NODES:
         install(fleet, node, package)
-    (fleet.folder / "config.yaml").write_text(with_slow_timing(LISTED))
+    (fleet.folder / "config.yaml").write_text(with_steady_timing(LISTED))
     (keys,) = documented("2. Create the certificates", page="list-of-members")
     (start,) = documented("3. Start kubevip", page="list-of-members")
     fleet.at_desk(f"rm -rf keys; PATH=$PATH:.venv/bin\n{keys}\n{start}")

@@ -7,7 +7,7 @@ from itertools import pairwise
 
 import pytest
 from tests.checkout import ROOT
-from tests.machines.fleet import BALANCER, LATER, NODES, with_slow_timing
+from tests.machines.fleet import BALANCER, LATER, NODES, with_steady_timing
 from tests.machines.machines import LISTED, VIP, CommandError
 
 from kubevip import __version__
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.packaging
 
 GUIDE = (ROOT / "docs/how-to/install/bare-metal.md").read_text()
 PLAY = re.search(r"^\$ (ansible-playbook .*)", GUIDE, re.MULTILINE)[1]
-CONFIG = with_slow_timing(LISTED) + BALANCER
+CONFIG = with_steady_timing(LISTED) + BALANCER
 
 
 def play(fleet, options=""):

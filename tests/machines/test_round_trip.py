@@ -7,9 +7,9 @@ from functools import partial
 import pytest
 from tests.machines.conftest import fresh
 from tests.machines.fleet import BALANCER, NODES, Fleet, copy_last_release
-from tests.machines.machines import VIP, documented, eventually
-from tests.machines.test_first_day import join, say, wait_until_healthy
-from tests.machines.test_later_days import check_apply, under_pings
+from tests.machines.machines import documented, eventually
+from tests.machines.test_first_day import wait_until_healthy
+from tests.machines.test_later_days import check_apply, form_released_cluster, under_pings
 from tests.machines.test_package import install
 from tests.packaging.conftest import copy_as_release
 
@@ -29,10 +29,7 @@ def fleet(tmp_path):
 
 
 def form_cluster(fleet):
-    say(fleet, "n1", f"kubevip init {VIP} --timing relaxed")
-    for node in ("n2", "n3"):
-        join(fleet, node, member="n1")
-    fleet.wait_for_three_members()
+    form_released_cluster(fleet)
     fleet.sh("n1", "cat /etc/kubevip/config.yaml - >site.yaml; kubevip apply site.yaml", BALANCER)
 
 
