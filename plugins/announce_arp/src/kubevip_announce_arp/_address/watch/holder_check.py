@@ -119,10 +119,18 @@ class HolderCheck:
             if observed.state in (Answer.UNKNOWN, Answer.ANSWERED) and not observed.is_member:
                 observed.state = Answer.MISSED_ONCE
 
+    def note_reply(self, reply: Claim, at: float) -> None:
+        """Take a holder's misses back when it replies, however late. A slow link still serves the clients."""
+        observed = self.observed.get(reply.address)
+        if observed is None or not observed.has_missed or observed.holder != reply.hardware_address:
+            return
+        if observed.is_member or at > observed.probed_at + _PROBED_SECONDS:  # otherwise it may be a stranger
+            self.record(observed, [reply], at)
+
     def record(self, observed: Observed, replies: Sequence[Claim], asked_at: float) -> None:
         """Record the replies of a slot in which this node has asked for an address."""
         address = observed.address
-        if self.observed.get(address) is not observed or observed.answered_at > asked_at:  # changed meanwhile
+        if self.observed.get(address) is not observed or observed.answered_at >= asked_at:  # changed meanwhile
             return
         repliers = [reply.hardware_address for reply in replies if reply.address.packed == address.packed]
         is_contested = asked_at <= observed.probed_at + _PROBED_SECONDS and repliers != [observed.prober]

@@ -123,6 +123,9 @@ class Link:
             if claim.is_probe and not claim.marks:  # a marked probe is only a request of these checks
                 self.holders.note_probe(claim, asked_at)
 
+        for reply in (*received.late_replies, *received.replies):
+            self.holders.note_reply(reply, asked_at)
+
         had_failed = self.check.has_failed
         self.check.record(self._asked, received, self.requests)
         if had_failed and self.check.state is State.WORKING:
