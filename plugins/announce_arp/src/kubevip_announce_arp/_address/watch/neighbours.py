@@ -10,7 +10,6 @@ of places ahead of them. So each node replies once, however many nodes there are
 
 from __future__ import annotations
 
-import math
 from itertools import cycle, islice
 from typing import TYPE_CHECKING
 
@@ -118,10 +117,10 @@ class Neighbours:
         if not alive:
             return self.list_retries(own_mac, slot)[:1]
         due = [peer for peer in alive if peer.turn.count_slots_since(slot) < turn.period]
-        longest = max([turn.period, *(peer.turn.period for peer in due)])
-        # The two turns meet in the same way again after this period. A faster rotation could pass that peer each time.
-        period = math.lcm(turn.period, longest)
-        chosen = _rotate(due, own_mac, slot // period)[:1]
+        slowest = max([turn, *(peer.turn for peer in due)], key=lambda it: it.period)
+        # The slowest peer is due once in each of its periods. The ring advances with them, so it cannot skip that peer.
+        places = (slot - slowest.offset) // slowest.period
+        chosen = _rotate(due, own_mac, places)[:1]
         if not chosen and self.heard_gateway and not self.heard_gateway.is_silent:
             chosen = [self.heard_gateway]
         for neighbour in chosen:
