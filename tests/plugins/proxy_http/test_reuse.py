@@ -38,6 +38,27 @@ def test_put_is_not_repeated_without_its_body(make_bench: Make) -> None:
     assert bench.receive(client, b"\n").startswith(b"HTTP/1.1 502 ")
 
 
+@pytest.mark.parametrize("head", [PUT % 0, GET.replace(b"GET", b"DELETE")], ids=["PUT", "DELETE"])
+@pytest.mark.parametrize("recovers", [True, False])
+def test_write_that_skips_an_idle_connection_is_repeated_once(make_bench, head, recovers):
+    server = Server()
+    bench = make_bench([server])
+    earlier, idle = begin(bench, server)
+    idle.send(OK)
+    bench.receive(earlier, b"ok")
+
+    client, first = begin(bench, server, head)
+    first.close()
+    second = bench.taken(server)
+    bench.receive(second, b"\r\n\r\n")
+    if recovers:
+        second.send(OK)
+        assert bench.receive(client, b"ok") == OK
+    else:
+        second.close()
+        assert bench.receive(client, b"\n").startswith(b"HTTP/1.1 502 ")
+
+
 def test_response_is_whole_after_one_that_was_spliced(make_bench: Make) -> None:
     """The first one ends with a piece that is too short for a pipe, the second has a slow client."""
     server = Server()

@@ -274,15 +274,17 @@ class Client(Requester):
         """Whether the request can go to another backend, after `server` ended without an answer.
 
         A backend may close an idle connection just as a request is sent on it, so that does not count as a try.
+        A PUT or DELETE that has avoided an idle connection gets the same free try, which hides a backend's restart.
         """
         if not self.is_repeatable_read and server.was_unreachable():
             return False
-        return self.is_repeatable and (server.is_reused or len(self._tried) < self._listener.options.tries)
+        is_free = server.is_reused or server.replaces_idle
+        return self.is_repeatable and (is_free or len(self._tried) < self._listener.options.tries)
 
     def repeat(self, server: Server) -> None:
         """Send the request once more, on a new connection, because `server` ended without an answer."""
         self.server = None
-        if server.is_reused:
+        if server.is_reused or server.replaces_idle:
             self._listener.pool.close_idle(server.target)
             self.try_again()
         else:

@@ -123,6 +123,7 @@ class ServerPool:
             self._listener.connecting[server] = None
             self._listener.watch_deadlines()
             return server
+        replaces_idle = bool(idle)
         if idle:
             idle[0].discard()  # otherwise idle connections would pile up, and each may occupy a thread of the backend
 
@@ -132,6 +133,7 @@ class ServerPool:
         self._listener.keep_alive(sock)
         server = Server(self._listener, self, sock, target, client.service.connect_seconds)
         server.site = site
+        server.replaces_idle = replaces_idle
         server.watch(WATCH_ALL)
         self._listener.connecting[server] = None
         return server

@@ -156,6 +156,7 @@ class Server(Wire):
         "idle_since",
         "is_reused",
         "is_up",
+        "replaces_idle",
         "response",
         "response_counts",
         "site",
@@ -188,6 +189,8 @@ class Server(Wire):
         self._has_failed = False  # nothing more is sent, but a response may still wait in the socket
         self.is_reused = False
         """Whether the connection has carried a request before this one."""
+        self.replaces_idle = False
+        """Whether the connection was opened because the request could not safely use an idle one."""
         self.started_at = self.idle_since = self.active_at
         self.deadline = self.active_at + connect_seconds
         """When the backend must have accepted the connection, or acknowledged the request on a reused one."""
