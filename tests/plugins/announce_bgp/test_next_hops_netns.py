@@ -9,7 +9,7 @@ from tests.plugins.announce_bgp.network import Node, ip, open_network, run
 from tests.plugins.announce_bgp.routers import ROUTER_AS, Bird, Neighbor, open_router
 from tests.plugins.announce_bgp.test_config import read_peer
 
-from kubevip import VirtualIP
+from kubevip import Level, VirtualIP
 from kubevip.testing import make_host
 from kubevip_announce_bgp._config import BgpConfig
 from kubevip_announce_bgp._control import bgp, next_hops
@@ -138,6 +138,21 @@ def test_late_family_waits_for_a_vip_and_for_other_peers(hosts, run_with_peers, 
 
     monkeypatch.setattr(next_hops, "_PAUSE_FACTOR", 0)
     ip(hosts["n2"], f"address del {SIX}/64 dev e0")
+    run_with_peers(test)
+
+
+def test_lost_hop_counts_after_all_nodes_have_polled(hosts, run_with_peers):
+    """All nodes lose a prefix together, so a move would only interrupt the clients of the other family."""
+
+    async def test(announcer, poll):
+        await poll(is_up=False)
+        with announcer._using(VirtualIP(name="a", address=ip_address("2001:db8::1"), interface="lo", group="a")):
+            ip(hosts["n2"], f"address del {SIX}/64 dev e0")
+            await poll()
+            health = announcer.find_health(announcer._addresses["2001:db8::1"])
+        assert health.level is Level.FAILED
+        assert health.settle_seconds > bgp._POLL_SECONDS
+
     run_with_peers(test)
 
 

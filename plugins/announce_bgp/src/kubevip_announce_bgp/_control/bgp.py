@@ -294,6 +294,8 @@ class BgpAnnouncer(RouteAnnouncer):
         # that, instead of moving the address to a node that has the same problem.
         restarts = [it.config.graceful_restart or 0 for it in peers.values() if it.report.get("is_restarting")]
         settle_seconds = max((_SETTLE_SECONDS, *restarts))
+        if any(it.second_hop.lost_family == family for it in peers.values()):
+            settle_seconds += _POLL_SECONDS  # a prefix expires on all nodes, and each notices that at its own poll
         if reached and reached == len(peers):
             return Health()
         if reached:
