@@ -69,6 +69,18 @@ async def test_holder_warns_of_endpoints_on_other_nodes(cluster, node, policy, w
         assert list_warned(cluster, "NoLocalEndpoints") == warned
 
 
+@pytest.mark.parametrize(("web_nodes", "warned"), [(["n1", "n2"], []), (["n1"], ["mail"])])
+async def test_anycast_node_warns_only_if_it_gets_traffic(cluster, web_nodes, warned):
+    share_address(cluster, "n2")
+    slices = [endpoint_slice("web", f"10.0.0.{node[1]}", node=node) for node in web_nodes]
+    cluster.put(ENDPOINT_SLICES, {**slices[0], "endpoints": [it["endpoints"][0] for it in slices]})
+    async with following(cluster, election="anycast", announce=("address", "bgp")) as running:
+        group = GroupStatus(name=VIP, election="anycast", is_leading=True, has_many_holders=True)
+        running.status.set(Snapshot(groups=(group,)))
+        await sleep(20)
+    assert list_warned(cluster, "NoLocalEndpoints") == warned
+
+
 async def test_pods_that_are_briefly_apart_cause_no_warning(cluster):
     share_address(cluster, "n1")
     async with following(cluster, election="raft") as running:

@@ -47,6 +47,7 @@ class _Finding:
 
     holder: str | None = None
     reason: str = ""
+    has_many_holders: bool = False
 
 
 @define
@@ -105,7 +106,7 @@ class OutageReports:
         async for group in in_turns(snapshot.groups, _BATCH_SIZE):
             holder = self._publication.node if group.is_leading else group.leader
             if holder is not None or group.has_many_holders:
-                findings[group.name] = _Finding(holder=holder)
+                findings[group.name] = _Finding(holder=holder, has_many_holders=group.has_many_holders)
             else:
                 reason = self._why_nobody_leads(group.election, group.name) or group.problem
                 findings[group.name] = _Finding(reason=reason or "no node has been elected")
@@ -117,7 +118,9 @@ class OutageReports:
         if finding is None:  # the core has not started the group's election yet
             return
         reason = finding.reason or (self._down.get(vip.name, "") if vip is not None else "")
-        self._review_endpoints(address, is_held=not reason and finding.holder == self._publication.node)
+        is_held = not reason and finding.holder == self._publication.node
+        is_demoted = finding.has_many_holders and self._translator.is_second_choice(address)  # routers use other nodes
+        self._review_endpoints(address, is_held=is_held and not is_demoted)
         if not reason:
             self._outages.pop(address, None)
             self._report_end(address, finding.holder)
