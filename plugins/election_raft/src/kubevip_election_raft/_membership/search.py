@@ -27,8 +27,9 @@ from kubevip_election_raft._wire.tcp.sockets import Endpoint
 
 logger = logging.getLogger("kubevip.raft")
 
-#: The first machine bootstraps the cluster after this long without an answer, which is far longer than a failover. In
-#: Kubernetes, a voter that still runs also uses this time to find the next epoch on the API server, and to stop.
+#: The first machine bootstraps the cluster after this long without an answer, which is at least one promise of each
+#: named timing. In Kubernetes, a voter that still runs also uses this time to find the next epoch on the API server,
+#: and to stop.
 BOOTSTRAP_SECONDS = 3.0
 
 #: In Kubernetes, how long a node waits for the first node, because a rollout starts them at about the same time.
