@@ -299,6 +299,17 @@ async def test_address_of_a_slow_holder_is_not_down(open_switch, count, vlans, d
         assert all(node.health.down_reason for node in others)
 
 
+async def test_slow_holder_without_marks_is_found(open_switch):
+    async with open_switch() as switch:
+        switch.add_gateway()
+        former, holder = await switch.start(2, marks=())
+        switch.delay(holder, 0.4)
+        former.addresses.remove(VIP)
+        former.watch.end_outage(VIP, None)
+        holder.addresses.add(VIP)
+        await assert_stays(20, lambda: not former.health.down_reason)
+
+
 async def test_client_tells_which_node_of_a_pair_is_cut_off(open_switch):
     async with open_switch() as switch:
         client = Neighbour(switch, 50)

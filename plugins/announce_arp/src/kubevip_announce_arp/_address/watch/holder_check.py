@@ -122,9 +122,13 @@ class HolderCheck:
     def note_reply(self, reply: Claim, at: float) -> None:
         """Take a holder's misses back when it replies, however late. A slow link still serves the clients."""
         observed = self.observed.get(reply.address)
-        if observed is None or not observed.has_missed or observed.holder != reply.hardware_address:
+        if observed is None or not observed.has_missed:
             return
-        if observed.is_member or at > observed.probed_at + _PROBED_SECONDS:  # otherwise it may be a stranger
+        if observed.is_member:
+            is_from_holder = reply.hardware_address == observed.holder
+        else:  # while a node probes for the address, a stranger may have it
+            is_from_holder = at > observed.probed_at + _PROBED_SECONDS
+        if is_from_holder:
             self.record(observed, [reply], at)
 
     def record(self, observed: Observed, replies: Sequence[Claim], asked_at: float) -> None:
