@@ -59,6 +59,24 @@ def test_write_that_skips_an_idle_connection_is_repeated_once(make_bench, head, 
         assert bench.receive(client, b"\n").startswith(b"HTTP/1.1 502 ")
 
 
+def test_write_that_crashes_backends_gets_one_extra_try(make_bench):
+    servers = [Server() for _ in range(3)]
+    bench = make_bench(servers, tries=1)
+    for server in servers:
+        earlier, idle = begin(bench, server)
+        idle.send(OK)
+        bench.receive(earlier, b"ok")
+
+    client = bench.client()
+    client.send(PUT % 0)
+    for server in servers[:2]:
+        taken = bench.taken(server)
+        bench.receive(taken, b"\r\n\r\n")
+        taken.close()
+    assert bench.is_quiet(servers[2].listening)
+    assert bench.receive(client, b"\n").startswith(b"HTTP/1.1 502 ")
+
+
 def test_response_is_whole_after_one_that_was_spliced(make_bench: Make) -> None:
     """The first one ends with a piece that is too short for a pipe, the second has a slow client."""
     server = Server()

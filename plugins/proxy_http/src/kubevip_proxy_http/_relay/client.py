@@ -65,6 +65,7 @@ class Client(Requester):
 
     __slots__ = (
         "_forwarding",
+        "_had_free_try",
         "_is_probed",
         "_last_error",
         "_listener",
@@ -105,6 +106,7 @@ class Client(Requester):
         self.is_repeatable = False
         self.is_repeatable_read = False
         self._tried: tuple[Target, ...] = ()  # the backends that the current request has tried
+        self._had_free_try = False
         self._may_wait = True  # for a restart; not after a backend got the request, which may have crashed it
         self._last_error = ""  # why the last backend failed, for the response 502
         self.server: Server | None = None
@@ -186,6 +188,7 @@ class Client(Requester):
         if options.keeps_absolute_urls:
             self._message = forwarding.restore_url(data, self._message)
         self._tried = ()
+        self._had_free_try = False
         self._may_wait = True
         self._last_error = ""
         listener.forward_after_batch(self._forward)
@@ -271,20 +274,24 @@ class Client(Requester):
         self.refuse(Refused(503, reason))
 
     def may_repeat(self, server: Server) -> bool:
-        """Whether the request can go to another backend, after `server` ended without an answer.
-
-        A backend may close an idle connection just as a request is sent on it, so that does not count as a try.
-        A PUT or DELETE that has avoided an idle connection gets the same free try, which hides a backend's restart.
-        """
+        """Whether the request can go to another backend, after `server` ended without an answer."""
         if not self.is_repeatable_read and server.was_unreachable():
             return False
-        is_free = server.is_reused or server.replaces_idle
-        return self.is_repeatable and (is_free or len(self._tried) < self._listener.options.tries)
+        return self.is_repeatable and (self._is_free_try(server) or len(self._tried) < self._listener.options.tries)
+
+    def _is_free_try(self, server: Server) -> bool:
+        """Whether the end of `server` does not count towards `tries`.
+
+        A backend may close an idle connection just as a request is sent on it. A PUT or DELETE that has avoided an idle
+        connection gets one such try too, so that it can wait for a backend that restarts.
+        """
+        return server.is_reused or (server.replaces_idle and not self._had_free_try)
 
     def repeat(self, server: Server) -> None:
         """Send the request once more, on a new connection, because `server` ended without an answer."""
         self.server = None
-        if server.is_reused or server.replaces_idle:
+        if self._is_free_try(server):
+            self._had_free_try = True
             self._listener.pool.close_idle(server.target)
             self.try_again()
         else:
