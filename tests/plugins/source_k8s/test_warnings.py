@@ -13,6 +13,7 @@ from kubevip._contract.snapshot import GroupStatus
 from kubevip_k8s import ENDPOINT_SLICES, EVENTS, NAMESPACES, SERVICES
 from kubevip_k8s.pools import ingress_addresses
 from kubevip_k8s.testing import FakeCluster
+from kubevip_source_k8s._objects.quorum.subnets import Subnets
 from kubevip_source_k8s._objects.service import SOURCES_ANNOTATION
 
 pytestmark = pytest.mark.anyio
@@ -70,7 +71,8 @@ async def test_holder_warns_of_endpoints_on_other_nodes(cluster, node, policy, w
 
 
 @pytest.mark.parametrize(("web_nodes", "warned"), [(["n1", "n2"], []), (["n1"], ["mail"])])
-async def test_anycast_node_warns_only_if_it_gets_traffic(cluster, web_nodes, warned):
+async def test_anycast_node_warns_only_if_it_gets_traffic(cluster, web_nodes, warned, monkeypatch):
+    monkeypatch.setattr(Subnets, "lack", lambda self, address: True)  # a routed address, which demotes all nodes alike
     share_address(cluster, "n2")
     slices = [endpoint_slice("web", f"10.0.0.{node[1]}", node=node) for node in web_nodes]
     cluster.put(ENDPOINT_SLICES, {**slices[0], "endpoints": [it["endpoints"][0] for it in slices]})

@@ -119,7 +119,7 @@ class OutageReports:
             return
         reason = finding.reason or (self._down.get(vip.name, "") if vip is not None else "")
         is_held = not reason and finding.holder == self._publication.node
-        is_demoted = finding.has_many_holders and self._translator.is_second_choice(address)  # routers use other nodes
+        is_demoted = finding.has_many_holders and self._translator.has_better_node(address)  # routers use other nodes
         self._review_endpoints(address, is_held=is_held and not is_demoted)
         if not reason:
             self._outages.pop(address, None)

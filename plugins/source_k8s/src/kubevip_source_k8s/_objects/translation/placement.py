@@ -167,6 +167,12 @@ class Placer:
             is_last_choice=self.is_last_choice,
         )
 
+    def has_better_node(self, local: Sequence[AddressRequest]) -> bool:
+        """Return whether another node has ready endpoints of all requests that this node has them for, and of more."""
+        ready = self._index.find_ready_services_by_node(local)
+        ready_here = ready.get(self._settings.node, set())
+        return any(ready_here < other for other in ready.values())
+
     def _select_local_requests(self, address: IPAddress, requests: Sequence[AddressRequest]) -> list[AddressRequest]:
         """Return the requests that tie `address` to the nodes of their Pods (externalTrafficPolicy Local)."""
         local = [request for request in requests if request.only_local and self._settings.follows_local_pods]
@@ -189,15 +195,14 @@ class Placer:
     ) -> Group:
         """Return the group of an address that is elected separately."""
         leases = list(self._find_leases(first))
-        ready = self._index.find_ready_services_by_node(local)
-        ready_here = ready.get(self._settings.node, set())
         # A node with ready endpoints of more Services is better, but may be unable to announce the address. So this
         # node withdraws in its favour only if all endpoints on this node are terminating.
-        has_better_node = any(ready_here < other for other in ready.values())
+        has_better_node = self.has_better_node(local)
+        withdraws = has_better_node and self._settings.node not in self._index.find_ready_services_by_node(local)
         return Group(
             name=group_with_leases(name, leases) if leases else name,
             election=ANYCAST if announcement.is_anycast else self._settings.local_election,
-            is_drained=self.is_drained or (has_better_node and not ready_here),
+            is_drained=self.is_drained or withdraws,
             is_second_choice=lacks_subnet or has_better_node or announcement.is_second_choice,
             is_last_choice=self.is_last_choice,
             places=first.places,

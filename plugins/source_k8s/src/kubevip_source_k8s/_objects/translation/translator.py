@@ -234,10 +234,10 @@ class Translator:
         """Return the virtual IP of an address, if this node is a candidate for it."""
         return self._placements.get(address, NOT_PLACED).vip
 
-    def is_second_choice(self, address: IPAddress) -> bool:
-        """Return whether another node is preferred for an address that has a group of its own."""
-        group = self._placements.get(address, NOT_PLACED).group
-        return group is not None and group.is_second_choice
+    def has_better_node(self, address: IPAddress) -> bool:
+        """Return whether another node has ready endpoints of more of the Local Services that share an address."""
+        requests = (self._index.requests.get(key) for key in self.sharers(address))
+        return self._placer.has_better_node([it for it in requests if it is not None and it.only_local])
 
     def find_remote_group(self, address: IPAddress) -> RemoteGroup | None:
         """Return the group of an address that only other nodes can hold, or None if the group is not known."""
