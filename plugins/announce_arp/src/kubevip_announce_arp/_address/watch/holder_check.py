@@ -72,6 +72,10 @@ class Observed:
         """Whether the holder has missed a request of this node since it last answered."""
         return self.missed_at < math.inf
 
+    def is_probed(self, at: float) -> bool:
+        """Return whether a node was probing for the address at that time, so that a stranger may have had it."""
+        return at <= self.probed_at + _PROBED_SECONDS
+
     def has_new_holder(self, since: float) -> bool:
         """Return whether the holder that was elected at the time `since` has answered."""
         # The previous holder's last frames may be read late. Or this node has learned of the election late.
@@ -124,10 +128,7 @@ class HolderCheck:
         observed = self.observed.get(reply.address)
         if observed is None or not observed.has_missed:
             return
-        if observed.is_member:
-            is_from_holder = reply.hardware_address == observed.holder
-        else:  # while a node probes for the address, a stranger may have it
-            is_from_holder = at > observed.probed_at + _PROBED_SECONDS
+        is_from_holder = reply.hardware_address == observed.holder if observed.is_member else not observed.is_probed(at)
         if is_from_holder:
             self.record(observed, [reply], at)
 
@@ -137,7 +138,7 @@ class HolderCheck:
         if self.observed.get(address) is not observed or observed.answered_at >= asked_at:  # changed meanwhile
             return
         repliers = [reply.hardware_address for reply in replies if reply.address.packed == address.packed]
-        is_contested = asked_at <= observed.probed_at + _PROBED_SECONDS and repliers != [observed.prober]
+        is_contested = observed.is_probed(asked_at) and repliers != [observed.prober]
         if observed.is_member and observed.holder in repliers:
             self.note_answer(observed, observed.holder, asked_at, is_member=True)
         elif repliers and not is_contested:
