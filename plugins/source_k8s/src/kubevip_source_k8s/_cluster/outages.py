@@ -119,20 +119,22 @@ class OutageReports:
             return
         reason = finding.reason or (self._down.get(vip.name, "") if vip is not None else "")
         is_held = not reason and finding.holder == self._publication.node
-        is_demoted = finding.has_many_holders and self._translator.has_better_node(address)  # routers use other nodes
-        self._review_endpoints(address, is_held=is_held and not is_demoted)
+        self._review_endpoints(address, is_held=is_held, has_many_holders=finding.has_many_holders)
         if not reason:
             self._outages.pop(address, None)
             self._report_end(address, finding.holder)
         elif current_time() >= self._outages.setdefault(address, current_time()) + OUTAGE_SECONDS:
             self._report_outage(address, reason)
 
-    def _review_endpoints(self, address: IPAddress, *, is_held: bool) -> None:
+    def _review_endpoints(self, address: IPAddress, *, is_held: bool, has_many_holders: bool) -> None:
         """Warn the Services whose endpoints have been away from this node, which holds their address, for too long."""
         before = self._absences.pop(address, {})
         if not is_held:
             return
-        for key in filter(self._translator.has_only_remote_endpoints, self._translator.sharers(address)):
+        keys = list(filter(self._translator.has_only_remote_endpoints, self._translator.sharers(address)))
+        if keys and has_many_holders and self._translator.has_better_node(address):
+            return  # this node is demoted, so the routers use other nodes
+        for key in keys:
             absence = before.get(key) or _Absence(since=current_time())
             self._absences.setdefault(address, {})[key] = absence
             if current_time() >= absence.since + AWAY_SECONDS:
