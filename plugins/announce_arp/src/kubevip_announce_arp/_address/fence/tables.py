@@ -151,7 +151,8 @@ _RULES_IN = {
 # A host that still has the address would win back its neighbours with the packets that it sends by itself. These are
 # ARP requests whose sender is the virtual IP (one TCP retransmission can cause one), and neighbour solicitations and
 # advertisements. Linux sends an advertisement from the advertised address (ndisc_send_na), so the rule matches the
-# source. Matching the target would work too, but nft 1.0.6 cannot load such a rule.
+# source. nft 1.0.6 cannot load a rule that matches the target. So one advertisement can pass if the address is deleted
+# in the microsecond in which the kernel answers a solicitation, because the kernel then chooses another source.
 _RULES_OUT = {
     ARP: (nft.load(nft.NETWORK, ARP_SENDER, 4) + nft.goes_by("group4"),),
     INET: tuple(
