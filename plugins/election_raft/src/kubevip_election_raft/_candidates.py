@@ -243,6 +243,7 @@ class Candidates:
         self.by_group: dict[str, Candidate] = {}
         self._renewed_by_report: dict[str, Candidate] = {}  # the candidacies that do not share the lease
         self._lease = Lease(-math.inf)  # of all groups that are held here
+        self._promised_until = -math.inf  # the end that `_renew` last got, on the node's clock
         self._queue: dict[Candidate, None] = {}  # candidacies whose reports wait for a later loop iteration
         self._has_queue = Event()
         self._state = state
@@ -323,6 +324,12 @@ class Candidates:
         """Move the end of the shared lease to that of `state`; replace a lease that has run out."""
         now = current_time()  # before the other clock is read: a stall between them makes it end earlier, never later
         until = state.until + now - self._clock.now()
+        is_renewal = state.until > self._promised_until
+        self._promised_until = state.until
+        # Each conversion between the clocks differs by microseconds. That must not look like a renewal, because after
+        # a machine's pause announcers take renewals as proof that no other node has taken over.
+        if not is_renewal and now < self._lease.valid_until < until:
+            return
         if until <= now or self._lease.renew(until):
             return
         ended = self._lease.valid_until
