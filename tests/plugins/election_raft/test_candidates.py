@@ -33,7 +33,8 @@ async def test_only_a_renewal_extends_the_lease():
     with candidates.registered(candidacy):
         lease = reports[0].lease
         promised_until = lease.valid_until
-        for clock.stall in (20e-6, 10e-6):  # the two clocks are never read at the same instant
+        for stall in (20e-6, 10e-6):  # the two clocks are never read at the same instant
+            clock.stall = stall
             candidates.report_change(group["n1"].state)
             assert lease.valid_until == promised_until
 
@@ -41,3 +42,8 @@ async def test_only_a_renewal_extends_the_lease():
         await sleep(0.06)
         candidates.report_renewal(group["n1"].state)
         assert lease.valid_until > promised_until + 0.04
+
+        renewed_until = lease.valid_until
+        group.now += 0.02  # the machine was suspended, which only the node's clock counts
+        candidates.report_change(group["n1"].state)
+        assert lease.valid_until == pytest.approx(renewed_until - 0.02, abs=0.001)

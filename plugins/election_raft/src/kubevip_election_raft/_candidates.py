@@ -326,8 +326,8 @@ class Candidates:
         until = state.until + now - self._clock.now()
         is_renewal = state.until > self._promised_until
         self._promised_until = state.until
-        # Each conversion between the clocks differs by microseconds. That must not look like a renewal, because after
-        # a machine's pause announcers take renewals as proof that no other node has taken over.
+        # The converted end varies by microseconds. That must not look like a renewal: after a machine's pause,
+        # announcers take renewals as proof that no other node has taken over.
         if not is_renewal and now < self._lease.valid_until < until:
             return
         if until <= now or self._lease.renew(until):
