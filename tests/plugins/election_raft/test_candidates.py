@@ -1,4 +1,4 @@
-"""What the candidacies of a member learn about its lease."""
+"""`Candidates` passes the end of the shared lease to the core."""
 
 from types import SimpleNamespace
 
