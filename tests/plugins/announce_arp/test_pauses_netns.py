@@ -14,18 +14,22 @@ from tests.plugins.announce_arp.test_arp_netns import RIVAL, VIP4, taken
 from kubevip import Duration
 from kubevip.testing import make_host, make_tenure
 from kubevip_announce_arp._arp import pauses
-from kubevip_announce_arp._config import ArpConfig
+from kubevip_announce_arp._config import ArpConfig, ArpOptions
 from kubevip_announce_arp.plugin import ARP
 from kubevip_netfilter.frames import announcement, mark_of
 
 pytestmark = [pytest.mark.netns, pytest.mark.anyio, on_asyncio]
 
 SIGNS = ("successor", "hardware clock", "wall clock")
+VIP4_ALSO_ON = attrs.evolve(VIP4, options={"arp": ArpOptions(also_on=("x0",))})
+#: The frames of a macvlan leave through e0, so `wire` hears them.
+ADD_X0 = "ip link add x0 link e0 address 02:00:00:00:aa:03 up type macvlan"
+X0_ANNOUNCES = bytes.fromhex("02000000aa03") + VIP4.address.packed
 
 
 @asynccontextmanager
-async def resumed(sign, wire, tmp_path, monkeypatch):
-    """Yield the tenure of a holder that announces twenty times a second, and has just seen the sign of a pause."""
+async def resumed(sign, wire, tmp_path, monkeypatch, vip=VIP4):
+    """Yield the announcer and the tenure of a holder that announces often, and has just seen the sign of a pause."""
     clock = tmp_path / "since_epoch"
     monkeypatch.setattr(pauses, "HARDWARE_CLOCK", clock)
     clock.write_text("1700000000\n")
@@ -34,7 +38,7 @@ async def resumed(sign, wire, tmp_path, monkeypatch):
         make_tenure(group="api", seconds=60),
     )
     async with ARP.open(ArpConfig(count=20, interval=Duration(0.05), refresh=Duration(1)), host) as announcer:
-        async with announcer.announce(VIP4, tenure, lambda health: None):
+        async with announcer.announce(vip, tenure, lambda health: None):
             await sleep(0.1)
             if sign == "successor":
                 marks = mark_of("test", "api"), mark_of("test", "api", "n2")
@@ -46,12 +50,12 @@ async def resumed(sign, wire, tmp_path, monkeypatch):
                 monkeypatch.setattr(time, "time", lambda real=time.time: real() + 60)  # noqa: TID251
             await sleep(0.1)  # an announcement may have been on its way
             assert taken(wire)
-            yield tenure
+            yield announcer, tenure
 
 
 @pytest.mark.parametrize("sign", SIGNS)
 async def test_holder_announces_only_after_renewals(wire, tmp_path, monkeypatch, sign) -> None:
-    async with resumed(sign, wire, tmp_path, monkeypatch) as tenure:
+    async with resumed(sign, wire, tmp_path, monkeypatch) as (_, tenure):
         await sleep(pauses.MIN_SECONDS)
         tenure.renew(60)  # by an answer from before the pause
         await sleep(0.3)
@@ -62,7 +66,7 @@ async def test_holder_announces_only_after_renewals(wire, tmp_path, monkeypatch,
 
 @pytest.mark.parametrize("sign", SIGNS)
 async def test_holder_stays_silent_when_it_was_replaced(wire, tmp_path, monkeypatch, sign) -> None:
-    async with resumed(sign, wire, tmp_path, monkeypatch) as tenure:
+    async with resumed(sign, wire, tmp_path, monkeypatch) as (_, tenure):
         await sleep(pauses.MIN_SECONDS)
         tenure.renew(60)  # by an answer from before the pause
         tenure.renew(5)  # the time that it has to withdraw
@@ -70,3 +74,32 @@ async def test_holder_stays_silent_when_it_was_replaced(wire, tmp_path, monkeypa
         tenure.end()
         await sleep(0.2)
         assert taken(wire) == []
+
+
+@pytest.mark.parametrize("change", ["link", "edit"])
+async def test_new_further_interface_waits_for_renewals(wire, shell, tmp_path, monkeypatch, change) -> None:
+    vip = VIP4_ALSO_ON if change == "link" else VIP4
+    async with resumed("hardware clock", wire, tmp_path, monkeypatch, vip) as (announcer, tenure):
+        shell(ADD_X0)
+        await sleep(0.2)
+        if change == "edit":
+            announcer.change_options(VIP4_ALSO_ON)
+        await sleep(pauses.MIN_SECONDS)
+        assert taken(wire) == []
+        tenure.renew(60)
+        tenure.renew(61)
+        assert await wire.hears(X0_ANNOUNCES, seconds=5)
+
+
+@pytest.mark.parametrize("change", ["tenure", "link", "edit"])
+async def test_new_further_interface_is_announced_without_a_pause(wire, shell, tmp_path, change) -> None:
+    if change != "link":
+        shell(ADD_X0)
+    vip = VIP4 if change == "edit" else VIP4_ALSO_ON
+    async with ARP.open(ArpConfig(count=1, refresh=Duration(0)), make_host(tmp_path)) as announcer:
+        async with announcer.announce(vip, make_tenure(group="api", seconds=60), lambda health: None):
+            if change == "link":
+                shell(ADD_X0)
+            elif change == "edit":
+                announcer.change_options(VIP4_ALSO_ON)
+            assert await wire.hears(X0_ANNOUNCES, seconds=5)

@@ -246,6 +246,7 @@ class ArpAnnouncer:
             self._changed.set()
             self._report_health(announced)
             self._other_interfaces.begin(vip.address, tenure, _also_on(vip), device, self._marks.own(vip.group))
+            self._other_interfaces.announce(vip.address)
             yield
         finally:
             self._timetable.remove(announced)
@@ -261,6 +262,7 @@ class ArpAnnouncer:
             device = announced.segment.device
             marks = self._marks.own(vip.group)
             self._other_interfaces.begin(vip.address, announced.tenure, _also_on(vip), device, marks)
+            self._announce_soon(announced)
         return not vip.address.is_link_local  # a link-local address is stored with its scope, so the lookup misses it
 
     async def _placed(self, vip: VirtualIP) -> tuple[Device, VirtualIP]:
@@ -278,6 +280,12 @@ class ArpAnnouncer:
     def _make_due(self, announced: Announced) -> None:
         """Make an address due at once, and wake `run`."""
         self._timetable.set(announced, current_time())
+        self._changed.set()
+
+    def _announce_soon(self, announced: Announced) -> None:
+        """Have `run` announce an address within a second. Only `run` checks for a pause before it sends."""
+        announced.schedule.bring_forward(current_time())
+        self._timetable.set(announced, announced.due_at())
         self._changed.set()
 
     def _release(self, announced: Announced) -> None:
@@ -353,9 +361,7 @@ class ArpAnnouncer:
         if claim.is_probe and HERE in claim.marks:  # a standby node's regular check, which the kernel answers
             return
         if claim.is_probe:
-            announced.schedule.bring_forward(now)
-            self._timetable.set(announced, announced.due_at())
-            self._changed.set()
+            self._announce_soon(announced)
             return
 
         is_own = bool(self._devices.with_hardware_address(claim.hardware_address))
@@ -411,7 +417,8 @@ class ArpAnnouncer:
             if announced is not None and event.ifindex == announced.segment.device.ifindex:
                 self._check_presence(announced)
             return
-        self._other_interfaces.follow_devices()
+        for address in self._other_interfaces.follow_devices():
+            self._announce_soon(self._announced[address])
         for segment in tuple(self._segments.values()):
             known = segment.device
             if event is not None and event.ifindex != known.ifindex and event.name != known.name:

@@ -83,7 +83,7 @@ class OtherDevices:
     def begin(
         self, address: IPAddress, tenure: Tenure, names: tuple[str, ...], own: Device, marks: Sequence[bytes]
     ) -> None:
-        """Announce an address on the named interfaces except `own`, and answer for it until `end` or another call."""
+        """Answer for an address on the named interfaces except `own`, until `end` or another call."""
         self.end(address)
         if names:
             held = self._held[address] = _Held(address, tenure, names, own.ifindex, marks)
@@ -96,7 +96,7 @@ class OtherDevices:
             self._set_interfaces(held, ())
 
     def announce(self, address: IPAddress) -> None:
-        """Announce an address once more on its further interfaces, if it has any."""
+        """Announce an address on its further interfaces, if it has any."""
         held = self._held.get(address)
         if held is None:
             return
@@ -106,20 +106,28 @@ class OtherDevices:
             for frame in announcement(address, device.hardware_address, is_router=is_router, marks=held.marks):
                 _send(held, segment, frame)
 
-    def follow_devices(self) -> None:
-        """Start on the interfaces that have appeared or come up, and stop on those that have gone or are down."""
+    def follow_devices(self) -> list[IPAddress]:
+        """Start on the interfaces that have appeared or come up, and stop on those that have gone or are down.
+
+        :return: the addresses that have a new or changed interface, and so need an announcement.
+        """
         find = cache(self._find)
+        unannounced: list[IPAddress] = []
         for held in self._held.values():
             devices = find(held.names)
-            if devices != held.devices:
-                self._set_interfaces(held, devices)
+            if devices == held.devices:
+                continue
+            if any(it not in held.devices for it in devices):
+                unannounced.append(held.address)
+            self._set_interfaces(held, devices)
+        return unannounced
 
     def _find(self, names: tuple[str, ...]) -> tuple[Device, ...]:
         working = (it for it in self._devices.all() if not it.trouble and not it.unfit_for_arp)
         return tuple(it for it in working if it.name in names or (EVERY_DEVICE in names and _leads_outside(it)))
 
     def _set_interfaces(self, held: _Held, devices: tuple[Device, ...]) -> None:
-        """Listen for requests for an address on exactly these interfaces, and announce the address there."""
+        """Listen for requests for an address on exactly these interfaces."""
         address = held.address
         while held.segments:
             held.segments.pop().unwatch(address)
@@ -138,7 +146,6 @@ class OtherDevices:
                     held.listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, group)
             except OSError as error:  # the interface has gone meanwhile, or has no IPv6
                 _logger.debug("no answers address=%s device=%s: %s", address, device.name, error)
-        self.announce(address)
 
     def _answer(self, index: int, question: Claim) -> None:
         """Answer an ARP request or a neighbour solicitation that arrived on the interface with this index."""
