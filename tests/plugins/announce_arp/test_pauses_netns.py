@@ -7,11 +7,11 @@ from contextlib import asynccontextmanager
 
 import attrs
 import pytest
-from anyio import sleep
+from anyio import fail_after, sleep
 from tests.event_loops import on_asyncio
 from tests.plugins.announce_arp.test_arp_netns import RIVAL, VIP4, taken
 
-from kubevip import Duration
+from kubevip import Duration, Level
 from kubevip.testing import make_host, make_tenure
 from kubevip_announce_arp._arp import pauses
 from kubevip_announce_arp._config import ArpConfig, ArpOptions
@@ -21,15 +21,19 @@ from kubevip_netfilter.frames import announcement, mark_of
 pytestmark = [pytest.mark.netns, pytest.mark.anyio, on_asyncio]
 
 SIGNS = ("successor", "hardware clock", "wall clock")
-VIP4_ALSO_ON = attrs.evolve(VIP4, options={"arp": ArpOptions(also_on=("x0",))})
+
+VIP4_ALSO_ON = attrs.evolve(VIP4, options={"arp": ArpOptions(also_on=("x0", "x1"))})
+ONLY_ONCE = ArpConfig(count=1, refresh=Duration(0))
 #: The frames of a macvlan leave through e0, so `wire` hears them.
 ADD_X0 = "ip link add x0 link e0 address 02:00:00:00:aa:03 up type macvlan"
+ADD_X1 = "ip link add x1 link e0 address 02:00:00:00:aa:04 up type macvlan"
 X0_ANNOUNCES = bytes.fromhex("02000000aa03") + VIP4.address.packed
+CHANGES = ("link comes up", "other link goes down", "edit")
 
 
 @asynccontextmanager
-async def resumed(sign, wire, tmp_path, monkeypatch, vip=VIP4):
-    """Yield the announcer and the tenure of a holder that announces often, and has just seen the sign of a pause."""
+async def resumed(sign, wire, tmp_path, monkeypatch):
+    """Yield the tenure of a holder that announces twenty times a second, and has just seen the sign of a pause."""
     clock = tmp_path / "since_epoch"
     monkeypatch.setattr(pauses, "HARDWARE_CLOCK", clock)
     clock.write_text("1700000000\n")
@@ -38,7 +42,7 @@ async def resumed(sign, wire, tmp_path, monkeypatch, vip=VIP4):
         make_tenure(group="api", seconds=60),
     )
     async with ARP.open(ArpConfig(count=20, interval=Duration(0.05), refresh=Duration(1)), host) as announcer:
-        async with announcer.announce(vip, tenure, lambda health: None):
+        async with announcer.announce(VIP4, tenure, lambda health: None):
             await sleep(0.1)
             if sign == "successor":
                 marks = mark_of("test", "api"), mark_of("test", "api", "n2")
@@ -50,12 +54,12 @@ async def resumed(sign, wire, tmp_path, monkeypatch, vip=VIP4):
                 monkeypatch.setattr(time, "time", lambda real=time.time: real() + 60)  # noqa: TID251
             await sleep(0.1)  # an announcement may have been on its way
             assert taken(wire)
-            yield announcer, tenure
+            yield tenure
 
 
 @pytest.mark.parametrize("sign", SIGNS)
 async def test_holder_announces_only_after_renewals(wire, tmp_path, monkeypatch, sign) -> None:
-    async with resumed(sign, wire, tmp_path, monkeypatch) as (_, tenure):
+    async with resumed(sign, wire, tmp_path, monkeypatch) as tenure:
         await sleep(pauses.MIN_SECONDS)
         tenure.renew(60)  # by an answer from before the pause
         await sleep(0.3)
@@ -66,7 +70,7 @@ async def test_holder_announces_only_after_renewals(wire, tmp_path, monkeypatch,
 
 @pytest.mark.parametrize("sign", SIGNS)
 async def test_holder_stays_silent_when_it_was_replaced(wire, tmp_path, monkeypatch, sign) -> None:
-    async with resumed(sign, wire, tmp_path, monkeypatch) as (_, tenure):
+    async with resumed(sign, wire, tmp_path, monkeypatch) as tenure:
         await sleep(pauses.MIN_SECONDS)
         tenure.renew(60)  # by an answer from before the pause
         tenure.renew(5)  # the time that it has to withdraw
@@ -76,30 +80,63 @@ async def test_holder_stays_silent_when_it_was_replaced(wire, tmp_path, monkeypa
         assert taken(wire) == []
 
 
-@pytest.mark.parametrize("change", ["link", "edit"])
-async def test_new_further_interface_waits_for_renewals(wire, shell, tmp_path, monkeypatch, change) -> None:
-    vip = VIP4_ALSO_ON if change == "link" else VIP4
-    async with resumed("hardware clock", wire, tmp_path, monkeypatch, vip) as (announcer, tenure):
+@asynccontextmanager
+async def before_change(change, wire, shell, tmp_path):
+    """Yield the tenure of a holder that has finished announcing, and a function that changes its `alsoOn` links."""
+    shell(ADD_X1)
+    if change != "link comes up":
         shell(ADD_X0)
-        await sleep(0.2)
-        if change == "edit":
-            announcer.change_options(VIP4_ALSO_ON)
-        await sleep(pauses.MIN_SECONDS)
-        assert taken(wire) == []
-        tenure.renew(60)
-        tenure.renew(61)
+    vip = VIP4 if change == "edit" else VIP4_ALSO_ON
+    tenure = make_tenure(group="api", seconds=60)
+    async with ARP.open(ONLY_ONCE, make_host(tmp_path)) as announcer:
+        changes = {
+            "link comes up": lambda: shell(ADD_X0),
+            "other link goes down": lambda: shell("ip link set x1 down"),
+            "edit": lambda: announcer.change_options(VIP4_ALSO_ON),
+        }
+        async with announcer.announce(vip, tenure, lambda health: None):
+            await sleep(0.2)
+            assert taken(wire)
+            yield tenure, changes[change]
+
+
+async def test_new_holder_announces_on_further_interfaces(wire, shell, tmp_path) -> None:
+    shell(ADD_X0)
+    async with ARP.open(ONLY_ONCE, make_host(tmp_path)) as announcer:
+        async with announcer.announce(VIP4_ALSO_ON, make_tenure(group="api", seconds=60), lambda health: None):
+            assert await wire.hears(X0_ANNOUNCES, seconds=5)
+
+
+@pytest.mark.parametrize("change", CHANGES)
+async def test_change_of_further_interfaces_is_announced(wire, shell, tmp_path, change) -> None:
+    async with before_change(change, wire, shell, tmp_path) as (_, make_change):
+        make_change()
         assert await wire.hears(X0_ANNOUNCES, seconds=5)
 
 
-@pytest.mark.parametrize("change", ["tenure", "link", "edit"])
-async def test_new_further_interface_is_announced_without_a_pause(wire, shell, tmp_path, change) -> None:
-    if change != "link":
-        shell(ADD_X0)
-    vip = VIP4 if change == "edit" else VIP4_ALSO_ON
-    async with ARP.open(ArpConfig(count=1, refresh=Duration(0)), make_host(tmp_path)) as announcer:
-        async with announcer.announce(vip, make_tenure(group="api", seconds=60), lambda health: None):
-            if change == "link":
-                shell(ADD_X0)
-            elif change == "edit":
-                announcer.change_options(VIP4_ALSO_ON)
+@pytest.mark.parametrize("change", CHANGES)
+async def test_change_during_a_pause_is_announced_after_renewals(wire, shell, tmp_path, monkeypatch, change) -> None:
+    clock = tmp_path / "since_epoch"
+    monkeypatch.setattr(pauses, "HARDWARE_CLOCK", clock)
+    clock.write_text("1700000000\n")
+    async with before_change(change, wire, shell, tmp_path) as (tenure, make_change):
+        clock.write_text("1700000060\n")  # nothing is due, so only the change makes the holder read this
+        make_change()
+        await sleep(0.5)
+        assert taken(wire) == []
+        with fail_after(10):
+            while not await wire.hears(X0_ANNOUNCES, seconds=0.1):
+                tenure.renew(60)
+
+
+async def test_flap_of_all_links_does_not_degrade_the_address(wire, shell, tmp_path) -> None:
+    shell(ADD_X0)
+    reports = []
+    async with ARP.open(ONLY_ONCE, make_host(tmp_path)) as announcer:
+        async with announcer.announce(VIP4_ALSO_ON, make_tenure(group="api", seconds=60), reports.append):
+            shell("ip link set e0 down")
+            await sleep(0.2)
+            taken(wire)
+            shell("ip link set e0 up")
             assert await wire.hears(X0_ANNOUNCES, seconds=5)
+    assert {it.level for it in reports} == {Level.GOOD}

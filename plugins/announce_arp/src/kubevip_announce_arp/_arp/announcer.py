@@ -262,7 +262,7 @@ class ArpAnnouncer:
             device = announced.segment.device
             marks = self._marks.own(vip.group)
             self._other_interfaces.begin(vip.address, announced.tenure, _also_on(vip), device, marks)
-            self._announce_soon(announced)
+            self._restart_schedule(announced)
         return not vip.address.is_link_local  # a link-local address is stored with its scope, so the lookup misses it
 
     async def _placed(self, vip: VirtualIP) -> tuple[Device, VirtualIP]:
@@ -280,12 +280,6 @@ class ArpAnnouncer:
     def _make_due(self, announced: Announced) -> None:
         """Make an address due at once, and wake `run`."""
         self._timetable.set(announced, current_time())
-        self._changed.set()
-
-    def _announce_soon(self, announced: Announced) -> None:
-        """Have `run` announce an address within a second. Only `run` checks for a pause before it sends."""
-        announced.schedule.bring_forward(current_time())
-        self._timetable.set(announced, announced.due_at())
         self._changed.set()
 
     def _release(self, announced: Announced) -> None:
@@ -361,7 +355,9 @@ class ArpAnnouncer:
         if claim.is_probe and HERE in claim.marks:  # a standby node's regular check, which the kernel answers
             return
         if claim.is_probe:
-            self._announce_soon(announced)
+            announced.schedule.bring_forward(now)
+            self._timetable.set(announced, announced.due_at())
+            self._changed.set()
             return
 
         is_own = bool(self._devices.with_hardware_address(claim.hardware_address))
@@ -417,8 +413,6 @@ class ArpAnnouncer:
             if announced is not None and event.ifindex == announced.segment.device.ifindex:
                 self._check_presence(announced)
             return
-        for address in self._other_interfaces.follow_devices():
-            self._announce_soon(self._announced[address])
         for segment in tuple(self._segments.values()):
             known = segment.device
             if event is not None and event.ifindex != known.ifindex and event.name != known.name:
@@ -426,6 +420,11 @@ class ArpAnnouncer:
             device = self._devices.device(known.ifindex) or self._devices.device_named(known.name)
             if device is not None:
                 self._follow(segment, device)
+        for address in self._other_interfaces.follow_devices():
+            announced = self._announced[address]
+            # A send on a link that is down fails, and that would move the address even for a short flap.
+            if self._working_segment(announced.segment.device.ifindex) is not None:
+                self._restart_schedule(announced)
         for announced in self._announced.values():
             if announced.is_gone:
                 self._check_presence(announced)

@@ -109,18 +109,16 @@ class OtherDevices:
     def follow_devices(self) -> list[IPAddress]:
         """Start on the interfaces that have appeared or come up, and stop on those that have gone or are down.
 
-        :return: the addresses that have a new or changed interface, and so need an announcement.
+        :return: the addresses whose interfaces have changed. The caller announces them, after its check for a pause.
         """
         find = cache(self._find)
-        unannounced: list[IPAddress] = []
+        changed: list[IPAddress] = []
         for held in self._held.values():
             devices = find(held.names)
-            if devices == held.devices:
-                continue
-            if any(it not in held.devices for it in devices):
-                unannounced.append(held.address)
-            self._set_interfaces(held, devices)
-        return unannounced
+            if devices != held.devices:
+                self._set_interfaces(held, devices)
+                changed.append(held.address)
+        return changed
 
     def _find(self, names: tuple[str, ...]) -> tuple[Device, ...]:
         working = (it for it in self._devices.all() if not it.trouble and not it.unfit_for_arp)

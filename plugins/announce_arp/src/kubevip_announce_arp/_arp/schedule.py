@@ -51,11 +51,11 @@ class AnnouncementSchedule:
         return self._refresh or math.inf
 
     def bring_forward(self, now: float) -> None:
-        """Make the announcement due now, but no sooner than ANSWER_INTERVAL after the last."""
+        """Make the announcement due now because a node probed, but no sooner than ANSWER_INTERVAL after the last."""
         self.due_at = min(self.due_at, max(now, self._sent_at + self.ANSWER_INTERVAL))
 
     def restart(self, now: float) -> None:
-        """Begin the schedule again: the address or its link is back, or the address must be defended."""
+        """Begin the schedule again: the address is back, its links have changed, or it must be defended."""
         self._sent = 0
         self.due_at = now
 
