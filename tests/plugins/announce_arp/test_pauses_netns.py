@@ -10,6 +10,7 @@ import pytest
 from anyio import fail_after, sleep
 from tests.event_loops import on_asyncio
 from tests.plugins.announce_arp.test_arp_netns import RIVAL, VIP4, taken
+from tests.waiting import until
 
 from kubevip import Duration, Level
 from kubevip.testing import make_host, make_tenure
@@ -108,10 +109,17 @@ async def test_new_holder_announces_on_further_interfaces(wire, shell, tmp_path)
 
 
 @pytest.mark.parametrize("change", CHANGES)
-async def test_change_of_further_interfaces_is_announced(wire, shell, tmp_path, change) -> None:
+async def test_change_of_further_interfaces_is_announced_only_there(wire, shell, tmp_path, change) -> None:
+    heard = []
+
+    def has_x0_announced():
+        heard.extend(wire.heard())
+        return any(X0_ANNOUNCES in frame for frame in heard)
+
     async with before_change(change, wire, shell, tmp_path) as (_, make_change):
         make_change()
-        assert await wire.hears(X0_ANNOUNCES, seconds=5)
+        await until(has_x0_announced)
+    assert not any(wire.mac + VIP4.address.packed in frame for frame in heard)
 
 
 @pytest.mark.parametrize("change", CHANGES)
@@ -129,14 +137,14 @@ async def test_change_during_a_pause_is_announced_after_renewals(wire, shell, tm
                 tenure.renew(60)
 
 
-async def test_flap_of_all_links_does_not_degrade_the_address(wire, shell, tmp_path) -> None:
-    shell(ADD_X0)
+async def test_further_interface_does_not_depend_on_the_own_link(wire, shell, tmp_path) -> None:
+    """A send on the own link would fail, and move the address even for a short flap."""
+    shell(ADD_X1)
+    vip = attrs.evolve(VIP4_ALSO_ON, interface="x1")
     reports = []
     async with ARP.open(ONLY_ONCE, make_host(tmp_path)) as announcer:
-        async with announcer.announce(VIP4_ALSO_ON, make_tenure(group="api", seconds=60), reports.append):
-            shell("ip link set e0 down")
-            await sleep(0.2)
-            taken(wire)
-            shell("ip link set e0 up")
+        async with announcer.announce(vip, make_tenure(group="api", seconds=60), reports.append):
+            shell("ip link set x1 down")
+            shell(ADD_X0)
             assert await wire.hears(X0_ANNOUNCES, seconds=5)
     assert {it.level for it in reports} == {Level.GOOD}

@@ -41,6 +41,8 @@ class Announced:
     """Whether the address was removed from its interface and has not come back."""
     is_held_back: bool = False
     """Whether an announcement is due, and waits for a lease renewal, because the machine may have been paused."""
+    other_interfaces_due_at: float = math.inf
+    """When to announce on the `alsoOn` interfaces alone, because they have changed; infinite if they have not."""
     report_gone_at: float = math.inf
     """When to report that the address is gone; infinite if no such report is pending."""
     health: Health | None = None
@@ -48,7 +50,8 @@ class Announced:
 
     def due_at(self) -> float:
         """Return when the next frame or report is due."""
-        send_at = math.inf if self.is_gone or self.is_held_back else self.schedule.due_at
+        repeat_at = math.inf if self.is_gone else self.schedule.due_at
+        send_at = math.inf if self.is_held_back else min(repeat_at, self.other_interfaces_due_at)
         settled_at = self.conflict.settled_at if self.claimant else math.inf
         return min(send_at, settled_at, self.report_gone_at)
 

@@ -262,7 +262,7 @@ class ArpAnnouncer:
             device = announced.segment.device
             marks = self._marks.own(vip.group)
             self._other_interfaces.begin(vip.address, announced.tenure, _also_on(vip), device, marks)
-            self._restart_schedule(announced)
+            self._make_other_interfaces_due(announced)
         return not vip.address.is_link_local  # a link-local address is stored with its scope, so the lookup misses it
 
     async def _placed(self, vip: VirtualIP) -> tuple[Device, VirtualIP]:
@@ -281,6 +281,17 @@ class ArpAnnouncer:
         """Make an address due at once, and wake `run`."""
         self._timetable.set(announced, current_time())
         self._changed.set()
+
+    def _make_other_interfaces_due(self, announced: Announced) -> None:
+        """Have `run` announce an address on its `alsoOn` interfaces, because `run` checks for a pause first."""
+        announced.other_interfaces_due_at = current_time()
+        self._make_due(announced)
+
+    def _may_announce(self, announced: Announced) -> bool:
+        """Return False after a suspected pause of this machine. Then `_release` makes the address due later."""
+        if not announced.is_held_back:
+            announced.is_held_back = self._unconfirmed.hold_back(announced.tenure, announced)
+        return not announced.is_held_back
 
     def _release(self, announced: Announced) -> None:
         """Let an announcement go that waited for a lease renewal after a suspected pause of this machine."""
@@ -301,10 +312,11 @@ class ArpAnnouncer:
                 announced.vip.name,
                 announced.vip.address,
             )
-        if now >= announced.schedule.due_at and not (announced.is_gone or announced.is_held_back):
-            announced.is_held_back = self._unconfirmed.hold_back(announced.tenure, announced)
-            if not announced.is_held_back:
-                await self._send(announced)
+        if now >= announced.other_interfaces_due_at and self._may_announce(announced):
+            announced.other_interfaces_due_at = math.inf
+            self._other_interfaces.announce(announced.vip.address)
+        if now >= announced.schedule.due_at and not announced.is_gone and self._may_announce(announced):
+            await self._send(announced)
         self._report_health(announced)
         if self._announced.get(announced.vip.address) is announced:
             self._timetable.set(announced, announced.due_at())
@@ -407,12 +419,14 @@ class ArpAnnouncer:
         return f"{who} claims it too"
 
     def _on_event(self, event: AddressEvent | Device | None) -> None:
-        """Announce again after a link or an address came back, or a hardware address changed."""
+        """Announce again after a link or an address came back, or a hardware address or an `alsoOn` link changed."""
         if isinstance(event, AddressEvent):
             announced = self._announced.get(event.address)
             if announced is not None and event.ifindex == announced.segment.device.ifindex:
                 self._check_presence(announced)
             return
+        for address in self._other_interfaces.follow_devices():
+            self._make_other_interfaces_due(self._announced[address])
         for segment in tuple(self._segments.values()):
             known = segment.device
             if event is not None and event.ifindex != known.ifindex and event.name != known.name:
@@ -420,11 +434,6 @@ class ArpAnnouncer:
             device = self._devices.device(known.ifindex) or self._devices.device_named(known.name)
             if device is not None:
                 self._follow(segment, device)
-        for address in self._other_interfaces.follow_devices():
-            announced = self._announced[address]
-            # A send on a link that is down fails, and that would move the address even for a short flap.
-            if self._working_segment(announced.segment.device.ifindex) is not None:
-                self._restart_schedule(announced)
         for announced in self._announced.values():
             if announced.is_gone:
                 self._check_presence(announced)

@@ -55,7 +55,7 @@ class AnnouncementSchedule:
         self.due_at = min(self.due_at, max(now, self._sent_at + self.ANSWER_INTERVAL))
 
     def restart(self, now: float) -> None:
-        """Begin the schedule again: the address is back, its links have changed, or it must be defended."""
+        """Begin the schedule again: the address or its link is back, or the address must be defended."""
         self._sent = 0
         self.due_at = now
 
