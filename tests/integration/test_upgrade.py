@@ -343,6 +343,7 @@ def test_holder_answers_in_the_pause_although_disks_were_slow(tmp_path):
             if status(subject, holder)["elections"][0]["leader"] == holder:  # an election would need more saves
                 FAULTS["move"].inject(lab, holder)
                 eventually(lambda: not status(subject, holder)["vips"][0]["is_held"], "the move")
+                watch.pump(0.5)  # otherwise the previous holder's answers are the newest that the lab has read
                 holder = wait_until_ready(lab, watch, READY_SECONDS)
             use(tmp_path / "current", tmp_path / "new")
             is_slow.touch()
