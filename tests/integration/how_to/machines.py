@@ -35,7 +35,9 @@ class Machines:
         (directory / "real-etc").mkdir()
         subprocess.run(["mount", "--rbind", "/etc", directory / "real-etc"], check=True)
         for name, number in NUMBERS.items():
-            network.add_host(name, SUBNET[number])
+            with network.add_host(name, SUBNET[number]).entered():
+                # Linux's default. With the lab's range, an outgoing connection can occupy a port that a guide uses.
+                Path("/proc/sys/net/ipv4/ip_local_port_range").write_text("32768 60999")
             self._install(name)
 
     def _install(self, name):
