@@ -5,7 +5,6 @@ The old Pods are electors of `kubevip_election_k8s`, on the same cluster in memo
 
 from __future__ import annotations
 
-import time
 from contextlib import AsyncExitStack, asynccontextmanager
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -17,7 +16,7 @@ from anyio import CancelScope, create_task_group, current_time, sleep
 from tests.plugins.election_k8s.leases import LoopClock
 from tests.plugins.source_k8s.following import Following, following
 from tests.plugins.source_k8s.objects import endpoint_slice, service
-from tests.waiting import until
+from tests.waiting import until, until_thread_is_done
 
 from kubevip import Candidacy, Host, Latest, Leading, Placement, Snapshot
 from kubevip._contract.snapshot import ServiceStatus
@@ -27,7 +26,7 @@ from kubevip_k8s import ENDPOINT_SLICES, LEASES, SERVICES
 from kubevip_k8s.leases import RAFT_HOLDER, micro_time
 from kubevip_k8s.options import PoolPlaces
 from kubevip_k8s.testing import Drop, Fail, FakeCluster
-from kubevip_source_k8s._cluster.disk_cache import SAVE_SECONDS, DiskCache
+from kubevip_source_k8s._cluster.disk_cache import DiskCache
 from kubevip_source_k8s._cluster.services_source import ServicesSource
 from kubevip_source_k8s._config import K8sSourceConfig
 
@@ -313,17 +312,9 @@ async def remembering(cluster: FakeCluster, folder: Path) -> AsyncGenerator[Foll
 @pytest.mark.computing
 async def test_node_without_the_api_knows_whose_the_lease_is(cluster: FakeCluster, tmp_path: Path) -> None:
     async with remembering(cluster, tmp_path) as node:
-        await until(lambda: SHARED in held(node), seconds=60)
-        await sleep(SAVE_SECONDS + 1)
-        file, end = tmp_path / "cluster.jsonl", time.monotonic() + 20
-        while not (file.exists() and RAFT_HOLDER in file.read_text()):
-            assert time.monotonic() < end
-            await sleep(0.1)
-            time.sleep(0.001)  # noqa: TID251, ASYNC251 -- a thread writes the file
+        await until_thread_is_done(lambda: SHARED in held(node))
+        file = tmp_path / "cluster.jsonl"
+        await until_thread_is_done(lambda: file.exists() and RAFT_HOLDER in file.read_text())
     cluster.fail(Drop(), when=lambda request: True, times=10_000)
     async with remembering(cluster, tmp_path) as node:
-        end = time.monotonic() + 20
-        while SHARED not in held(node):
-            assert time.monotonic() < end
-            await sleep(0.1)
-            time.sleep(0.001)  # noqa: TID251, ASYNC251 -- a thread reads it
+        await until_thread_is_done(lambda: SHARED in held(node))
