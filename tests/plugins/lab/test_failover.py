@@ -8,6 +8,7 @@ import sys
 import time
 from contextlib import contextmanager
 from statistics import median
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -214,6 +215,22 @@ def test_lab_says_when_it_is_behind_with_reading_answers() -> None:
         assert round.describe_unreadiness(nobody, watch).startswith(
             "this machine is too busy: the lab has not yet read 2000 answers"
         )
+
+
+def test_lab_names_no_holder_while_two_nodes_have_answered():
+    """After a move, the records that `pump` reads last can add the new holder to the previous one."""
+    answers = iter([["n1", "n2"], ["n2"], ["n2"]])
+    watch = SimpleNamespace(unread=0)
+
+    def pump(seconds, until=None):
+        macs = next(answers)
+        watch.macs = lambda seconds: macs
+        return True
+
+    watch.pump = pump
+    subject = SimpleNamespace(daemons={}, revive=lambda: None, trouble=lambda: "")
+    lab = SimpleNamespace(subject=subject, nodes=("n1", "n2"), node_of=lambda mac: mac)
+    assert wait_until_ready(lab, watch, TIMEOUT_SECONDS) == "n2"
 
 
 @pytest.mark.netns

@@ -117,9 +117,10 @@ def wait_until_ready(
         for node, daemon in lab.subject.daemons.items():
             if daemon.pid is None:
                 raise KubevipError(f"{lab.subject.name} on {node} has ended with status {daemon.exit_status}")
-        # No holder is found when this process is so late that the newest answers are old.
-        holder = next((lab.node_of(mac) for mac in watch.macs(_STEADY_SECONDS)), "")
-        trouble = lab.subject.trouble() if is_steady else describe_unreadiness(lab, watch)
+        # `pump` has read more answers since its last check, and this process may be so late that all of them are old.
+        macs = watch.macs(_STEADY_SECONDS)
+        holder = next((lab.node_of(mac) for mac in macs), "")
+        trouble = lab.subject.trouble() if is_steady and len(macs) == 1 else describe_unreadiness(lab, watch)
         if not trouble and holder in lab.nodes:
             return str(holder)
         if monotonic() >= end:
