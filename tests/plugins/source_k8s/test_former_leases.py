@@ -26,7 +26,7 @@ from kubevip_k8s import ENDPOINT_SLICES, LEASES, SERVICES
 from kubevip_k8s.leases import RAFT_HOLDER, micro_time
 from kubevip_k8s.options import PoolPlaces
 from kubevip_k8s.testing import Drop, Fail, FakeCluster
-from kubevip_source_k8s._cluster.disk_cache import DiskCache
+from kubevip_source_k8s._cluster.disk_cache import SAVE_SECONDS, DiskCache
 from kubevip_source_k8s._cluster.services_source import ServicesSource
 from kubevip_source_k8s._config import K8sSourceConfig
 
@@ -313,6 +313,7 @@ async def remembering(cluster: FakeCluster, folder: Path) -> AsyncGenerator[Foll
 async def test_node_without_the_api_knows_whose_the_lease_is(cluster: FakeCluster, tmp_path: Path) -> None:
     async with remembering(cluster, tmp_path) as node:
         await until_thread_is_done(lambda: SHARED in held(node))
+        await sleep(SAVE_SECONDS + 1)
         file = tmp_path / "cluster.jsonl"
         await until_thread_is_done(lambda: file.exists() and RAFT_HOLDER in file.read_text())
     cluster.fail(Drop(), when=lambda request: True, times=10_000)
