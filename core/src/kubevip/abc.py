@@ -717,6 +717,12 @@ class Command:
     summary: str
     configure: Callable[[argparse.ArgumentParser], None]
     run: Callable[[argparse.Namespace, Client], int]
+    category: str = ""
+    """The heading under which `kubevip --help` lists the command.
+
+    The headings "get started", "configure", "troubleshoot" and "maintain a cluster" come first. Any other text makes a
+    further heading. Commands without a category come last.
+    """
 
 
 # Any, because the configuration class is the plugin's own.

@@ -568,3 +568,11 @@ def test_kubevip_prints_no_traceback_when_its_reader_leaves() -> None:
     command = f"{sys.executable} -m kubevip sample config | head -c 1"
     found = subprocess.run(["bash", "-c", command], capture_output=True, text=True, timeout=60, check=False)
     assert found.stderr == ""
+
+
+def test_plugins_shows_the_names_that_the_option_takes(capsys):
+    assert main(["plugins"]) == 0
+    names = {(row[0], row[1]): row[4] for row in map(str.split, capsys.readouterr().out.splitlines()[1:])}
+    assert (names["announcer", "address"], names["election", "single"]) == ("arp", "-")
+    assert main(["plugins", "--plugins", ",".join(set(names.values()) - {"-"})]) == 0
+    assert len(capsys.readouterr().out.splitlines()) == len(names) + 1

@@ -45,16 +45,18 @@ def run(parsed: argparse.Namespace, options: Options) -> int:
 
 def plugins(parsed: argparse.Namespace, options: Options) -> int:
     """List what the installed plugins provide: elections, proxies and other services, and commands."""
+    from kubevip._plugins.plugin import built_in
     from kubevip._plugins.registry import PluginRegistry
     from kubevip.status._words import aligned
 
     registry = PluginRegistry.load(options.plugins)
-    rows = list[tuple[str, str, str, str]]()
+    rows = list[tuple[str, ...]]()
     for plugin in registry.plugins:
         origin = f"{plugin.origin.distribution} {plugin.origin.version}".rstrip()
-        rows += [(kind.value, provider.name, origin, provider.summary) for kind, provider in plugin.providers]
-        rows += [("command", command.name, origin, command.summary) for command in plugin.commands]
-    table = aligned([("KIND", "NAME", "DISTRIBUTION", "SUMMARY"), *sorted(rows)])
+        name = "-" if plugin.origin.name == built_in().name else plugin.origin.name  # as `--plugins` takes it
+        rows += [(kind.value, provider.name, origin, name, provider.summary) for kind, provider in plugin.providers]
+        rows += [("command", command.name, origin, name, command.summary) for command in plugin.commands]
+    table = aligned([("KIND", "NAME", "DISTRIBUTION", "PLUGIN", "SUMMARY"), *sorted(rows)])
     print(*table, *(f"broken: {error}" for error in registry.broken), sep="\n")
     return REFUSED if parsed.check and registry.broken else 0
 

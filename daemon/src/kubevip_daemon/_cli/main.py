@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, NoReturn
 from kubevip.errors import ConfigError, KubevipError, NoDaemonError, NotPermittedError, PluginError
 from kubevip.status import redact
 from kubevip_daemon._cli import commands
+from kubevip_daemon._cli.help import CONFIGURE, GET_STARTED, MAINTAIN, Entry, ParserWithCategories
 from kubevip_daemon._config.options import LOG_FORMATS, LOG_LEVELS, options_from
 from kubevip_keeper._exit_status import BAD_RESULT, NO_DAEMON, NOT_PERMITTED, REFUSED, USAGE
 from kubevip_keeper._state.place import PlaceError, has_systemd_unit
@@ -160,13 +161,15 @@ class _Parser:
     """The top-level parser (`whole`), and the parser of each subcommand."""
 
     def __init__(self) -> None:
-        self.whole = argparse.ArgumentParser(
+        self.whole = ParserWithCategories(
             prog="kubevip",
             description="Keeps virtual IP addresses up on one of several machines, and balances connections to them.",
             allow_abbrev=False,
         )
         self.whole.add_argument("--version", action="store_true", help="the same as `kubevip version`")
-        self._commands = self.whole.add_subparsers(dest="command", metavar="COMMAND", title="commands")
+        self._commands = self.whole.add_subparsers(
+            dest="command", metavar="COMMAND", parser_class=argparse.ArgumentParser
+        )
         self._parsers: dict[str, argparse.ArgumentParser] = {}
 
     @property
@@ -178,8 +181,11 @@ class _Parser:
         """Return the parser of a subcommand; for None, the top-level parser."""
         return self.whole if name is None else self._parsers[name]
 
-    def add(self, name: str, summary: str, carry_out: CarryOut) -> argparse.ArgumentParser:
+    def add(
+        self, name: str, summary: str, carry_out: CarryOut, category: str = "", *, is_built_in: bool = True
+    ) -> argparse.ArgumentParser:
         """Add a subcommand; return its parser."""
+        self.whole.entries += (Entry(name, summary, category, is_built_in),)
         # Abbreviations are off, because the keeper reads the same options by their full names.
         subparser = self._commands.add_parser(
             name, help=summary, description=f"{summary[:1].upper()}{summary[1:]}.", allow_abbrev=False
@@ -209,7 +215,7 @@ def _make_parser() -> _Parser:
     plugins.add_argument("--check", action="store_true", help="exit with 78 if a plugin is broken")
     plugins.add_argument("--plugins", metavar="NAMES", help="list only these plugins, separated by commas")
 
-    status = make("status", "show who holds each address, and what is wrong", commands.status)
+    status = make("status", "show who holds each address, and what is wrong", commands.status, GET_STARTED)
     status.add_argument("--json", action="store_true", help="print the status as one JSON object")
     status.add_argument("--watch", action="store_true", help="refresh the status every second, until Ctrl-C")
     status.add_argument("--local", action="store_true", help="do not ask the other members")
@@ -219,23 +225,26 @@ def _make_parser() -> _Parser:
         "--ready", action="store_true", help="exit with 1 if this node cannot hold an address or vote yet"
     )
 
-    move = make("move", "move the addresses of a group to another node", commands.move)
+    move = make("move", "move the addresses of a group to another node", commands.move, MAINTAIN)
     move.add_argument("group", metavar="GROUP")
     move.add_argument("to", metavar="NODE")
 
-    drain = make("drain", "move all addresses of a node to other nodes that can hold them", commands.drain)
+    drain = make("drain", "move all addresses of a node to other nodes that can hold them", commands.drain, MAINTAIN)
     drain.add_argument("member", nargs="?", metavar="NODE", help="default: this node")
     duration = drain.add_mutually_exclusive_group()
     duration.add_argument("--undo", action="store_true", help="let the node hold addresses again")
     duration.add_argument("--persist", action="store_true", help="keep the node drained after a restart or a reboot")
 
     backend = make(
-        "backend", "stop sending new connections to a backend, on all nodes; or enable it again", commands.backend
+        "backend",
+        "stop sending new connections to a backend, on all nodes; or enable it again",
+        commands.backend,
+        MAINTAIN,
     )
     backend.add_argument("action", choices=("drain", "enable"))
     backend.add_argument("name", metavar="NAME", help="ADDRESS:PORT, or an address or host name for all its ports")
 
-    reload = make("reload", "make the daemon read its configuration again", commands.reload)
+    reload = make("reload", "make the daemon read its configuration again", commands.reload, CONFIGURE)
     reload.add_argument(
         "--upgrade",
         action="store_true",
@@ -303,6 +312,7 @@ def _add_plugin_commands(parser: _Parser, wanted: str = "") -> None:
         if command.name in parser.names:
             sys.stderr.write(f"kubevip: a plugin's command {command.name!r} is left out: kubevip has one of its own\n")
             continue
-        subparser = parser.add(command.name, command.summary, commands.of_plugin(command))
+        carry_out = commands.of_plugin(command)
+        subparser = parser.add(command.name, command.summary, carry_out, command.category, is_built_in=False)
         _add_instance_arguments(subparser)
         command.configure(subparser)

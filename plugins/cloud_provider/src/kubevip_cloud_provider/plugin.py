@@ -107,14 +107,16 @@ SOURCE = make_agent_source(
 
 POOLS = Command(
     name="pools",
-    summary="Show the address pools of a Kubernetes cluster, and which Services have their addresses",
+    category="Kubernetes",
+    summary="show the address pools of a Kubernetes cluster, and which Services have their addresses",
     configure=configure_pools,
     run=show_pools,
 )
 
 UNINSTALL = Command(
     name="uninstall",
-    summary="Remove what kubevip has written into a Kubernetes cluster, after its manifest was deleted",
+    category="Kubernetes",
+    summary="remove what kubevip has written into a Kubernetes cluster, after its manifest was deleted",
     configure=configure_uninstall,
     run=uninstall,
 )

@@ -155,12 +155,12 @@ def _configure_init(parser: argparse.ArgumentParser) -> None:
     cluster.add_argument(
         "--restore", action="store_true", help="start a cluster again whose machines were all restored from backups"
     )
-    election = parser.add_mutually_exclusive_group()
-    election.add_argument("--pair", action="store_true", help="use VRRP, which needs only two machines")
-    election.add_argument(
+    parser.add_argument("--pair", action="store_true", help="use VRRP, which needs only two machines")
+    parser.add_argument(
         "--timing",
         choices=("steady", "relaxed", "default"),
-        help="replace a machine that stops responding after 2.9 s, 1.2 s or 0.2 s; without this option: steady",
+        help="replace a machine that stops responding after 2.9 s, 1.2 s or 0.2 s, and in a pair after 4.3 s, 1.3 s or "
+        "0.4 s; without this option: steady",
     )
     parser.add_argument("--port", type=_parse_port, help=f"the port of the observer `cluster`; default: {DEFAULT_PORT}")
     parser.add_argument(
@@ -236,11 +236,11 @@ def _run(name: str, parsed: argparse.Namespace, client: Client) -> int:
 @hookimpl
 def kubevip_commands() -> Iterable[Command]:
     """Register the commands of this plugin."""
-    for name, summary, configure in (
-        ("init", "start a new cluster with a virtual IP on this machine", _configure_init),
-        ("join", "add this machine to a cluster", _configure_join),
-        ("token", "print a new token for `kubevip join`", _configure_token),
-        ("leave", "remove this machine from its cluster", _configure_leave),
-        ("apply", "change the configuration of all members", _configure_apply),
+    for name, category, summary, configure in (
+        ("init", "get started", "start a new cluster with a virtual IP on this machine", _configure_init),
+        ("join", "get started", "add this machine to a cluster", _configure_join),
+        ("apply", "configure", "give a configuration file to all members", _configure_apply),
+        ("token", "maintain a cluster", "print a new token for `kubevip join`", _configure_token),
+        ("leave", "maintain a cluster", "remove this machine from its cluster", _configure_leave),
     ):
-        yield Command(name=name, summary=summary, configure=configure, run=partial(_run, name))
+        yield Command(name=name, category=category, summary=summary, configure=configure, run=partial(_run, name))

@@ -180,26 +180,22 @@ def _print_completion(parsed: argparse.Namespace, client: Client) -> int:
 @hookimpl
 def kubevip_commands() -> Iterable[Command]:
     """Register the commands of this plugin."""
-    for name, summary, configure, run in (
+    configuring = (
         ("check", "validate a configuration file, and print its problems", _add_files, _preview),
         ("plan", "show what this node would do with a configuration (dry run)", _add_plan_options, _preview),
+    )
+    troubleshooting = (
         ("doctor", "diagnose this node, and suggest a fix for each problem", _add_file, _doctor),
-        (
-            "history",
-            "show recent failovers, their causes, and other events",
-            _add_history_options,
-            _print_history,
-        ),
-        (
-            "events",
-            "print a line of JSON whenever the holder of a group changes",
-            _add_group,
-            _print_events,
-        ),
+        ("history", "show recent failovers, their causes, and other events", _add_history_options, _print_history),
+        ("events", "print a line of JSON whenever the holder of a group changes", _add_group, _print_events),
+    )
+    others = (
         ("help", "show the usage and options of a command", _add_topic, _print_manual),
         ("completion", "print a completion script for bash, zsh or fish", _add_shell, _print_completion),
-    ):
-        yield Command(name=name, summary=summary, configure=configure, run=run)
+    )
+    for category, commands in (("configure", configuring), ("troubleshoot", troubleshooting), ("", others)):
+        for name, summary, configure, run in commands:
+            yield Command(name=name, category=category, summary=summary, configure=configure, run=run)
 
 
 @frozen(kw_only=True)

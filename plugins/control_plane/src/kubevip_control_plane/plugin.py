@@ -78,14 +78,16 @@ def run_certificate(args: argparse.Namespace, client: Client) -> int:
 
 CLIENT_CERTIFICATE = Command(
     name="client-certificate",
-    summary="Make the certificate with which kubevip logs in to the API server of k3s, rke2 or k0s",
+    category="Kubernetes",
+    summary="make the certificate with which kubevip logs in to the API server of k3s, rke2 or k0s",
     configure=configure_certificate,
     run=run_certificate,
 )
 
 MANIFEST = Command(
     name="manifest",
-    summary="Print the Kubernetes objects that run kubevip in a cluster",
+    category="Kubernetes",
+    summary="print the Kubernetes objects that run kubevip in a cluster",
     configure=configure_manifest,
     run=run_manifest,
 )

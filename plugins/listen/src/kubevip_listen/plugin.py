@@ -49,4 +49,4 @@ def _run(parsed: argparse.Namespace, client: Client) -> int:
 def kubevip_commands() -> Iterable[Command]:
     """Provide the command."""
     summary = "show who answers for addresses on a segment, its VRRP routers, and conflicts"
-    yield Command(name="listen", summary=summary, configure=_configure, run=_run)
+    yield Command(name="listen", category="troubleshoot", summary=summary, configure=_configure, run=_run)

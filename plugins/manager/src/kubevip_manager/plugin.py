@@ -47,7 +47,8 @@ async def open_source(config: ManagerConfig, host: Host) -> AsyncGenerator[Confi
 
 MANAGER = Command(
     name="manager",
-    summary="Run the daemon from the variables and flags of a kube-vip manifest",
+    category="Kubernetes",
+    summary="run the daemon from the variables and flags of a kube-vip manifest",
     configure=configure_manager,
     run=run_manager,
 )

@@ -70,6 +70,7 @@ def print_sample(parsed: argparse.Namespace, client: Client) -> int:
 
 SAMPLE = Command(
     name="sample",
+    category="configure",
     summary="print an example configuration (sample config --native), its JSON Schema, or a systemd unit",
     configure=configure_sample,
     run=print_sample,
