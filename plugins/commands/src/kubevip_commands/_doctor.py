@@ -21,8 +21,7 @@ from attrs import evolve
 from kubevip import Finding
 from kubevip.control import Client
 from kubevip.errors import KubevipError, NoDaemonError
-from kubevip.status import date, part, printable, problems_of, read_status
-from kubevip_commands._causes import group_by_cause, split_effects_of_blocked_election
+from kubevip.status import ProblemKind, date, group_by_cause, part, printable, problems_of, read_status
 from kubevip_commands._firewall import advice as firewall
 from kubevip_commands._preview import WIDTH, render_problems
 
@@ -40,6 +39,14 @@ LONGEST_SECONDS = 15.0
 DAY_SECONDS = 86400
 _GOOD = "ok"
 _BAD = "!!"
+#: A node reports these problems when its firewall blocks the messages of its election.
+_EFFECTS_OF_BLOCKED_ELECTION = (
+    ProblemKind.NO_MAJORITY,
+    ProblemKind.NO_SPARE,
+    ProblemKind.MEMBER_SILENT,
+    ProblemKind.MEMBER_UNREACHABLE,
+    ProblemKind.VIP_UNHELD,
+)
 
 
 class _Entry(NamedTuple):
@@ -80,7 +87,7 @@ def _collect(survey: Survey) -> list[_Entry]:
     for finding, is_election_blocked in firewall.examine(survey):
         effects: list[ProblemDetail] = []
         if is_election_blocked:
-            effects, unexplained = split_effects_of_blocked_election(unexplained)
+            effects, unexplained = _split_effects_of_blocked_election(unexplained)
         entries.append(_Entry("firewall", finding, effects))
     entries += [_Entry("machine", finding) for finding in _clock(survey.file)]
     for component, findings in anyio.run(_examine_all, survey, answer).items():
@@ -90,6 +97,18 @@ def _collect(survey: Survey) -> list[_Entry]:
     if not failure and not problems:
         entries.insert(0, _Entry("daemon", Finding(fact=f"running as node {status.node or '?'}, without problems")))
     return entries
+
+
+def _split_effects_of_blocked_election(
+    problems: Sequence[ProblemDetail],
+) -> tuple[list[ProblemDetail], list[ProblemDetail]]:
+    """Return the problems that follow from a firewall that blocks the election, and the other problems."""
+    effects = [problem for problem in problems if problem.kind in _EFFECTS_OF_BLOCKED_ELECTION]
+    others = [problem for problem in problems if problem.kind not in _EFFECTS_OF_BLOCKED_ELECTION]
+    if any(problem.kind == ProblemKind.NO_MAJORITY for problem in effects):
+        # The election takes the other members for lost, and may advise a recovery, which would cause split brain here.
+        others = [problem for problem in others if problem.kind != ProblemKind.ELECTION_WARNING]
+    return effects, others
 
 
 def _as_finding(problem: ProblemDetail) -> Finding:
