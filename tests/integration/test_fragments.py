@@ -1,4 +1,4 @@
-"""The lines that the guides add to `cluster.yaml` fit together, and test_how_to.py leaves none out by accident."""
+"""The lines that the guides add to the configuration fit together, and test_how_to.py leaves none out by accident."""
 
 import re
 from ipaddress import ip_address
@@ -26,7 +26,7 @@ RUN = {(page, step) for page, steps in STEPS.items() for step in steps if isinst
 
 
 def test_each_fragment_is_run_or_has_a_reason():
-    assert len(FRAGMENTS) == sum((ROOT / page).read_text().count(FRAGMENT) for page in PAGES)
+    assert len(FRAGMENTS) == sum((ROOT / page).read_text().count(it) for page in PAGES for it in FRAGMENT)
     assert {(page, heading) for page, heading, _ in FRAGMENTS} - RUN == NOT_RUN.keys()
 
 

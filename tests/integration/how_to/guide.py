@@ -1,8 +1,8 @@
 """Reads the sections of a guide, and runs their commands as they are written.
 
 In a `console` block the prompt names the machine, as in `n1# ` or `admin$ `, and `> ` continues a command. The lines
-below a command are its expected output. A `yaml` block whose first line is `# cluster.yaml` is a *fragment*, which is
-merged into a fresh copy of n1's configuration. A block with another file's name is saved on the machine "admin".
+below a command are its expected output. A `yaml` block whose first line is `# kubevip edit` is a *fragment*, which the
+next `kubevip edit` on n1 adds to the configuration. A block that begins with a file's name is saved on "admin".
 """
 
 import re
@@ -12,7 +12,7 @@ from tests.checkout import ROOT
 from tests.integration.how_to.machines import into_lab
 from tests.waiting import wait_until
 
-FRAGMENT = "# cluster.yaml\n"
+FRAGMENT = ("# kubevip edit\n", "# cluster.yaml\n")
 
 _BLOCK_OR_HEADING = re.compile(r"^```(\w*)\n((?s:.*?))^```$|^#+ (.*)", re.MULTILINE)
 _COMMAND = re.compile(r"^(\w+)[#$] (.*(?:\n> .*)*)\n((?:(?!\w+[#$] ).*\n)*)", re.MULTILINE)
@@ -104,6 +104,9 @@ class Reader:
         command = command.replace("kv1....", self._token)
         if _ONLY_READS.match(command):
             return wait_until(lambda: [self._check(machine, command, expected)], ignoring=AssertionError)[0]
+        if command == "kubevip edit":  # `script` provides the terminal, which shows the answer before the question
+            command = "echo y | EDITOR='cp cluster.yaml' script --quiet --return --command 'kubevip edit' /dev/null"
+            expected = expected.replace(": y\n", ": ...\n").replace("Applied", "...Applied")
         if command.startswith("kubevip init"):
             command += " --timing relaxed"  # other tests run on the same CPUs
         if command.startswith(("kubevip init", "kubevip join")):

@@ -47,11 +47,14 @@ SITE = (
 
 @cache
 def load_registry():
-    return load_plugins(options_from({}, {"KUBEVIP_PLUGINS": "raft,arp,tcp,exec,cluster,cloud,bgp"}))
+    return load_plugins(options_from({}, {"KUBEVIP_PLUGINS": "raft,arp,tcp,nft,exec,cluster,cloud,bgp"}))
 
 
 class Machine:
-    """`refused` has the requests that the daemon refuses, and `shown` has keys of the status by version number."""
+    """`refused` has the requests that the daemon refuses, and `shown` has keys of the status by version number.
+
+    `running` is the configuration with which the daemon compares a new one.
+    """
 
     def __init__(self, cluster, name, address):
         self.cluster = cluster
@@ -73,6 +76,7 @@ class Machine:
         self.is_drained = False
         self.refused = set()
         self.shown = {}
+        self.running = Desired()
         self.member = None
         self._running = cluster.stack.enter_context(ExitStack())
 
@@ -141,7 +145,7 @@ class Machine:
                 return {"config": str(self.file)}
             case "validate":
                 validator = ChangeValidator(options=self.options, registry=self.cluster.registry, node=self.name)
-                return await Process(validator, NoKeeper()).validate(request.args["file"], Desired())
+                return await Process(validator, NoKeeper()).validate(request.args["file"], self.running)
             case "reload":
                 return ""
             case "drain":

@@ -28,6 +28,7 @@ from kubevip_daemon._config.resolve import resolve
 from kubevip_daemon._config.review.certificates import find_certificate_problems
 from kubevip_daemon._config.review.files import ConfiguredFile, list_files
 from kubevip_daemon._config.review.providers import collect_reviews
+from kubevip_daemon._config.review.sockets import BalancerSocket, list_sockets
 from kubevip_daemon._config.review.unused import find_unused
 from kubevip_daemon._config.validation import errors_of, validate
 
@@ -191,10 +192,11 @@ def _add_awaited(
 
 
 class Prediction(NamedTuple):
-    """The problems of a file on this node, and the file's addresses that this node could not hold."""
+    """The problems of a file on this node, the addresses that it could not hold, and the sockets that it needs."""
 
     problems: tuple[Problem, ...]
     cannot_hold: tuple[str, ...] = ()
+    sockets: tuple[BalancerSocket, ...] = ()
 
 
 @frozen(kw_only=True)
@@ -207,7 +209,7 @@ class ChangeValidator:
 
     def __call__(self, known: Sequence[Desired], desired: Desired, before: Desired | None) -> tuple[Problem, ...]:
         """Return the problems of a file that takes effect unless it has errors."""
-        problems, _ = self.predict(known, desired, before)
+        problems = self.predict(known, desired, before).problems
         return problems if errors_of(problems) else (*problems, *self.log_reviews(desired))
 
     def log_reviews(self, desired: Desired) -> Sequence[Problem]:
@@ -226,7 +228,7 @@ class ChangeValidator:
         validation = validate(known, desired, self.registry)
         if validation.errors:
             return Prediction(validation.errors)
-        here, cannot_hold = self._predict_here(validation.resolved)
+        here, cannot_hold, sockets = self._predict_here(validation.resolved)
         errors = {problem.message: problem for problem in errors_of(here)}
         if errors and before is not None:
             running = validate(known, before, self.registry).resolved
@@ -234,7 +236,7 @@ class ChangeValidator:
                 errors.pop(problem.message, None)
         reviewed = (*find_certificate_problems(validation.resolved), *find_unused(desired, validation.resolved))
         warnings = (it for it in (*validation.problems, *here, *reviewed) if it.severity is Severity.WARNING)
-        return Prediction(tuple(errors.values() or warnings), cannot_hold)
+        return Prediction(tuple(errors.values() or warnings), cannot_hold, sockets)
 
     def _predict_here(self, resolved: Resolved) -> Prediction:
         machine = read_machine()
@@ -242,7 +244,9 @@ class ChangeValidator:
         problems = in_file_order((*_problems_of(answers), *_find_unusable_addresses(resolved.vips, self.node, machine)))
         names = {name for it in answers for name in it.description.cannot_hold}
         names |= {vip.name for it in answers if it.description.holds_nothing for vip in it.outlook.vips}
-        return Prediction(tuple(problems), tuple(str(vip.address) for vip in resolved.vips if vip.name in names))
+        cannot_hold = tuple(str(vip.address) for vip in resolved.vips if vip.name in names)
+        sockets = tuple(socket for it in answers for socket in list_sockets(it.outlook, it.description))
+        return Prediction(tuple(problems), cannot_hold, sockets)
 
 
 def _find_unusable_addresses(vips: Iterable[VirtualIP], node: str, machine: Machine) -> Iterator[Problem]:

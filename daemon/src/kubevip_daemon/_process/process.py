@@ -39,17 +39,29 @@ class Process:
     async def validate(self, file: str, running: Desired) -> Mapping[str, object]:
         """Return the "errors" and "warnings" that a reload would report if `file` replaced the file of `running`.
 
-        "cannot_hold" has the addresses that this node could not hold then.
+        "cannot_hold" has the addresses that this node could not hold then. "sockets" has the TCP sockets of the file's
+        load balancers, and if there are any, "running_sockets" has those of `running`.
         """
-        problems, cannot_hold = await in_background(lambda: self._predict(Path(file), running), self._thread)
-        errors = errors_of(problems)
-        warnings = () if errors else problems
-        return {"errors": list(map(str, errors)), "warnings": list(map(str, warnings)), "cannot_hold": cannot_hold}
+        return await in_background(lambda: self._validate(Path(file), running), self._thread)
 
     def stop(self) -> str:
         """Stop the daemon, as SIGTERM does."""
         self._link.request_stop()
         return "stopping"
+
+    def _validate(self, file: Path, running: Desired) -> Mapping[str, object]:
+        problems, cannot_hold, sockets = self._predict(file, running)
+        errors = errors_of(problems)
+        warnings = () if errors else problems
+        known = (base_of(self._validator.options.config),)
+        running_sockets = self._validator.predict(known, running, None).sockets if sockets else ()
+        return {
+            "errors": list(map(str, errors)),
+            "warnings": list(map(str, warnings)),
+            "cannot_hold": cannot_hold,
+            "sockets": [it._asdict() for it in sockets],
+            "running_sockets": [it._asdict() for it in running_sockets],
+        }
 
     def _predict(self, file: Path, running: Desired) -> Prediction:
         options = self._validator.options

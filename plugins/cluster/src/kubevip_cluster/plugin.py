@@ -239,6 +239,7 @@ def kubevip_commands() -> Iterable[Command]:
     for name, category, summary, configure in (
         ("init", "get started", "start a new cluster with a virtual IP on this machine", _configure_init),
         ("join", "get started", "add this machine to a cluster", _configure_join),
+        ("edit", "get started", "change the configuration of all members in your editor", lambda _: None),
         ("apply", "configure", "give a configuration file to all members", _configure_apply),
         ("token", "maintain a cluster", "print a new token for `kubevip join`", _configure_token),
         ("leave", "maintain a cluster", "remove this machine from its cluster", _configure_leave),

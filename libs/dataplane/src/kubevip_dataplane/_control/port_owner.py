@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from attrs import frozen
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator, Mapping
 
     from kubevip import IPAddress
 
@@ -46,6 +46,14 @@ class ListeningSocket:
         return f"[{self.address}]:{self.port}" if self.address.version == 6 else f"{self.address}:{self.port}"
 
 
+@frozen(kw_only=True)
+class Process:
+    """A process. `pid` is its entry in /proc, which is "self" for this process."""
+
+    pid: str
+    name: str
+
+
 def parse_sockets(table: str) -> Iterator[ListeningSocket]:
     """Yield the listening sockets in the text of /proc/net/tcp or /proc/net/tcp6."""
     for line in table.splitlines()[1:]:
@@ -65,37 +73,45 @@ def read_proc_address(text: str) -> tuple[IPAddress, int]:
     return ip_address(struct.pack(f"={len(words)}I", *words)), int(port, 16)
 
 
+def read_listening_sockets() -> Iterator[ListeningSocket]:
+    """Yield the listening TCP sockets of this network namespace."""
+    for family in ("tcp", "tcp6"):
+        with contextlib.suppress(OSError):
+            yield from parse_sockets(Path("/proc/thread-self/net", family).read_text())
+
+
 def find_holder(address: IPAddress | None, port: int) -> str:
     """Describe the process that occupies `address` (None: all) and `port`; "" when that cannot be found out.
 
     This scans all of /proc, which takes milliseconds, so call it in a thread.
     """
-    for family in ("tcp", "tcp6"):
-        with contextlib.suppress(OSError):
-            for found in parse_sockets(Path("/proc/thread-self/net", family).read_text()):
-                if found.conflicts_with(address, port):
-                    process = _process_with(found.inode)
-                    return f"{process} listens on {found}" if process else f"another process listens on {found}"
-    return ""
+    found = next((it for it in read_listening_sockets() if it.conflicts_with(address, port)), None)
+    if found is None:
+        return ""
+    process = find_processes([found.inode]).get(found.inode)
+    if process is None:
+        return f"another process listens on {found} (`ss -ltnp 'sport = :{port}'` names it)"
+    if process.pid == "self":
+        return f"another load balancer of this kubevip listens on {found}"
+    return f"{process.name} (pid {process.pid}) listens on {found}"
 
 
-def _process_with(inode: int) -> str:
-    """Describe the process that has the socket `inode` open; "" if none is visible."""
-    if _has_socket(Path("/proc/self"), inode):
-        return "another load balancer of this kubevip"
-    for entry in Path("/proc").iterdir():
-        if entry.name.isdigit() and _has_socket(entry, inode):
-            with contextlib.suppress(OSError):
-                return f"{(entry / 'comm').read_text().strip()} (pid {entry.name})"
-    return ""
+def find_processes(inodes: Iterable[int]) -> Mapping[int, Process]:
+    """Return a process that has each of these sockets open, as far as this process may see it."""
+    missing = {f"socket:[{inode}]": inode for inode in inodes}
+    found: dict[int, Process] = {}
+    for pid in ("self", *filter(str.isdigit, os.listdir("/proc"))):  # its children may have inherited a socket
+        if not missing:
+            break
+        with contextlib.suppress(OSError):  # the process has ended, or belongs to another user
+            if links := missing.keys() & _read_descriptors(pid):
+                process = Process(pid=pid, name=Path("/proc", pid, "comm").read_text(errors="replace").strip())
+                found |= {missing.pop(link): process for link in links}
+    return found
 
 
-def _has_socket(process: Path, inode: int) -> bool:
-    """Return whether a process has the socket `inode` open; False if it ended, or belongs to another user."""
-    wanted = f"socket:[{inode}]"
-    with contextlib.suppress(OSError), os.scandir(process / "fd") as descriptors:
+def _read_descriptors(pid: str) -> Iterator[str]:
+    with os.scandir(f"/proc/{pid}/fd") as descriptors:
         for fd in descriptors:
             with contextlib.suppress(OSError):
-                if os.readlink(fd) == wanted:
-                    return True
-    return False
+                yield os.readlink(fd)

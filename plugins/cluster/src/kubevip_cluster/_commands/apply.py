@@ -7,7 +7,7 @@ import pwd
 import time
 from contextlib import AsyncExitStack, contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import anyio
 from attrs import evolve, frozen
@@ -41,22 +41,53 @@ from kubevip_cluster._versions.version import COPIES, Rank, Version
 
 if TYPE_CHECKING:
     import argparse
-    from collections.abc import Generator, Mapping, Sequence
+    from collections.abc import Callable, Generator, Mapping, Sequence
 
     from kubevip.cli import Survey
     from kubevip.control import Client
     from kubevip_cluster._channel.client import Session
     from kubevip_cluster._commands.members import Members
-    from kubevip_cluster._versions.effects import Statuses
+    from kubevip_cluster._versions.effects import Statuses, TakenPort, TakenPorts, Validations
+
+
+#: Every member finds this configuration valid, so a member that refuses it would refuse any other one too.
+_EMPTY_FILE = "apiVersion: kubevip/v1\n"
+
+
+class ConflictError(UnchangedError):
+    """Somebody else has changed the configuration that the user's file was copied from."""
+
+
+def print_now(lines: str) -> None:
+    """Print without buffering, because the next step may take a while."""
+    print(lines, flush=True)
 
 
 @frozen(kw_only=True)
 class Request:
-    """The arguments of the command. `file` None stands for the previous version."""
+    """The arguments of the command. `file` None stands for the previous version.
+
+    If `base` is set, the cluster has to run that version's text. `show` prints the changes and the warnings.
+    """
 
     file: Survey | None
     is_forced: bool = False
     is_dry_run: bool = False
+    base: Version | None = None
+    show: Callable[[str], None] = print_now
+
+
+class _Locked(NamedTuple):
+    """The locked members, why the others are absent, and which of those run nevertheless.
+
+    `current` is the newest version among the `ranks` of the locked members.
+    """
+
+    sessions: Mapping[str, Session]
+    absent: Mapping[str, str]
+    running: Sequence[str]
+    ranks: Mapping[str, Rank]
+    current: Version
 
 
 def run(parsed: argparse.Namespace, client: Client) -> None:
@@ -67,29 +98,45 @@ def run(parsed: argparse.Namespace, client: Client) -> None:
     request = Request(
         file=None if parsed.previous else read_file(options), is_forced=parsed.force, is_dry_run=parsed.dry_run
     )
-    anyio.run(apply, members, request, client)
+    has_changes = anyio.run(apply, members, request, client)
+    if has_changes and request.is_dry_run:
+        print("This was a dry run: nothing was changed.")
 
 
-async def apply(members: Members, request: Request, client: Client) -> None:
+async def fetch_replaceable(members: Members, client: Client) -> Version:
+    """Return the cluster's version, after testing that `apply` could replace it without `--force`.
+
+    :raises UnchangedError: otherwise.
+    """
+    async with AsyncExitStack() as stack:
+        sessions, absent, running, ranks, current = await _lock(members, client, stack)
+        _check_all_off(absent, running)
+        _check_up_to_date(members.own.name, ranks)
+        trial = Version(number=current.number + 1, text=_EMPTY_FILE)  # the members discard it with their locks
+        _, errors = await ask_all(sessions, "prepare", {"version": trial.to_json()})
+    if errors:
+        raise refuse(merge_errors(errors), "`kubevip apply` would refuse any edit")
+    return current
+
+
+async def apply(members: Members, request: Request, client: Client) -> bool:
     """Lock the members, let all of them validate the version, only then let them install it, and report the effects.
 
+    :return: whether there was anything to change.
     :raises UnchangedError: when the version is refused.
     :raises IncompleteError: when a member has not installed it, or an address or a listener does not come up.
     """
+    show = request.show
     async with AsyncExitStack() as stack:
-        sessions, absent = await connect_all(members, stack)
-        # Half is enough, so that one machine of a pair can be changed while the other is off.
-        if len(sessions) < len(absent):
-            raise refuse(merge_errors(absent), "fewer than half of the members answer")
-        running = await find_running(client, [members.peers[name] for name in absent]) if absent else []
-        ranks = await lock_all(sessions)
-        newest = max(ranks, key=ranks.__getitem__)
-        current = Version.from_json(await sessions[newest].ask("fetch"))
+        locked = await _lock(members, client, stack)
+        sessions, absent, running, ranks, current = locked
+        if request.base is not None:
+            _check_same_text(request.base, current, members)
         proposal = await _propose(members, request, sessions, current)
         if proposal.kept:
-            print(f"Keeping the cluster's {', '.join(proposal.kept)}.", flush=True)
+            show(f"Keeping the cluster's {', '.join(proposal.kept)}.")
         if proposal.unrouted:
-            print(f"Warning: this file ends the failover of {list_some(proposal.unrouted)} in the cloud (announce).")
+            show(f"Warning: this file ends the failover of {list_some(proposal.unrouted)} in the cloud (announce).")
         if request.is_forced:
             _print_losses(proposal)
         else:
@@ -105,23 +152,46 @@ async def apply(members: Members, request: Request, client: Client) -> None:
             raise refuse([*merge_errors(absent), remedy], "absent members could not fetch this `observers.cluster`")
         before = await read_statuses({name: it.endpoint for name, it in sessions.items()}, members.pki)
         is_moved = channel.port != old_channel.port and channel.port.isdecimal()
-        await _prepare(sessions, proposal, request, before, int(channel.port) if is_moved else None)
+        validations = await _prepare(sessions, proposal, request, before, int(channel.port) if is_moved else None)
+        taken = _check_ports(validations, request, before)
         changes = list_changes(current, proposal.version, members.config_file.parent)
         outcome = Outcome(client, before, current.number, _list_unedited_groups(old, new) if changes else None)
         if not changes and current.number and len(set(ranks.values())) == 1 and not request.is_forced:
-            print(f"Nothing to change: {list_names(sessions)} already run version {current.number}.", flush=True)
+            show(f"Nothing to change: {list_names(sessions)} already run version {current.number}.")
             if not request.is_dry_run:
                 outcome.check(current.number)
-            return
-        _print_plan(sessions, proposal, current, changes)
+            return False
+        show(_describe_plan(sessions, proposal.version, current, changes))
         if request.is_dry_run:
-            print("This was a dry run: nothing was changed.")
-            return
+            return True
         can_undo = channel.accepts_apply and not has_other_keys(new, old)
         undo = " To undo it: kubevip apply --previous" if can_undo else ""
-        await _commit(sessions, proposal.version, absent, running, undo)
-    await outcome.wait(proposal.check_seconds)
+        await _commit(locked, proposal.version, undo, show)
+    await outcome.wait(proposal.check_seconds, taken)
     outcome.check(proposal.version.number, undo)
+    return True
+
+
+async def _lock(members: Members, client: Client, stack: AsyncExitStack) -> _Locked:
+    """Lock the members that answer, until `stack` is closed."""
+    sessions, absent = await connect_all(members, stack)
+    # Half is enough, so that one machine of a pair can be changed while the other is off.
+    if len(sessions) < len(absent):
+        raise refuse(merge_errors(absent), "fewer than half of the members answer")
+    running = await find_running(client, [members.peers[name] for name in absent]) if absent else []
+    ranks = await lock_all(sessions)
+    newest = max(ranks, key=ranks.__getitem__)
+    return _Locked(sessions, absent, running, ranks, Version.from_json(await sessions[newest].ask("fetch")))
+
+
+def _check_same_text(base: Version, current: Version, members: Members) -> None:
+    """Refuse to undo somebody else's edit. A renewed certificate is no conflict, because the new version keeps it."""
+    if current.text != base.text:
+        changes = list_some(list_changes(base, current, members.config_file.parent), MAX_LINES, separator="\n    ")
+        raise ConflictError(
+            f"{current.author} has applied version {current.number} while you were editing:\n    {changes}\n"
+            "Your text would undo that, so it was not applied. Run `kubevip edit` again, and copy your changes into it."
+        )
 
 
 async def _propose(members: Members, request: Request, sessions: Mapping[str, Session], current: Version) -> Proposal:
@@ -186,7 +256,8 @@ async def _fetch_previous(sessions: Mapping[str, Session]) -> Version:
 
 async def _prepare(
     sessions: Mapping[str, Session], proposal: Proposal, request: Request, before: Statuses, new_port: int | None
-) -> None:
+) -> Validations:
+    """Let all members validate the version, and return their answers."""
     args = {"version": proposal.version.to_json(), "source_hash": proposal.source_hash, "force": request.is_forced}
     answers, errors = await ask_all(sessions, "prepare", {**args, "new_port": new_port})
     if errors:
@@ -200,10 +271,30 @@ async def _prepare(
         print(f"With --force, no running member can hold {list_names(unholdable)}.")
     if request.is_dry_run:  # otherwise the reload reports the warnings
         for line in warnings:
-            print(line)
+            request.show(line)
     for name, answer in answers.items():
         for path in items(answer, "edited"):
             print(f"{name}: the local edit or symbolic link {path} will be kept as {path}{EDIT_SUFFIX}")
+    return answers
+
+
+def _check_ports(validations: Validations, request: Request, before: Statuses) -> TakenPorts:
+    """Warn of each port that another program has, and return them. Refuse to take a working load balancer down."""
+    taken = {name: effects.read_taken_ports(validation) for name, validation in validations.items()}
+    lines = merge_lines({name: map(_describe_taken_port, ports) for name, ports in taken.items()})
+    shown = [list_some(lines, MAX_LINES, separator="\n")] if lines else []
+    blocked = effects.find_blocked(before, validations)
+    if blocked and not request.is_forced:
+        remedy = "Stop that program, or choose another port. To apply the change anyway, add --force."
+        raise refuse([*shown, remedy], f"load balancer {list_names(blocked)} could listen on no running member")
+    for warnings in shown:
+        request.show(warnings)
+    return taken
+
+
+def _describe_taken_port(taken: TakenPort) -> str:
+    program = taken.program or f"another program; `ss -ltnp 'sport = :{taken.port}'` names it"
+    return f"load balancer {taken.balancer} needs {taken.endpoint}, but that port is taken by {program}"
 
 
 @contextmanager
@@ -221,24 +312,24 @@ def _print_losses(proposal: Proposal) -> None:
         print(f"With --force, this file ends {loss.effect} ({loss.key}).", flush=True)
 
 
-def _print_plan(sessions: Mapping[str, Session], proposal: Proposal, current: Version, changes: Sequence[str]) -> None:
+def _describe_plan(sessions: Mapping[str, Session], version: Version, current: Version, changes: Sequence[str]) -> str:
     lines = list_some(changes or ["change nothing"], MAX_LINES, separator="\n    ")
-    print(f"Valid on {list_names(sessions)}. Version {proposal.version.number} will:\n    {lines}")
-    added = sorted(set(proposal.version.named) - set(current.named))
+    plan = f"Valid on {list_names(sessions)}. Version {version.number} will:\n    {lines}"
+    added = sorted(set(version.named) - set(current.named))
     originals = [name.removeprefix(COPIES) for name in added if name.startswith(f"{COPIES}/")]
     if originals:
-        print(f"The members serve a copy of {list_some(originals)}. After each renewal, run `kubevip apply` again.")
+        plan += f"\nThe members serve a copy of {list_some(originals)}. After each renewal, run `kubevip apply` again."
+    return plan
 
 
-async def _commit(
-    sessions: Mapping[str, Session], version: Version, absent: Mapping[str, str], running: Sequence[str], undo: str
-) -> None:
+async def _commit(locked: _Locked, version: Version, undo: str, show: Callable[[str], None]) -> None:
+    sessions, absent, running, *_ = locked
     installed, failures = await ask_all(sessions, "commit", {})
     args = {"everywhere": not absent and not failures}
     reports, errors = await ask_all({name: sessions[name] for name in installed}, "reload", args)
     # A reload's first line says that it has happened. The others are its warnings and interruptions.
     for line in merge_lines({name: text(report, "answer").splitlines()[1:] for name, report in reports.items()}):
-        print(line)
+        show(line)
     if installed:
         print(f"Applied version {version.number} on {list_names(installed)}.{undo}", flush=True)
         for name, why in absent.items():

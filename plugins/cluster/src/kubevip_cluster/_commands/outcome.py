@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Set
 
     from kubevip.control import Client
-    from kubevip_cluster._versions.effects import Statuses
+    from kubevip_cluster._versions.effects import Statuses, TakenPorts
 
 MAX_LINES = 50
 #: After the commit, the first checks of backends and the comparison of the members' files take this long.
@@ -56,8 +56,8 @@ class Outcome:
             failed = self._unrepaired - effects.list_following_checks(before, unedited_groups)
         self._must_not_withdraw = effects.list_held(before) | failed
 
-    async def wait(self, check_seconds: float) -> None:
-        """Wait until all is up that was not down before, and print the new problems."""
+    async def wait(self, check_seconds: float, taken: TakenPorts) -> None:
+        """Wait until all is up that was not down before, and print the new problems apart from the `taken` ports."""
         await anyio.sleep(SETTLE_SECONDS + min(check_seconds, UP_SECONDS))
         fewest = math.inf
         deadline = math.inf
@@ -72,7 +72,7 @@ class Outcome:
                 break
             await anyio.sleep(POLL_SECONDS)
         silences = {name: ["it has stopped answering: see `kubevip status` there"] for name in silent}
-        problems = merge_lines({**effects.list_new_problems(self._before, self._after), **silences})
+        problems = merge_lines({**effects.list_new_problems(self._before, self._after, taken), **silences})
         if problems:
             print("New problems:\n    " + list_some(problems, MAX_LINES, separator="\n    "), flush=True)
 

@@ -25,6 +25,7 @@ from kubevip_cluster._channel.client import RefusedError
 from kubevip_cluster._channel.connection import explain
 from kubevip_cluster._channel.listeners import LOCAL_ADDRESS
 from kubevip_cluster._config import DEFAULT_PORT
+from kubevip_cluster._member.ports import list_taken_ports
 from kubevip_cluster._versions.store import EDIT_SUFFIX, Store, load_record
 from kubevip_cluster._versions.version import Rank, Version, VersionError
 
@@ -117,8 +118,14 @@ class Updates:
         port = number(args, "new_port")
         if port and port != self._port:  # an edit by hand may have moved the channel there already
             _check_port(int(port))
+        taken = await self.run(partial(list_taken_ports, found))
         self._prepared = (version, source_hash, is_forced)
-        return {**found, "edited": list(map(str, edited))}
+        return {
+            "warnings": items(found, "warnings"),
+            "cannot_hold": items(found, "cannot_hold"),
+            "taken_ports": [it._asdict() for it in taken],
+            "edited": list(map(str, edited)),
+        }
 
     async def commit(self, caller: Caller) -> Message:
         """Install the prepared version. The daemon notices its new file by itself, or at `reload`."""
@@ -196,7 +203,8 @@ class Updates:
         if edited and not is_forced:
             raise VersionError(
                 f"{list_some([str(path) for path in edited])} has a local edit\n"
-                f"Apply that edit instead, or overwrite it with --force, which keeps a copy as *{EDIT_SUFFIX}"
+                "Run `kubevip apply` there to give that edit to all members, or overwrite it from another member "
+                f"with `kubevip apply --force`, which keeps a copy as *{EDIT_SUFFIX}"
             )
         return edited
 

@@ -2,19 +2,66 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from kubevip import FitnessScale
-from kubevip.status import items, problems_of
+from kubevip.status import ProblemKind, group_by_cause, items, number, problems_of, rows, text
 from kubevip_cluster._channel.client import strip_port
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping
+    from collections.abc import Collection, Mapping, Sequence
 
     from kubevip.status import GroupRow, Status
 
     #: The status of each member that has answered, by name.
     Statuses = Mapping[str, Status]
+    #: Each member's answer to `prepare`, by name.
+    Validations = Mapping[str, Mapping[str, object]]
+    TakenPorts = Mapping[str, Sequence["TakenPort"]]
+
+
+class TakenPort(NamedTuple):
+    """A port that a load balancer needs in a new version, and that another program has taken on a member."""
+
+    balancer: str
+    address: str  #: empty for all addresses
+    port: int
+    program: str = ""  #: empty if the daemon may not see it
+    is_added: bool = False  #: whether the load balancer also keeps all its present sockets
+
+    @property
+    def endpoint(self) -> str:
+        """The address and the port, as the status shows them."""
+        host = f"[{self.address}]" if ":" in self.address else self.address
+        return f"{host or '*'}:{self.port}"
+
+
+def read_taken_ports(validation: Mapping[str, object]) -> list[TakenPort]:
+    """Return the taken ports in a member's answer to `prepare`. A member of an earlier release reports none."""
+    return [
+        TakenPort(
+            balancer=text(row, "balancer"),
+            address=text(row, "address"),
+            port=int(number(row, "port") or 0),
+            program=text(row, "program"),
+            is_added=row.get("is_added") is True,
+        )
+        for row in rows(validation, "taken_ports")
+    ]
+
+
+def find_blocked(statuses: Statuses, validations: Validations) -> list[str]:
+    """Return the load balancers that listen now, and that the version moves to a port which no member could open."""
+    working = {it.name for status in statuses.values() for it in status.listeners if it.is_listening}
+    taken = [
+        {(it.balancer, it.address, it.port) for it in read_taken_ports(validation) if not it.is_added}
+        for validation in validations.values()
+    ]
+    blocked = {socket for sockets in taken for socket in sockets}
+    for sockets, validation in zip(taken, validations.values(), strict=True):
+        cannot_hold = set(map(str, items(validation, "cannot_hold")))  # a witness does not help with its free port
+        blocked = {(name, at, port) for name, at, port in blocked if (name, at, port) in sockets or at in cannot_hold}
+    return sorted(working & {name for name, _, _ in blocked})
 
 
 def find_unholdable(statuses: Statuses, validations: Collection[Mapping[str, object]]) -> list[str]:
@@ -86,13 +133,15 @@ def _declines(group: GroupRow) -> bool:
     return group.fitness <= max_fitness and not group.is_leading
 
 
-def list_new_problems(before: Statuses, after: Statuses) -> Mapping[str, list[str]]:
-    """Return the messages of the problems that each member did not have before."""
+def list_new_problems(before: Statuses, after: Statuses, taken: TakenPorts) -> Mapping[str, list[str]]:
+    """Return a message for each cause of a problem that a member did not have before, except for the `taken` ports."""
     known = {(name, it.kind, it.objects) for name, status in before.items() for it in problems_of(status)}
-    return {
-        name: [it.message for it in problems_of(status) if (name, it.kind, it.objects) not in known]
-        for name, status in after.items()
-    }
+    messages: dict[str, list[str]] = {}
+    for name, status in after.items():
+        new = [it for it in problems_of(status) if (name, it.kind, it.objects) not in known]
+        warned = {(ProblemKind.LISTENER_FAILED.value, (it.balancer,)) for it in taken.get(name, ())}
+        messages[name] = [it.message for it in group_by_cause(new, status) if (it.kind, it.objects) not in warned]
+    return messages
 
 
 def list_held(statuses: Statuses) -> set[str]:
