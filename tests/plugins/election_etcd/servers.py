@@ -62,9 +62,10 @@ class Member:
     def read_log(self) -> str:
         return (self.directory / f"{self.name}.log").read_text()[-2000:]
 
-    def ask(self, path: str, body: object) -> Any:
+    def ask(self, path: str, body: object, token: str = "") -> Any:
         """Ask its JSON gateway, without any client of ours. Only without TLS."""
-        request = urllib.request.Request(f"{self.url}/v3/{path}", data=json.dumps(body).encode())
+        headers = {"Authorization": token} if token else {}
+        request = urllib.request.Request(f"{self.url}/v3/{path}", data=json.dumps(body).encode(), headers=headers)
         with urllib.request.urlopen(request, timeout=10) as answer:
             return json.load(answer)
 

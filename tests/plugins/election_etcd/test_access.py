@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Generator
 from ipaddress import ip_address
 from pathlib import Path
@@ -136,6 +137,26 @@ async def test_node_gets_a_new_token_when_its_own_expired(guarded: Member, tmp_p
         assert await nodes.watch(4) == {"n1"}
         nodes["n1"].stop()
         assert await nodes.holder() is nodes["n2"]
+
+
+@pytest.mark.parametrize("change", ["expiry", "new user"])
+async def test_node_keeps_its_endpoint_when_a_jwt_ends(keys: Path, tmp_path: Path, caplog, change: str) -> None:
+    """Only etcd 3.5.28 and later check the token of a renewal. Every version checks that of a write."""
+    key = keys / "server" / "tls.key"
+    lifetime = "2s" if change == "expiry" else "5m"
+    with running(tmp_path, options=[f"--auth-token=jwt,priv-key={key},sign-method=ES256,ttl={lifetime}"]) as (member,):
+        add_users(member)
+        member.ask("auth/enable", {})
+        async with standing(tmp_path, member.url, "n1", "n2", ttl=10.0, **user(tmp_path)) as nodes:
+            await until(lambda: not nodes["n1"].election.status()["groups_without_spare"])
+            caplog.clear()
+            if change == "new user":
+                token = member.ask("auth/authenticate", {"name": "root", "password": PASSWORD})["token"]
+                member.ask("auth/user/add", {"name": "other", "password": PASSWORD}, token)
+            assert await nodes.watch(4.5) == {"n1"}
+            nodes["n1"].fitness.set(0)
+            await nodes.holder(but=nodes["n1"])
+            assert not [record for record in caplog.records if record.levelno >= logging.WARNING]
 
 
 async def test_user_works_before_and_after_auth_is_enabled(tmp_path: Path) -> None:

@@ -11,6 +11,7 @@ import pytest
 from anyio import current_time
 from tests.plugins.election_etcd.nodes import standing
 from tests.plugins.election_etcd.servers import Member, running
+from tests.waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.etcd]
 
@@ -52,6 +53,21 @@ async def test_holder_keeps_the_group_when_etcd_loses_its_leader(
         assert await nodes.watch(8) == {"n1"}
         assert len(nodes["n1"].terms) == 1
         leader.send(signal.SIGCONT)
+
+
+async def test_status_forgets_the_failure_of_a_restarted_endpoint(members: list[Member], tmp_path: Path) -> None:
+    follower = next(member for member in members if not member.is_leader)
+    async with standing(tmp_path, urls(members, follower), "n1", ttl=10.0) as nodes:
+
+        def list_unreachable():
+            return [it["address"] for it in nodes["n1"].election.status()["members"] if it["state"] == "unreachable"]
+
+        follower.kill()
+        await until(lambda: list_unreachable() == [follower.url])
+        follower.start(members)
+        await until(lambda: not list_unreachable())
+        assert nodes["n1"].election.status()["endpoint"] != follower.url
+        assert len(nodes["n1"].terms) == 1
 
 
 async def test_holder_lets_go_when_etcd_loses_its_majority(members: list[Member], tmp_path: Path) -> None:

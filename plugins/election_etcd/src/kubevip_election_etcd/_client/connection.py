@@ -6,7 +6,7 @@ grpclib supports only asyncio, so the calls need that event loop. They can be ca
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from itertools import groupby
 from typing import Any
@@ -40,7 +40,7 @@ _DELETE = 1
 _EQUAL = 0
 _CREATE = 1
 
-#: With this metadata, a streaming call fails as soon as its endpoint has no leader. Without it, the call would hang.
+#: With this metadata, a call fails as soon as its endpoint has no leader. Without it, the call would hang.
 _HAS_LEADER = {"hasleader": "true"}
 
 
@@ -77,9 +77,12 @@ class Connection:
     async def _log_in(self, password: str) -> None:
         request = messages.AuthenticateRequest(name=self._credentials.username, password=password)
         try:
-            self.token = (await self._request_once("Auth/Authenticate", request, messages.AuthenticateResponse)).token
+            # Without the previous token, because etcd 3.4 rejects even a login that carries an expired one.
+            answer = await self._request_once("Auth/Authenticate", request, messages.AuthenticateResponse, {})
         except AuthenticationOffError:  # after `auth enable`, the first rejected request authenticates again
             self.token = ""
+        else:
+            self.token = answer.token
 
     async def grant(self, ttl_seconds: int) -> Grant:
         """Request a lease. etcd may grant a longer TTL than requested."""
@@ -96,26 +99,19 @@ class Connection:
         except LeaseNotFoundError:
             pass
 
-    @asynccontextmanager
-    async def renewing(self, lease: int) -> AsyncGenerator[Callable[[], Awaitable[Grant]]]:
-        """Yield a function that renews a lease each time it is called.
+    async def renew(self, lease: int) -> Grant:
+        """Renew a lease.
 
-        The function raises `LeaseNotFoundError` if the lease has expired or was revoked.
+        Each renewal is a call of its own, although etcd offers a stream. A stream keeps the auth token with which it
+        was opened, and etcd 3.5.28 and later reject a renewal once that token has expired.
+
+        :raises LeaseNotFoundError: the lease has expired or was revoked.
         """
         request = messages.LeaseKeepAliveRequest(ID=lease)
-        async with self._stream("Lease/LeaseKeepAlive", messages.LeaseKeepAliveResponse) as stream:
-
-            async def renew() -> Grant:
-                with fail_after(self._timeout_seconds):
-                    await stream.send_message(request)
-                    answer = await stream.recv_message()
-                if answer is None:
-                    raise EtcdError(f"{self.endpoint.url}: it no longer renews leases")
-                if answer.TTL <= 0:
-                    raise LeaseNotFoundError(f"{self.endpoint.url}: the lease {lease:x} has ended")
-                return Grant(lease=lease, ttl_seconds=answer.TTL)
-
-            yield renew
+        answer = await self._request("Lease/LeaseKeepAlive", request, messages.LeaseKeepAliveResponse, _HAS_LEADER)
+        if answer.TTL <= 0:
+            raise LeaseNotFoundError(f"{self.endpoint.url}: the lease {lease:x} has ended")
+        return Grant(lease=lease, ttl_seconds=answer.TTL)
 
     async def list(self, prefix: bytes) -> Listing:
         """Return all keys that begin with `prefix`, using a linearizable read."""
@@ -166,18 +162,18 @@ class Connection:
         request = messages.TxnRequest(success=[_operation(write) for write in writes])
         await self._request("KV/Txn", request, messages.TxnResponse)
 
-    async def _request(self, method: str, request: Any, answer_type: Any) -> Any:
+    async def _request(self, method: str, request: Any, answer_type: Any, metadata: Mapping[str, str] = {}) -> Any:
         """Send one request and return the response. If etcd rejects the auth token, log in again and retry once."""
         try:
-            return await self._request_once(method, request, answer_type)
+            return await self._request_once(method, request, answer_type, {**self._metadata(), **metadata})
         except TokenError:
             await self.authenticate()
-            return await self._request_once(method, request, answer_type)
+            return await self._request_once(method, request, answer_type, {**self._metadata(), **metadata})
 
-    async def _request_once(self, method: str, request: Any, answer_type: Any) -> Any:
+    async def _request_once(self, method: str, request: Any, answer_type: Any, metadata: Mapping[str, str]) -> Any:
         call: UnaryUnaryMethod[Any, Any] = UnaryUnaryMethod(self._channel, _path(method), object, answer_type)
         with translated(self.endpoint.url), fail_after(self._timeout_seconds):
-            async with call.open(metadata=self._metadata()) as stream:
+            async with call.open(metadata=metadata) as stream:
                 await stream.send_message(request, end=True)
                 answer = await stream.recv_message()
         if answer is None:

@@ -105,10 +105,12 @@ def _error_of(endpoint: str, error: GRPCError) -> EtcdError:
             return CompactedError(f"{endpoint}: {reason}")
         case Status.UNAUTHENTICATED:
             return TokenError(f"{endpoint}: {reason}")
-        # These two errors have no gRPC code of their own. etcd's client also compares the message text
+        # The next three errors have no gRPC code of their own. etcd's client also compares the message text
         # (api/v3rpc/rpctypes/error.go).
         case Status.INVALID_ARGUMENT if reason == "user name is empty":
             return TokenError(f"{endpoint}: {reason}; set username and passwordFile")
+        case Status.INVALID_ARGUMENT if reason == "revision of auth store is old":  # a user or a role has changed
+            return TokenError(f"{endpoint}: {reason}")
         case Status.FAILED_PRECONDITION if reason == "authentication is not enabled":
             return AuthenticationOffError(f"{endpoint}: {reason}")
         case Status.PERMISSION_DENIED:

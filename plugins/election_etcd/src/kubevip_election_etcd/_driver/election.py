@@ -129,6 +129,7 @@ class EtcdElection:
         async with create_task_group() as tg:
             tg.start_soon(self._groups.run)
             tg.start_soon(self._link.run, self._use)
+            tg.start_soon(self._link.recheck_failed, lambda connection: connection.list(self._table.keys.drained))
 
     async def revoke(self) -> None:
         """Revoke the lease, which no group needs any more. If etcd cannot be reached, the lease expires."""
@@ -269,7 +270,6 @@ class EtcdElection:
         while connection.has_user:
             await sleep(TOKEN_SECONDS)
             await connection.authenticate()
-            self.cleanup.set(self._renewer.id, connection)
 
     def _lease_changed(self) -> None:
         """Start again with a new lease, or without one. The lease ID is part of the names of this node's keys."""
@@ -281,12 +281,12 @@ class EtcdElection:
     def _lease_renewed(self) -> None:
         self._mark_if_working()
         self._groups.renew()
+        self.cleanup.set(self._renewer.id, self._connection)  # the endpoint or the token may be new
 
     def _mark_if_working(self) -> None:
         """Mark the connection as working, once there is a lease and the keys were read."""
         if not self._link.is_up and self._renewer.id and self._follower.is_current:
             self._link.mark_working()
-            self.cleanup.set(self._renewer.id, self._connection)
 
 
 def _describe_rivals(rivals: Mapping[str, Mapping[str, Rival]]) -> str:

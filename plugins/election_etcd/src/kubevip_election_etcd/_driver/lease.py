@@ -50,10 +50,14 @@ class LeaseRenewer:
         while True:
             if not self.id:
                 await self._acquire(connection)
+            sent_at = clock.now()
             try:
-                await self._keep_renewing(connection)
+                grant = await connection.renew(self.id)
             except LeaseNotFoundError:
                 self.lose()
+            else:
+                self._apply_grant(grant, sent_at)
+                await sleep(self._timing.renew_seconds)
 
     def lose(self) -> None:
         """Record that the lease no longer exists, and that etcd has therefore deleted this node's keys."""
@@ -74,13 +78,6 @@ class LeaseRenewer:
         self.id = grant.lease
         self._changed()
         self._apply_grant(grant, sent_at)
-
-    async def _keep_renewing(self, connection: Connection) -> None:
-        async with connection.renewing(self.id) as renew:
-            while True:
-                sent_at = clock.now()
-                self._apply_grant(await renew(), sent_at)
-                await sleep(self._timing.renew_seconds)
 
     def _apply_grant(self, grant: Grant, sent_at: float) -> None:
         """Extend the local deadline after etcd has granted or renewed the lease."""

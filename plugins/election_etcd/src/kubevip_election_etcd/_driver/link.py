@@ -26,6 +26,9 @@ logger = logging.getLogger("kubevip.etcd")
 FIRST_PAUSE_SECONDS = 0.05
 MAX_PAUSE_SECONDS = 0.4
 
+#: How often a failed endpoint is checked again while another endpoint works.
+RECHECK_SECONDS = 5.0
+
 
 class Link:
     """Tries the endpoints in turn. `endpoint` is the current one; `problems` has each one's last failure, by URL."""
@@ -63,18 +66,27 @@ class Link:
             if self._failures >= len(self.endpoints):
                 await sleep(self._backoff.next(self._rng.random()))
 
+    async def recheck_failed(self, check: Callable[[Connection], Awaitable[object]]) -> None:
+        """Run `check` regularly on each failed endpoint, and forget the failure once it passes. Runs until cancelled.
+
+        `run` stays with an endpoint that works, so it would never learn that another one has recovered. Each check has
+        its own connection, and therefore delays no renewal.
+        """
+        while True:
+            await sleep(RECHECK_SECONDS)
+            for endpoint in self.endpoints:
+                if self.is_up and endpoint.url in self.problems and await self._try_once(endpoint, check):
+                    logger.info("endpoint=%s answers again", endpoint.url)
+                    self.problems.pop(endpoint.url, None)
+
     async def ask_once(self, use: Callable[[Connection], Awaitable[None]]) -> bool:
         """Run `use` on a separate connection. Try the last used endpoint first, then the other endpoints.
 
         Return False if every endpoint fails.
         """
         for endpoint in dict.fromkeys((self.endpoint, *self.endpoints)):
-            try:
-                async with connect(endpoint, self._credentials, self._answer_seconds) as connection:
-                    await use(connection)
-                    return True
-            except EtcdError as error:
-                logger.debug("%s", error)
+            if await self._try_once(endpoint, use):
+                return True
         return False
 
     def mark_working(self) -> None:
@@ -85,6 +97,16 @@ class Link:
         self._failures = 0
         self._backoff.reset()
         self.problems.pop(self.endpoint.url, None)
+
+    async def _try_once(self, endpoint: Endpoint, use: Callable[[Connection], Awaitable[object]]) -> bool:
+        """Run `use` on a separate connection to `endpoint`, and return whether it succeeded."""
+        try:
+            async with connect(endpoint, self._credentials, self._answer_seconds) as connection:
+                await use(connection)
+        except EtcdError as error:
+            logger.debug("%s", error)
+            return False
+        return True
 
     def _failed(self, problem: str) -> None:
         url = self.endpoint.url

@@ -41,6 +41,7 @@ class CleanupAction:
         self._endpoints = endpoints
         self._credentials = credentials
         self._order = 0
+        self._registered: tuple[int, Endpoint, str] | None = None  # the action's lease, first endpoint and token
 
     @contextmanager
     def registered(self) -> Generator[None]:
@@ -59,9 +60,13 @@ class CleanupAction:
         A lease of 0 unregisters the action.
         """
         if not lease or connection is None:
+            self._registered = None
             self._set_action(self._order, goodbye.FUNCTION, None)
             return
         first = connection.endpoint
+        if self._registered == (lease, first, connection.token):
+            return
+        self._registered = (lease, first, connection.token)
         endpoints = (first, *(endpoint for endpoint in self._endpoints if endpoint != first))
         described = [_describe(endpoint, lease, connection.token) for endpoint in endpoints]
         paths = {
