@@ -14,6 +14,7 @@ from kubevip_election_etcd._client.connection import Connection, connect
 from kubevip_election_etcd._client.credentials import Credentials
 from kubevip_election_etcd._client.endpoint import parse_endpoint
 from kubevip_election_etcd._client.values import Listing, Put
+from kubevip_election_etcd._driver.alarm import SpaceAlarm
 from kubevip_election_etcd._driver.follower import Follower
 from kubevip_election_etcd._driver.groups import Groups
 from kubevip_election_etcd._driver.lease import LeaseRenewer
@@ -42,14 +43,15 @@ class Late:
 
 async def test_follower_lists_again_after_a_compaction(etcd_server: Member, tmp_path: Path) -> None:
     keys = Keys(prefix=f"/{tmp_path.name}")
-    table, writer, keeper = GroupTable("n1", keys), Writer(), LeaseRenewer(Timing(ttl_seconds=3), list, list)
+    alarm = SpaceAlarm(keys.drained, list)
+    table, writer, keeper = GroupTable("n1", keys), Writer(), LeaseRenewer(Timing(ttl_seconds=3), alarm, list, list)
     seen = Event()
 
     def listed() -> None:
         if len(table["api"].queue):
             seen.set()
 
-    follower = Follower(table, Groups("n1", table, writer, keeper), writer, 3, listed)
+    follower = Follower(table, Groups("n1", table, writer, keeper, alarm), writer, 3, listed)
     async with connect(parse_endpoint(etcd_server.url), Credentials(), 2.0) as connection:
         grant = await connection.grant(60)
         for value in (b"n2 0", b"n2 50", b"n2"):

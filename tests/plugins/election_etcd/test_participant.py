@@ -15,10 +15,12 @@ from kubevip_election_etcd._election.participant import (
     PREFERENCE_SECONDS,
     REQUEUE_SECONDS,
     UNFIT_MOVE_SECONDS,
+    CheckSpace,
     HandOver,
     Join,
     Leave,
     Participant,
+    Space,
     Stay,
 )
 from kubevip_election_etcd._election.queue import Candidate
@@ -205,3 +207,51 @@ async def test_next_holder_reads_the_cause_from_the_last_key(fitness, is_drained
     participant.decide(1)
     reporter.report_leadership(lease)
     assert reports[-1].cause.why == why
+
+
+FULL = Space(is_full=True)
+
+
+@pytest.mark.parametrize(
+    ("fitness", "waiting", "hands_over"),
+    [
+        (0, ["n2"], True),
+        (25, ["n2"], True),
+        (25, ["n2 0", "n3"], True),  # n2 cannot go to the end, but hands the group on
+        (0, ["n2 0"], True),  # n2 may have recovered
+        (0, ["n2 00"], False),  # drained
+        (25, ["n2 25"], False),
+        (60, ["n2"], False),
+        (0, [], False),
+    ],
+)
+def test_holder_goes_by_its_real_fitness_in_a_full_etcd(fitness, waiting, hands_over) -> None:
+    store = Store()
+    store.join("n1")
+    for value in waiting:
+        store.join(value.split()[0], value)
+    store.mine.decide(0)
+    store.mine.fitness = fitness
+    assert isinstance(store.mine.decide(1, FULL), HandOver if hands_over else Stay)
+
+
+def test_waiting_node_keeps_its_place_in_a_full_etcd() -> None:
+    store = Store(Placement(prefer=("n2",)))
+    for node in ("n3", "n1", "n2"):
+        store.join(node)
+    store.mine.fitness = 60
+    assert store.mine.decide(0, FULL) == Stay()
+    store.leave("n3")
+    assert store.mine.decide(1, FULL) == Stay()
+    assert store.mine.created
+
+
+def test_failback_waits_until_etcd_is_known_to_have_space() -> None:
+    store = Store(Placement(prefer=("n2",), fail_back_seconds=5.0))
+    store.join("n1")
+    store.mine.decide(0)
+    store.join("n2")
+    assert store.mine.decide(1, Space(checked_at=0)) == Stay(until=6)
+    assert store.mine.decide(6, Space(checked_at=5)) == CheckSpace()
+    assert store.mine.decide(7, FULL) == Stay()
+    assert store.mine.decide(8, Space(checked_at=8)) == HandOver(why="preferred")

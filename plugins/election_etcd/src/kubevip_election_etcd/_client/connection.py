@@ -158,8 +158,19 @@ class Connection:
         """Apply `writes` in one transaction. There may be up to `MAX_WRITES`, each for a different key.
 
         :raises LeaseNotFoundError: the lease of a key no longer exists; nothing was written.
+        :raises NoSpaceError: etcd is full, and there is a put among the writes; nothing was written.
         """
         request = messages.TxnRequest(success=[_operation(write) for write in writes])
+        await self._request("KV/Txn", request, messages.TxnResponse)
+
+    async def check_space(self, key: bytes) -> None:
+        """Ask whether etcd would accept a put of `key`, without changing anything.
+
+        A transaction without a condition never takes its failure branch, but etcd counts that branch against its quota.
+
+        :raises NoSpaceError: etcd is full.
+        """
+        request = messages.TxnRequest(failure=[_operation(Put(key=key, value=b"", lease=0))])
         await self._request("KV/Txn", request, messages.TxnResponse)
 
     async def _request(self, method: str, request: Any, answer_type: Any, metadata: Mapping[str, str] = {}) -> Any:

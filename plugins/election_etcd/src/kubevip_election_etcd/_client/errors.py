@@ -40,6 +40,10 @@ class DisconnectedError(EtcdError):
     """The connection closed during a call, and etcd gave no reason."""
 
 
+class NoSpaceError(EtcdError):
+    """etcd's database has reached its quota. All endpoints refuse puts and new leases until an operator intervenes."""
+
+
 class CompactedError(EtcdError):
     """etcd has compacted the revision to watch from. The caller must list the keys again."""
 
@@ -105,7 +109,7 @@ def _error_of(endpoint: str, error: GRPCError) -> EtcdError:
             return CompactedError(f"{endpoint}: {reason}")
         case Status.UNAUTHENTICATED:
             return TokenError(f"{endpoint}: {reason}")
-        # The next three errors have no gRPC code of their own. etcd's client also compares the message text
+        # The next four errors have no gRPC code of their own. etcd's client also compares the message text
         # (api/v3rpc/rpctypes/error.go).
         case Status.INVALID_ARGUMENT if reason == "user name is empty":
             return TokenError(f"{endpoint}: {reason}; set username and passwordFile")
@@ -113,6 +117,8 @@ def _error_of(endpoint: str, error: GRPCError) -> EtcdError:
             return TokenError(f"{endpoint}: {reason}")
         case Status.FAILED_PRECONDITION if reason == "authentication is not enabled":
             return AuthenticationOffError(f"{endpoint}: {reason}")
+        case Status.RESOURCE_EXHAUSTED if reason == "mvcc: database space exceeded":
+            return NoSpaceError(f"{endpoint}: {reason}")
         case Status.PERMISSION_DENIED:
             return EtcdError(f"{endpoint}: {reason}; the user needs to read and write all keys below the prefix")
         case _:

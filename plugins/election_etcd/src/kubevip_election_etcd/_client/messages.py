@@ -26,7 +26,7 @@ PutRequest: key bytes 1, value bytes 2, lease int64 3
 DeleteRangeRequest: key bytes 1
 Compare: result int32 1, target int32 2, key bytes 3, create_revision int64 5
 RequestOp: request_put .PutRequest 2, request_delete_range .DeleteRangeRequest 3, request_txn .TxnRequest 4
-TxnRequest: compare *.Compare 1, success *.RequestOp 2
+TxnRequest: compare *.Compare 1, success *.RequestOp 2, failure *.RequestOp 3
 TxnResponse: header .ResponseHeader 1, succeeded bool 2
 WatchCreateRequest: key bytes 1, range_end bytes 2, start_revision int64 3
 WatchRequest: create_request .WatchCreateRequest 1

@@ -5,7 +5,8 @@ The keys form a queue, and the node with the oldest key holds the group. All key
 lease, so etcd deletes them when the node stops renewing the lease.
 
 This module connects the components. `Link` keeps a connection open. On that connection, `LeaseRenewer` renews the
-lease, `Follower` watches the keys, and `Writer` sends the writes that `Groups` decides on.
+lease, `Follower` watches the keys, and `Writer` sends the writes that `Groups` decides on. `SpaceAlarm` knows
+whether etcd is full.
 """
 
 from __future__ import annotations
@@ -22,9 +23,10 @@ from kubevip import Candidacy, Host
 from kubevip.errors import ElectionError
 from kubevip_election_etcd._client.connection import Connection
 from kubevip_election_etcd._client.credentials import Credentials
-from kubevip_election_etcd._client.errors import EtcdError, LeaseNotFoundError
+from kubevip_election_etcd._client.errors import EtcdError, LeaseNotFoundError, NoSpaceError
 from kubevip_election_etcd._client.values import Put
 from kubevip_election_etcd._config import EtcdConfig
+from kubevip_election_etcd._driver import alarm
 from kubevip_election_etcd._driver.follower import Follower
 from kubevip_election_etcd._driver.groups import Groups
 from kubevip_election_etcd._driver.lease import LeaseRenewer
@@ -95,8 +97,9 @@ class EtcdElection:
         self._last_terms = _last_terms.setdefault((host.state_dir, node, config.prefix), {})
         self._table = GroupTable(node, config.keys)
         self._writer = Writer()
-        self._renewer = LeaseRenewer(timing, self._lease_changed, self._lease_renewed)
-        self._groups = Groups(node, self._table, self._writer, self._renewer)
+        self._alarm = alarm.SpaceAlarm(config.keys.drained, self._space_changed)
+        self._renewer = LeaseRenewer(timing, self._alarm, self._lease_changed, self._lease_renewed)
+        self._groups = Groups(node, self._table, self._writer, self._renewer, self._alarm)
         self._follower = Follower(self._table, self._groups, self._writer, timing.ttl_seconds, self._mark_if_working)
         self._connection: Connection | None = None
         self._is_wanted = Event()  # set by the first call of `campaign`
@@ -106,6 +109,11 @@ class EtcdElection:
     def follows_fitness(self) -> bool:
         """Always true: each node publishes its fitness, and the fittest is next in the queue."""
         return True
+
+    @property
+    def _problem(self) -> str:
+        """Why etcd cannot be used, or "" if it can."""
+        return self._link.problem or (alarm.PROBLEM if self._alarm.space.is_full else "")
 
     def marks(self, group: str) -> Sequence[str]:
         """Return IDs by which a node can tell its own cluster's announcements from those of another cluster.
@@ -120,7 +128,7 @@ class EtcdElection:
 
     def why_nobody_leads(self, group: str) -> str:
         """Return why etcd is unusable, or "" if the connection works."""
-        problem = self._link.problem
+        problem = self._problem
         return f"etcd cannot be used: {problem}" if problem else ""
 
     async def run(self) -> None:
@@ -173,20 +181,27 @@ class EtcdElection:
     async def move(self, group: str, to: str) -> None:
         """Move `group` to node `to`; return when that node holds it.
 
-        :raises ElectionError: the node is no candidate, is unfit for the group, or did not take over in time.
+        :raises ElectionError: the node is no candidate, is unfit for the group, or did not take over in time; or etcd
+            is full.
         """
         participant = self._table[group]
         queue = participant.queue
+
+        def has_moved() -> bool:
+            return queue.first is not None and queue.first.node == to
+
         with move_on_after(REQUEUE_SECONDS):  # a node that requeues is briefly missing from the queue
             await self._groups.changed.wait_until(lambda _: not participant.refusal(to))
         why = participant.refusal(to)
-        if why:
+        if why and not self._alarm.space.is_full:  # otherwise the queue is outdated, and the alarm is the reason
             raise ElectionError(f"group {group!r}: {why}")
         self._groups.moving[group] = to
         self._groups.review_groups((group,))
         try:
             with fail_after(self._timing.ttl_seconds):
-                await self._groups.changed.wait_until(lambda _: queue.first is not None and queue.first.node == to)
+                await self._groups.changed.wait_until(lambda _: has_moved() or self._alarm.space.is_full)
+            if not has_moved():
+                raise ElectionError(f"group {group!r} cannot be moved: {alarm.PROBLEM}")
         except TimeoutError:
             holder = queue.first.node if queue.first is not None else "nobody"
             raise ElectionError(
@@ -213,16 +228,21 @@ class EtcdElection:
             described["groups_without_spare"] = [
                 it for it in self._groups.reporters if not self._table[it].queue.has_spare
             ]
-        warning = _describe_rivals(self._table.addresses.rivals)
-        if warning:
-            described["warnings"] = [warning]
+        warnings = [_describe_rivals(self._table.addresses.rivals)]
         if self._groups.reporters and (left <= 0 or not self._follower.has_begun):
-            described["waiting"] = f"waiting for etcd: {self._link.problem}"
+            described["waiting"] = f"waiting for etcd: {self._problem}"
+        elif self._alarm.space.is_full:
+            warnings.append(alarm.PROBLEM)
+        if any(warnings):
+            described["warnings"] = [warning for warning in warnings if warning]
         return described
 
     def _describe_endpoint(self, url: str, now: float) -> dict[str, object]:
         described: dict[str, object] = {"name": "etcd", "address": url, "state": "not in use"}
-        if self._link.is_up and url == self._link.endpoint.url:
+        is_in_use = self._link.is_up and url == self._link.endpoint.url
+        if is_in_use and not self._renewer.id:
+            described["state"] = "in use, no lease"
+        elif is_in_use:
             described |= {
                 "state": f"in use, lease {self._renewer.id:x}",
                 "heard_ms": round(1000 * (now - self._renewer.answered_at), 1),
@@ -240,6 +260,7 @@ class EtcdElection:
                 tg.start_soon(self._renewer.run, connection)
                 tg.start_soon(self._follower.run, connection)
                 tg.start_soon(self._write, connection)
+                tg.start_soon(self._alarm.run, connection)
                 tg.start_soon(self._renew_token, connection)
                 tg.start_soon(self._share_drained, connection)
         except BaseExceptionGroup as group:
@@ -251,17 +272,21 @@ class EtcdElection:
             self._groups.renew()  # the lease may have expired
 
     async def _write(self, connection: Connection) -> None:
-        try:
-            await self._writer.run(connection)
-        except LeaseNotFoundError:
-            self._renewer.lose()
-            raise
+        while True:
+            try:
+                await self._writer.run(connection)
+            except NoSpaceError:
+                self._alarm.record_refusal()
+            except LeaseNotFoundError:
+                self._renewer.lose()
+                raise
 
     async def _share_drained(self, connection: Connection) -> None:
         """Keep this node's list of drained backends in sync with the list in etcd, which all nodes share."""
 
         async def write(text: str) -> None:
-            await connection.write([Put(key=self._table.keys.drained, value=text.encode(), lease=0)])
+            async with self._alarm.waiting_if_refused():
+                await connection.write([Put(key=self._table.keys.drained, value=text.encode(), lease=0)])
 
         await self._drained.keep_in(self._follower.drained, write)
 
@@ -278,14 +303,21 @@ class EtcdElection:
         self._groups.review_groups(self._table)
         self.cleanup.set(self._renewer.id, self._connection)
 
+    def _space_changed(self) -> None:
+        """Decide all writes again, because a full etcd has refused some, or etcd would now accept more."""
+        self._mark_if_working()
+        self._writer.forget()
+        self._groups.review_groups(self._table)
+
     def _lease_renewed(self) -> None:
         self._mark_if_working()
         self._groups.renew()
         self.cleanup.set(self._renewer.id, self._connection)  # the endpoint or the token may be new
 
     def _mark_if_working(self) -> None:
-        """Mark the connection as working, once there is a lease and the keys were read."""
-        if not self._link.is_up and self._renewer.id and self._follower.is_current:
+        """Mark the connection as working, once the keys were read, and there is a lease or etcd is too full for one."""
+        has_answer = bool(self._renewer.id) or self._alarm.space.is_full
+        if not self._link.is_up and has_answer and self._follower.is_current:
             self._link.mark_working()
 
 

@@ -13,12 +13,13 @@ from collections.abc import Iterable
 from anyio import Event, move_on_after
 
 from kubevip import Latest
-from kubevip_election_etcd._client.values import Delete, Put
+from kubevip_election_etcd._client.values import Delete, Put, Write
+from kubevip_election_etcd._driver.alarm import SpaceAlarm
 from kubevip_election_etcd._driver.lease import LeaseRenewer
 from kubevip_election_etcd._driver.reporter import Reporter
 from kubevip_election_etcd._driver.writer import Writer
 from kubevip_election_etcd._election.keys import write_value
-from kubevip_election_etcd._election.participant import HandOver, Join, Leave, Stay
+from kubevip_election_etcd._election.participant import CheckSpace, HandOver, Join, Leave, Stay
 from kubevip_election_etcd._election.table import GroupTable
 from kubevip_netfilter import clock
 
@@ -29,7 +30,7 @@ class Groups:
     `changed` is set after each review. `moving` maps a group to the target node of a requested move.
     """
 
-    def __init__(self, node: str, table: GroupTable, writer: Writer, renewer: LeaseRenewer) -> None:
+    def __init__(self, node: str, table: GroupTable, writer: Writer, renewer: LeaseRenewer, alarm: SpaceAlarm) -> None:
         self.changed: Latest[object] = Latest(None)
         self.moving: dict[str, str] = {}
         self.reporters: dict[str, Reporter] = {}  # by group, while this node is a candidate for the group
@@ -38,6 +39,7 @@ class Groups:
         self._table = table
         self._writer = writer
         self._renewer = renewer
+        self._alarm = alarm
         self._reported_lease = renewer.lease
         self._leaving: dict[str, Event] = {}  # by group; set when this node's key has been deleted
         self._review_at = math.inf  # the time of the next scheduled review
@@ -96,11 +98,11 @@ class Groups:
         participant = self._table[group]
         lease = self._renewer.id
         self._sync_move_request(group, lease)  # first, because a goodbye must not follow the deletion of the key
-        match participant.decide(clock.now()):
+        match participant.decide(clock.now(), self._alarm.space):
             case Stay(until=until):
                 self.review_at(until)
             case Join():
-                self._writer.ask(
+                self._write(
                     Put(
                         key=participant.key,
                         value=write_value(self._node, participant.fitness, is_drained=participant.is_drained),
@@ -108,19 +110,26 @@ class Groups:
                     )
                 )
             case Leave(created=created):
-                self._writer.ask(Delete(key=participant.key, created=created))
+                self._write(Delete(key=participant.key, created=created))
             case HandOver(why=why):
                 reporter = self.reporters.get(group)
                 if reporter is not None:
                     reporter.hand_over(why)
+            case CheckSpace():
+                self._alarm.request_check()
         self._sync_addresses(group)
+
+    def _write(self, write: Write) -> None:
+        """Queue a write. A full etcd gets no puts, because it would also refuse the deletions in their transaction."""
+        if isinstance(write, Delete) or not self._alarm.space.is_full:
+            self._writer.ask(write)
 
     def _sync_addresses(self, group: str) -> None:
         """Write a key for each address of `group`, delete the others, and decide which addresses this node may use."""
         reporter = self.reporters.get(group)
         addresses = reporter.addresses if reporter is not None else ()
         for write in self._table.addresses.decide(group, addresses, is_holder=bool(self._table[group].created)):
-            self._writer.ask(write)
+            self._write(write)
 
     def _sync_move_request(self, group: str, lease: int) -> None:
         """Write the key that requests a move of `group` or says goodbye, or delete this node's once that is over."""
@@ -129,9 +138,9 @@ class Groups:
         if to is None and (key is None or key.lease == lease):
             to = self._table[group].goodbye or None
         if to is not None and self._table[group].move_to != to:
-            self._writer.ask(Put(key=self._table.keys.move(group), value=to.encode(), lease=lease))
+            self._write(Put(key=self._table.keys.move(group), value=to.encode(), lease=lease))
         elif to is None and key is not None and key.lease == lease:
-            self._writer.ask(Delete(key=key.key, created=key.created))
+            self._write(Delete(key=key.key, created=key.created))
 
     def review_at(self, moment: float) -> None:
         """Schedule a review of all groups for `moment`, a time on `clock`, at the latest."""

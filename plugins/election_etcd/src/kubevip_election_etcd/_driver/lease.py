@@ -15,6 +15,7 @@ from kubevip import Latencies, Lease
 from kubevip_election_etcd._client.connection import Connection
 from kubevip_election_etcd._client.errors import EtcdError, LeaseNotFoundError
 from kubevip_election_etcd._client.values import Grant
+from kubevip_election_etcd._driver.alarm import SpaceAlarm
 from kubevip_election_etcd._election.timing import Timing
 from kubevip_netfilter import clock
 
@@ -27,7 +28,9 @@ class LeaseRenewer:
     `answered_at` is the time of the last renewal on `clock`, and `answer_seconds` is its latency.
     """
 
-    def __init__(self, timing: Timing, changed: Callable[[], None], renewed: Callable[[], None]) -> None:
+    def __init__(
+        self, timing: Timing, alarm: SpaceAlarm, changed: Callable[[], None], renewed: Callable[[], None]
+    ) -> None:
         """Begin without a lease.
 
         :param changed: called when `id` has changed.
@@ -39,6 +42,7 @@ class LeaseRenewer:
         self.answer_seconds = 0.0
         self.renewals = Latencies()
         self._timing = timing
+        self._alarm = alarm
         self._changed = changed
         self._renewed = renewed
 
@@ -48,8 +52,9 @@ class LeaseRenewer:
         :raises EtcdError: the endpoint failed to renew the lease in time. Another endpoint may still renew it.
         """
         while True:
-            if not self.id:
-                await self._acquire(connection)
+            while not self.id:
+                async with self._alarm.waiting_if_refused():
+                    await self._acquire(connection)
             sent_at = clock.now()
             try:
                 grant = await connection.renew(self.id)

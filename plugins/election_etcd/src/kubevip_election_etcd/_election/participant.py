@@ -13,6 +13,9 @@ Rules
    move, that node can serve more of the group, or that node is preferred and has waited for the failback delay.
 4. After a node has requested the deletion of its key, it never holds the group with that key again, because etcd may
    apply the deletion at any time.
+5. While etcd is full, a node can neither publish its fitness nor return to the queue. So no node leaves the queue,
+   except for a holder that stops or cannot serve the whole group. Each node decides by its real
+   fitness. A successor that has become unfit therefore hands the group on, and the last candidate keeps it.
 """
 
 from __future__ import annotations
@@ -66,7 +69,23 @@ class HandOver:
     why: str
 
 
-Decision = Stay | Join | Leave | HandOver
+@frozen(kw_only=True)
+class CheckSpace:
+    """Find out whether etcd is full, then decide again."""
+
+
+Decision = Stay | Join | Leave | HandOver | CheckSpace
+
+
+@frozen(kw_only=True)
+class Space:
+    """Whether etcd is full. If it is not, `checked_at` is the last time at which that was known to be true."""
+
+    is_full: bool = False
+    checked_at: float = math.inf
+
+
+_UNLIMITED = Space()
 
 
 class Participant:
@@ -137,7 +156,7 @@ class Participant:
         self._held_revision = 0
         self._handing_over = None
 
-    def decide(self, now: float) -> Decision:
+    def decide(self, now: float, space: Space = _UNLIMITED) -> Decision:
         """Return the next step at time `now`. The same step is returned until the queue reflects its result."""
         mine = self.mine
         if mine is None:
@@ -146,13 +165,13 @@ class Participant:
             return self._join(now) if self._placement is not None else Stay()
         if self._placement is None or mine.created == self._released_revision:
             return Leave(created=mine.created)
-        if mine.fitness != self.fitness:
+        if mine.fitness != self.fitness and not space.is_full:
             return Join()
         if mine.created == self._held_revision:
-            return self._hold(mine, now)
+            return self._hold(mine, now, space)
 
         blocks_better_node = any(self._sort_key(other) < self._sort_key(mine) for other in self.queue.behind(mine))
-        if blocks_better_node:  # rule 2
+        if blocks_better_node and not space.is_full:  # rule 2
             due = self._requeued_at + REQUEUE_SECONDS
             if now >= due:
                 self._requeued_at = now
@@ -162,7 +181,7 @@ class Participant:
                 return Stay(until=due)
         if self.queue.first == mine:
             self._held_revision = mine.created
-            return self._hold(mine, now)
+            return self._hold(mine, now, space)
         return Stay()
 
     def refusal(self, to: str) -> str:
@@ -180,16 +199,30 @@ class Participant:
         due = self._candidate_since + min(self._preference(self.node), MAX_PREFERRED_NODES) * PREFERENCE_SECONDS
         return Stay(until=due) if now < due and not self.queue else Join()
 
-    def _hold(self, mine: Candidate, now: float) -> Decision:
+    def _hold(self, mine: Candidate, now: float, space: Space) -> Decision:
         """Keep the group, or decide to hand it to the next candidate. A handover is final until `let_go`."""
         if self._handing_over is not None:
             return self._handing_over
-        decision = self._find_reason_to_move(mine, now)
+        if space.is_full:
+            decision = self._find_reason_to_leave_full_store(mine)
+        else:
+            decision = self._find_reason_to_move(mine, now, space)
         if isinstance(decision, HandOver):
             self._handing_over = decision
         return decision
 
-    def _find_reason_to_move(self, mine: Candidate, now: float) -> Decision:
+    def _find_reason_to_leave_full_store(self, mine: Candidate) -> Decision:
+        """Decide whether this node, which holds the group, hands it over although etcd is full (rule 5)."""
+        coverage = min(self.fitness, FitnessScale.SERVES_ALL)
+        waiting = [other for other in self.queue.behind(mine) if other.node != self.node]
+        if any(other.coverage > coverage for other in waiting):
+            return HandOver(why="cannot hold all its addresses" if coverage else "is unfit")
+        # A node that was unfit at the start of the alarm may have recovered, such as a promoted database replica.
+        if not coverage and not all(other.is_drained for other in waiting):
+            return HandOver(why="is unfit")
+        return Stay()
+
+    def _find_reason_to_move(self, mine: Candidate, now: float, space: Space) -> Decision:
         """Decide whether this node, which holds the group, hands it to the next candidate (rule 3)."""
         successor = next(iter(self.queue.behind(mine)), None)
         state = (successor.key, successor.coverage) if successor is not None else None
@@ -210,7 +243,10 @@ class Participant:
         if fail_back_seconds is None or not self._sort_key(successor) < self._sort_key(mine):
             return Stay()
         due = self._next_since + fail_back_seconds
-        return HandOver(why="preferred") if now >= due else Stay(until=due)
+        if now < due:
+            return Stay(until=due)
+        # Nothing else may have been written for a long time, so this node would not know that etcd is full.
+        return HandOver(why="preferred") if space.checked_at >= due else CheckSpace()
 
     def _sort_key(self, candidate: Candidate) -> tuple[bool, int, int]:
         """Return a candidate's sort key. The best candidate has the smallest key."""

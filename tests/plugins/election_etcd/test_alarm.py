@@ -1,0 +1,94 @@
+"""A real etcd that has raised the alarm NOSPACE."""
+
+from __future__ import annotations
+
+import logging
+
+import pytest
+from anyio import create_task_group
+from tests.plugins.election_etcd.nodes import opened, standing
+from tests.plugins.election_etcd.servers import running
+from tests.waiting import until
+
+from kubevip import Placement
+from kubevip.errors import ElectionError
+from kubevip_election_etcd._driver import alarm
+
+pytestmark = [pytest.mark.anyio, pytest.mark.etcd]
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory):
+    with running(tmp_path_factory.mktemp("etcd")) as (member,):
+        yield member
+
+
+@pytest.fixture
+def member(server, monkeypatch):
+    monkeypatch.setattr(alarm, "CHECK_SECONDS", 3600.0)  # the nodes have to find out by themselves
+    yield server
+    set_alarm(server, "DEACTIVATE")
+
+
+def set_alarm(member, action):
+    identifier = member.ask("maintenance/status", {})["header"]["member_id"]
+    member.ask("maintenance/alarm", {"action": action, "memberID": identifier, "alarm": "NOSPACE"})
+
+
+async def wait_for_queue(node, length):
+    await until(lambda: len(node.election.marks("api")) == length)
+
+
+def has_warning(node):
+    return node.election.status().get("warnings") == [alarm.PROBLEM]
+
+
+async def test_group_passes_unfit_nodes_and_stays_on_the_last(member, tmp_path, caplog):
+    async with standing(tmp_path, member.url, "n1", "n2", "n3") as nodes:
+        await wait_for_queue(nodes["n1"], 3)
+        set_alarm(member, "ACTIVATE")
+        for name in ("n2", "n3", "n1"):
+            nodes[name].fitness.set(0)
+            await until(lambda name=name: has_warning(nodes[name]))
+        await until(nodes["n3"].leads)
+        assert await nodes.watch(0.5) == {"n3"}
+        assert len([it for it in caplog.records if it.levelno >= logging.WARNING]) == 3
+        assert nodes["n1"].election.status()["members"][0]["state"].startswith("in use")
+
+
+async def test_stopping_holder_hands_over_before_its_lease_ends(member, tmp_path):
+    async with standing(tmp_path, member.url, "n1", "n2") as nodes:
+        await wait_for_queue(nodes["n1"], 2)
+        set_alarm(member, "ACTIVATE")
+        nodes["n1"].stop()  # n1 goes on renewing its lease
+        assert await nodes.holder() is nodes["n2"]
+
+
+async def test_failback_and_move_wait_for_the_end_of_the_alarm(member, tmp_path):
+    placement = Placement(prefer=("n2",), fail_back_seconds=2.0)
+    async with standing(tmp_path, member.url, "n1", "n2", placement=placement) as nodes:
+        await wait_for_queue(nodes["n1"], 2)
+        set_alarm(member, "ACTIVATE")
+        with pytest.raises(ElectionError, match="NOSPACE"):
+            await nodes["n2"].election.move("api", "n2")
+        await until(lambda: has_warning(nodes["n1"]))
+        assert await nodes.watch(0.5) == {"n1"}
+
+
+async def test_nodes_notice_the_start_and_the_end_of_the_alarm(member, tmp_path, monkeypatch):
+    monkeypatch.setattr(alarm, "CHECK_SECONDS", 0.1)
+    async with standing(tmp_path, member.url, "n1", "n2") as nodes:
+        await wait_for_queue(nodes["n1"], 2)
+        set_alarm(member, "ACTIVATE")
+        await until(lambda: all(map(has_warning, nodes.all)))
+        nodes["n1"].fitness.set(0)
+        await until(nodes["n2"].leads)
+        async with opened(tmp_path, member.url, "n3") as (late,), create_task_group() as tg:
+            tg.start_soon(late.stand)
+            await until(lambda: alarm.PROBLEM in late.election.status().get("waiting", ""))
+            assert late.election.status()["members"][0]["state"] == "in use, no lease"
+            set_alarm(member, "DEACTIVATE")
+            await wait_for_queue(nodes["n2"], 3)
+            await until(lambda: not any(map(has_warning, nodes.all)))
+            assert "waiting" not in late.election.status()
+            tg.cancel_scope.cancel()
