@@ -8,7 +8,9 @@ import weakref
 from collections.abc import Iterator
 
 import pytest
+from anyio import create_task_group, sleep
 
+from kubevip_daemon._process.scheduling import garbage as module
 from kubevip_daemon._process.scheduling.garbage import GarbageCollection, resident_bytes
 
 
@@ -41,7 +43,7 @@ def test_collector_never_looks_through_all_by_itself() -> None:
     kept = [Node() for _ in range(50_000)]
     after = gc.get_stats()
     assert after[2]["collections"] == before[2]["collections"]
-    assert after[0]["collections"] > before[0]["collections"]
+    assert (after[0]["collections"] > before[0]["collections"]) != module._IS_INCREMENTAL
     assert len(kept) == 50_000
 
 
@@ -106,6 +108,30 @@ def test_collector_measures_from_its_last_full_look() -> None:
     memory.megabytes = 300
     garbage.settle()
     assert node() is not None
+
+
+@pytest.fixture
+def anyio_backend(virtual_time):
+    return virtual_time
+
+
+@pytest.mark.anyio
+@pytest.mark.computing
+async def test_garbage_stays_bounded_without_automatic_collection(monkeypatch) -> None:
+    monkeypatch.setattr(module, "_IS_INCREMENTAL", True)
+    garbage = GarbageCollection(Memory())
+    garbage.collect_all()
+    alive = weakref.WeakSet()
+    counts = []
+    async with create_task_group() as tg:
+        tg.start_soon(garbage.collect_periodically)
+        for _ in range(100):
+            alive.update(Node() for _ in range(1000))
+            counts.append(len(alive))
+            await sleep(0.2)
+        tg.cancel_scope.cancel()
+    assert gc.get_threshold()[0] == 0
+    assert max(counts) < 8000
 
 
 def test_resident_memory_is_that_of_this_process() -> None:

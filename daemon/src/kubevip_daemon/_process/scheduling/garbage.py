@@ -11,6 +11,7 @@ from __future__ import annotations
 import gc
 import logging
 import os
+import sys
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
@@ -20,6 +21,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Generator
 
 _logger = logging.getLogger("kubevip.app")
+
+#: These releases have only a young and an old generation. Each automatic collection, and `gc.collect(1)`, also works
+#: on the old one, and may visit every reachable object at once. So there this module starts all collections itself.
+_IS_INCREMENTAL = (3, 14, 0) <= sys.version_info < (3, 14, 5)
 
 #: The number of young objects that one collection scans. With Python's default of 700, collections would be a tenth of
 #: an idle node's work. Ten thousand objects take a millisecond or two, and some megabytes if all are garbage. The
@@ -59,6 +64,13 @@ def _count_objects(*generations: int) -> int:
     return sum(map(len, map(gc.get_objects, generations)))
 
 
+def _collect_young() -> int:
+    """Collect among the young objects, and return how many batches of survivors have become old."""
+    generation = 0 if _IS_INCREMENTAL else 1
+    gc.collect(generation)
+    return gc.get_count()[generation + 1]
+
+
 @contextmanager
 def without_garbage_collection() -> Generator[None]:
     """Disable collection while the body creates long-lived objects; only `collect_all` scans them later."""
@@ -78,7 +90,7 @@ class GarbageCollection:
     """
 
     def __init__(self, resident: Callable[[], int] = resident_bytes, items: Callable[[], int] = int) -> None:
-        gc.set_threshold(_YOUNG, _MIDDLE, _NEVER)
+        gc.set_threshold(0 if _IS_INCREMENTAL else _YOUNG, _MIDDLE, _NEVER)
         self._resident = resident
         self._items = items
         self._limit = self._next_limit()
@@ -96,8 +108,7 @@ class GarbageCollection:
             _logger.info("collecting garbage: %d MB are used", self._resident() // 1_000_000)
             self.collect_all()
         elif gc.isenabled():  # else a large start is under way, and all its objects are young
-            gc.collect(1)
-            _, _, surviving_batches = gc.get_count()
+            surviving_batches = _collect_young()
             if surviving_batches > _MAX_BATCHES or _count_objects(0, 1, 2) > _YOUNG:  # frozen objects do not count
                 gc.freeze()
             else:
@@ -110,17 +121,17 @@ class GarbageCollection:
         collects.
         """
         if gc.isenabled() and _count_objects(0, 1) > _YOUNG // 3:
-            gc.collect(1)
+            _collect_young()
 
     async def collect_periodically(self) -> None:
         """Call `collect_overdue` and `settle` at their intervals, until cancelled."""
         while True:
             with move_on_after(_SETTLE_SECONDS):
                 while True:
-                    has_many = self._items() > _MANY_ITEMS
-                    if has_many:
+                    can_pile_up = _IS_INCREMENTAL or self._items() > _MANY_ITEMS
+                    if can_pile_up:
                         self.collect_overdue()
-                    await sleep(_POLL_SECONDS if has_many else _SLOW_POLL_SECONDS)
+                    await sleep(_POLL_SECONDS if can_pile_up else _SLOW_POLL_SECONDS)
             self.settle()
 
     def _next_limit(self) -> int:
