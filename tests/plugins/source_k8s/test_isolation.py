@@ -196,6 +196,20 @@ async def test_local_pod_sees_the_client_or_an_event_says_why(proxy, masquerade,
         assert len(notes(cluster, "ClientAddressHidden")) == events
 
 
+@pytest.mark.parametrize(
+    ("balance", "policy", "events"),
+    [(Balance.KUBEVIP, "Cluster", 1), (Balance.KUBEVIP, "Local", 0), (Balance.KUBE_PROXY, "Cluster", 0)],
+)
+async def test_event_says_that_traffic_distribution_is_ignored(balance, policy, events):
+    web = service(policy=policy)
+    web["spec"]["trafficDistribution"] = "PreferSameNode"
+    cluster = cluster_of(web)
+    async with following(cluster, balance=balance) as running:
+        await sleep(15)
+        assert len([note for note in notes(cluster, "Ignored") if "trafficDistribution" in note]) == events
+        assert running.source.status()["problems"] == []
+
+
 @pytest.mark.parametrize(("only_allocated", "word"), [(False, "with --pool"), (True, "the agent cloud-provider gives")])
 async def test_waiting_service_is_told_who_gives_addresses(only_allocated, word):
     cluster = cluster_of(service(ip=""), service("quick", ip=""))

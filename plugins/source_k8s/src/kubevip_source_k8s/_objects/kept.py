@@ -30,6 +30,15 @@ if TYPE_CHECKING:
 
 #: The fields that name an object, in its Events and in a patch of it.
 _IDENTITY = ("namespace", "name", "uid", "resourceVersion")
+#: The fields of a Service's spec that are kept unchanged.
+_SPEC_FIELDS = (
+    "type",
+    "loadBalancerClass",
+    "loadBalancerIP",
+    "externalTrafficPolicy",
+    "sessionAffinity",
+    "trafficDistribution",
+)
 
 
 @frozen(kw_only=True)
@@ -51,9 +60,7 @@ def kept_service(value: JsonObject) -> JsonObject:
     if ours:
         kept["annotations"] = ours
 
-    kept_spec = _picked(
-        spec, ("type", "loadBalancerClass", "loadBalancerIP", "externalTrafficPolicy", "sessionAffinity")
-    )
+    kept_spec = _picked(spec, _SPEC_FIELDS)
     ports = objects(spec, "ports")
     if kept_spec.get("type") == "LoadBalancer":
         ports = ports[: MAX_PORTS + 1]  # one more than the limit, so that the excess can be reported

@@ -102,6 +102,10 @@ _CLIENT_HIDDEN = (
     "the Pods see the node instead of the client, because kubevip's proxy opens connections of its own; with "
     "`balance: kube-proxy` or `proxy: nft` they see the client"
 )
+_DISTRIBUTION_IGNORED = (
+    "spec.trafficDistribution is ignored for this address, because kubevip balances over all ready Pods; use "
+    "`balance: kube-proxy`, or `externalTrafficPolicy: Local` for only the holder's Pods"
+)
 _RANGES_IGNORED = (
     "kubevip does not enforce source ranges for the addresses of a ConfigMap; filter the clients in a firewall, or "
     "serve this Service with `kubevip manifest daemonset --services`"
@@ -308,8 +312,12 @@ class _Reader:
             elif not names_address(service):
                 yield "AddressPending", _NO_ADDRESS
         has_tcp = any(text(port, "protocol") in ("", "TCP") for port in objects(service, "spec", "ports"))
-        if rules.hides_clients and has_tcp and text(service, "spec", "externalTrafficPolicy") == "Local":
+        is_local = text(service, "spec", "externalTrafficPolicy") == "Local"
+        if rules.hides_clients and has_tcp and is_local:
             yield "ClientAddressHidden", _CLIENT_HIDDEN
+        # With the policy Local, kube-proxy does not apply the field to external traffic either.
+        if rules.balances and not is_local and text(service, "spec", "trafficDistribution"):
+            yield IGNORED, _DISTRIBUTION_IGNORED
         # This is no problem for `kubevip status --check`, because a later release may have written the annotation.
         for name in self._list_unknown(OWN_PREFIX):
             yield IGNORED, f"{name}: {_describe_unknown(name)}"
