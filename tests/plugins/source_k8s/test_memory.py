@@ -172,3 +172,21 @@ async def test_cordon_outlasts_a_restart_without_the_api(cluster: FakeCluster, t
         await until_thread_is_done(lambda: after.source.status()["drained"] == "cordoned")
         await sleep(300)
         assert after.source.status()["drained"] == ""
+
+
+async def test_node_from_the_disk_gets_time_to_become_ready(cluster: FakeCluster, tmp_path: Path) -> None:
+    cluster.put(NODES, {"metadata": {"name": "n1"}})
+    config = {"election": "raft", "drain_when": tuple(NodeState)}
+    async with following(cluster, tmp_path, **config) as before:
+        await until_addresses(before, "192.168.0.80", "192.168.0.81")
+        await remembered(tmp_path)
+    cluster.put(NODES, {"metadata": {"name": "n1"}, "status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}})
+    cluster.fail(Drop(), **AWAY)
+    async with following(cluster, tmp_path, **config) as after:
+        await until_addresses(after, "192.168.0.80", "192.168.0.81")
+        await sleep(100)
+        cluster.heal()
+        await sleep(29)
+        assert after.source.status()["drained"] == ""
+        await sleep(40)
+        assert after.source.status()["drained"] == "not ready"

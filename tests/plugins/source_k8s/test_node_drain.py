@@ -9,7 +9,7 @@ from tests.plugins.source_k8s.objects import endpoint_slice, service
 from tests.plugins.source_k8s.test_former_leases import TAKES_PART
 
 from kubevip_k8s import ENDPOINT_SLICES, EVENTS, LEASES, NAMESPACES, NODES, SERVICES
-from kubevip_k8s.testing import Delay, Fail, FakeCluster
+from kubevip_k8s.testing import Delay, Drop, Fail, FakeCluster
 from kubevip_source_k8s._config import K8sSourceConfig, Mode, NodeState
 from kubevip_source_k8s._objects.node import EXCLUDED
 
@@ -80,15 +80,70 @@ def test_source_drains_only_its_own_groups_of_services(more):
 STRICT = {"election": "raft", "drain_when": BOTH, "last_resort": False}
 
 
-@pytest.mark.parametrize("state", ["cordoned", "without network"])
+@pytest.mark.parametrize("state", ["cordoned", "without network", "not ready"])
 async def test_node_is_the_last_choice_and_keeps_its_addresses(cluster, state):
     condition = {"type": "NetworkUnavailable", "status": str(state == "without network")}
-    cluster.put(NODES, node("n1", state) | {"status": {"conditions": [condition]}})
+    ready = {"type": "Ready", "status": str(state != "not ready")}
+    cluster.put(NODES, node("n1", state) | {"status": {"conditions": [condition, ready]}})
     async with following(cluster, **STRICT) as source:
         await sleep(10)
         groups = [group for part in (source.now, *source.now.parts.values()) for group in part.groups]
         assert [(it.is_drained, it.is_last_choice) for it in groups] == [(False, True)] * 2
         assert (len(source.addresses), source.source.status()["drained"]) == (2, state)
+
+
+def set_ready(cluster, status):
+    cluster.put(NODES, node("n1") | {"status": {"conditions": [{"type": "Ready", "status": status}]}})
+
+
+def was_last_choice(source):
+    published = source.published.value
+    return any(group.is_last_choice for it in published for part in (it, *it.parts.values()) for group in part.groups)
+
+
+@pytest.mark.parametrize("status", ["False", "Unknown"])
+async def test_node_is_the_last_choice_after_30_s_not_ready(cluster, status):
+    set_ready(cluster, "True")
+    async with following(cluster, **STRICT) as source:
+        for _ in range(2):  # as when the kubelet restarts twice
+            await sleep(2)
+            set_ready(cluster, status)
+            await sleep(28)
+            set_ready(cluster, "True")
+        await sleep(2)
+        set_ready(cluster, status)
+        await sleep(28)
+        assert not was_last_choice(source)
+        await sleep(4)
+        assert was_last_choice(source)
+        assert (len(source.addresses), source.source.status()["drained"]) == (2, "not ready")
+        set_ready(cluster, "True")
+        await sleep(1)
+        assert source.source.status()["drained"] == ""
+
+
+async def test_node_that_registers_late_is_the_last_choice_at_once(cluster):
+    async with following(cluster, **STRICT) as source:
+        await sleep(5)
+        set_ready(cluster, "False")
+        await sleep(1)
+        assert was_last_choice(source)
+
+
+async def test_outage_of_the_api_does_not_count_as_not_ready(cluster):
+    set_ready(cluster, "True")
+    async with following(cluster, **STRICT) as source:
+        await sleep(2)
+        set_ready(cluster, "Unknown")
+        await sleep(20)
+        cluster.fail(Drop(), when=lambda request: True, times=10_000)
+        cluster.drop_watches()
+        await sleep(120)
+        cluster.heal()
+        await sleep(25)
+        set_ready(cluster, "True")
+        await sleep(60)
+        assert not was_last_choice(source)
 
 
 async def test_routes_are_demoted_while_a_service_has_no_endpoint(cluster):

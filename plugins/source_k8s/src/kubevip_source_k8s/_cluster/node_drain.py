@@ -1,4 +1,4 @@
-"""Moves addresses away from this node if its Node is cordoned, excluded or deleted, or has no network.
+"""Moves addresses away from this node if its Node is cordoned, excluded, deleted or not ready, or has no network.
 
 The Kubernetes source runs `NodeDrain`, and passes its result on to the election. A drained node is the last choice for
 every virtual IP. With `lastResort: false`, an excluded or deleted node also gets a ban: after a short time for an
@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING
 
-from anyio import move_on_after
+from anyio import current_time, move_on_after
 
 from kubevip import Latest
 from kubevip_source_k8s._config import NodeState
@@ -28,11 +28,18 @@ log = logging.getLogger("kubevip.k8s")
 #: The election gets this long to move the addresses without downtime. Then this node drops the remaining addresses.
 MOVE_SECONDS = 3.0
 
+#: A Node is briefly not ready when its kubelet restarts, and after an outage of the API server. Its Pods keep serving,
+#: so its addresses move only after this time.
+NOT_READY_SECONDS = 30.0
+#: How often the watch of the Node is checked during that time.
+_POLL_SECONDS = 1.0
+
 
 class NodeDrain:
     """Tracks why this node is drained, and calls `on_change` when `reason`, `ban` or `own` changes.
 
-    :param states: the states that drain the node. A node that is deleted or has no network is always drained.
+    :param states: the states that drain the node. A node that is deleted, is not ready or has no network is always
+        drained.
     :param is_last_resort: a drained node still holds the addresses that no other node can hold, so there is never a
         `ban`. The exclusion label then applies only while some node lacks it. Otherwise it would drain every node of a
         cluster that has only control-plane nodes.
@@ -59,6 +66,8 @@ class NodeDrain:
         self._on_change = on_change
         self._is_last_resort = is_last_resort
         self._was_listed = False  # whether this Node was ever seen, so that its absence means a deletion
+        self._is_not_ready = Latest(False)  # what the Node's condition says now
+        self._has_grace = False  # whether the Node may still become ready without being drained
 
     @property
     def problem(self) -> str:
@@ -81,6 +90,21 @@ class NodeDrain:
         """Return when this node may hold addresses."""
         await self.reason.wait_until(lambda reason: self._is_last_resort or not reason.is_severe)
 
+    async def follow_readiness(self) -> None:
+        """Drain this node each time its Node has been not ready for `NOT_READY_SECONDS`. Runs until cancelled."""
+        while True:
+            await self._is_not_ready.wait_until(bool)
+            due = current_time() + NOT_READY_SECONDS
+            while self._is_not_ready.value and current_time() < due:
+                with move_on_after(_POLL_SECONDS):
+                    await self._is_not_ready.wait_until(lambda is_not_ready: not is_not_ready)
+                if self._nodes.own.problem:  # the Node may be ready, and the kubelet needs time after an outage
+                    due = current_time() + NOT_READY_SECONDS
+            if self._is_not_ready.value:
+                self._has_grace = False
+                self.update()
+            await self._is_not_ready.wait_until(lambda is_not_ready: not is_not_ready)
+
     async def run(self) -> None:
         """Each time this node has to give up its addresses, wait `MOVE_SECONDS` and then impose the ban."""
         if self._is_last_resort:
@@ -98,6 +122,9 @@ class NodeDrain:
         if listed is not None and listed != self.own:
             self.own = listed
             self._on_change()
+        self._is_not_ready.set(self.own.is_not_ready)
+        # A Node that is not ready when it is first read gets no grace, because its network may never have worked.
+        self._has_grace |= listed is not None and not listed.is_not_ready
         reason = self._find_reason(listed)
         if reason != self.reason.value:
             self._set_reason(reason)
@@ -115,7 +142,9 @@ class NodeDrain:
                 return DrainReason.EXCLUDED
         if own.is_leaving and NodeState.CORDONED in self._states:
             return DrainReason.CORDONED
-        return DrainReason.WITHOUT_NETWORK if own.lacks_network else DrainReason.NONE
+        if own.lacks_network:
+            return DrainReason.WITHOUT_NETWORK
+        return DrainReason.NOT_READY if own.is_not_ready and not self._has_grace else DrainReason.NONE
 
     def _list_included(self) -> frozenset[str]:
         """Return the nodes that are not excluded from load balancers."""
@@ -128,7 +157,8 @@ class NodeDrain:
             log.info("node %s is %s: it holds %s", self._node, reason.value, held)
         else:
             before = self.reason.value
-            log.info("node %s is no longer %s: it holds addresses again", self._node, before.value)
+            state = "ready" if before is DrainReason.NOT_READY else f"no longer {before.value}"
+            log.info("node %s is %s: it holds addresses again", self._node, state)
         self.reason.set(reason)
         self._on_change()
         if self._disk_cache is not None:

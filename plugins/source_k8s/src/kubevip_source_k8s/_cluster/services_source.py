@@ -177,6 +177,7 @@ class ServicesSource:
             watches_own = bool(self._config.drain_when) or self._bgp.needs_own_node
             tg.start_soon(partial(self._nodes.run, self._on_nodes, watches_own=watches_own))
             tg.start_soon(self._drain.run)
+            tg.start_soon(self._drain.follow_readiness)
             if self._config.share is not None and self._config.share.group is not None:
                 tg.start_soon(self._follow_shared_group, self._config.share, feed.status)
             if self._disk_cache is not None:

@@ -62,6 +62,8 @@ class NodeInfo:
     is_excluded: bool = False
     is_out_of_service: bool = False
     is_ready: bool = False
+    is_not_ready: bool = False
+    """The condition Ready is False or Unknown. Without the condition, a Node is neither ready nor not ready."""
     lacks_network: bool = False
 
 
@@ -91,6 +93,7 @@ def read_node(node: JsonObject, *, keeps_labels: bool = False, annotation_prefix
         is_excluded=is_excluded(labels),
         is_out_of_service=OUT_OF_SERVICE_TAINT in taints,
         is_ready=conditions.get("Ready") == "True",
+        is_not_ready=conditions.get("Ready") in ("False", "Unknown"),
         lacks_network=conditions.get(NO_NETWORK) == "True",
     )
 

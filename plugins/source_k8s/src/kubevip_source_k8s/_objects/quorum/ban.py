@@ -23,13 +23,14 @@ class DrainReason(enum.Enum):
     NONE = ""
     CORDONED = "cordoned"
     WITHOUT_NETWORK = "without network"
+    NOT_READY = "not ready"
     EXCLUDED = "excluded"
     DELETED = "deleted"
 
     @property
     def is_mild(self) -> bool:
         """Whether the node only becomes the last choice, because its Pods may still be the only Pods of a Service."""
-        return self in (DrainReason.CORDONED, DrainReason.WITHOUT_NETWORK)
+        return self in (DrainReason.CORDONED, DrainReason.WITHOUT_NETWORK, DrainReason.NOT_READY)
 
     @property
     def is_severe(self) -> bool:
