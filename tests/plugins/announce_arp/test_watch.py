@@ -18,6 +18,7 @@ from tests.stages import long_except
 from kubevip import Health, Interface, Latest, Level, Machine, VirtualIP
 from kubevip.testing import make_host
 from kubevip_announce_arp._address.watch import network_watch, schedule
+from kubevip_announce_arp._address.watch.holder_check import HolderCheck, Observed
 from kubevip_announce_arp._address.watch.network_watch import NetworkWatch
 from kubevip_announce_arp._arp.marks import HERE
 from kubevip_netfilter import frames
@@ -513,6 +514,19 @@ async def test_node_that_was_cut_off_dates_no_outage_itself(open_switch, seconds
         await sleep(seconds)
         presumed = current_time() - 0.2
         assert standby.watch.end_outage(VIP, presumed) == presumed
+
+
+@pytest.mark.parametrize(
+    ("answered_at", "missed_at", "start"), [(9, None, 10), (10.2, None, 10.2), (10.2, 12.5, 10.2), (12, None, 12.5)]
+)
+def test_reply_after_the_last_heartbeat_dates_the_outage(answered_at, missed_at, start):
+    """The election last heard the holder at 10, and the failover ends at 13."""
+    check = HolderCheck(lambda address: None)
+    observed = check.observed[VIP] = Observed(VIP)
+    check.note_answer(observed, b"holder", answered_at, is_member=True)
+    if missed_at:
+        check.record(observed, [], missed_at)
+    assert check.estimate_outage_start(observed, 10, 13, schedule.Turn()) == start
 
 
 @pytest.mark.parametrize("turns", range(3))

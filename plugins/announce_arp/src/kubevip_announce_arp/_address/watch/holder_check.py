@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 
 _PROBED_SECONDS = 3.0  # longer than any pause between the probes of a node that waits for an address
 _SAME_FAULT_SECONDS = 4.0  # machines that fall silent within this time are presumed to have failed together
+#: An election's last contact with a holder can precede the fault by one heartbeat, so a reply may follow it.
+_HEARTBEAT_SECONDS = 0.3
 
 
 class Answer(Enum):
@@ -161,6 +163,8 @@ class HolderCheck:
         silent_since = self._silent_since.get(observed.holder, math.inf)
         missed_at = min(observed.missed_at, silent_since if silent_since > observed.answered_at else math.inf)
         is_unconfirmed = self.confirmed_at < missed_at  # then the miss may have been a fault of this node's link
+        if presumed is not None and presumed < observed.answered_at <= presumed + _HEARTBEAT_SECONDS:
+            return observed.answered_at
         if presumed is not None and observed.answered_at <= presumed and (presumed <= missed_at or is_unconfirmed):
             return presumed
         if missed_at < math.inf and (observed.holder or presumed is not None):
