@@ -230,6 +230,21 @@ def test_only_voter_passes_its_vote_on_when_it_stops(joined_seconds) -> None:
     assert group.leaders == group.holders == ["n2"]
 
 
+@pytest.mark.parametrize("delay", [0.02, 0.1, 0.2])
+def test_one_voter_is_left_when_both_of_two_stop(delay) -> None:
+    """The second machine stops while it is getting the vote of the first."""
+    group = Group(1, max_voters=5)
+    group.elect()
+    group.invite("n2")
+    group.advance(3)
+    group.offer("n1", is_leaving=True)
+    group.advance(delay)
+    group.offer("n2", is_leaving=True)
+    group.advance(1.5)
+    (leader,) = group.leaders
+    assert group["n1"].members == group["n2"].members == (leader,)
+
+
 def grow_to_three():
     group = Group(1, max_voters=5)
     group.elect()

@@ -351,6 +351,7 @@ class MemberChanges:
             is_control_plane=record.is_control_plane,
             here_seconds=now - peer.here_since if peer is not None and is_here else 0.0,
             away_seconds=away_seconds,
+            is_leader=record.name == roster.process.name,
             is_stopping=offers is not None and offers.is_leaving,
             is_deleted=roster.is_deleted(record.name),
             is_draining=record.name in roster.cluster.draining,

@@ -11,7 +11,8 @@ demoted first, and its replacement is promoted afterwards. When a better member 
 member is promoted first.
 
 Three voters become fewer only when one is deleted. A voter that stops keeps its vote, so that any majority can restart
-the cluster. The exception is the only voter, which transfers its vote before it stops.
+the cluster. The exception is the only voter, which transfers its vote before it stops. If its successor
+stops during that transfer, the leader keeps its vote.
 """
 
 from __future__ import annotations
@@ -56,6 +57,7 @@ class Member:
     is_control_plane: bool = False
     here_seconds: float = 0.0
     away_seconds: float = 0.0
+    is_leader: bool = False
     is_stopping: bool = False
     is_deleted: bool = False
     is_draining: bool = False
@@ -138,10 +140,21 @@ def _list_going(voters: Sequence[Member], ready: Sequence[Member], departures: _
     """Return the voters that should lose their votes."""
     going = departures.lost | departures.deleted
     if len(ready) + len(voters) - len(going) < FEW:  # otherwise three voters can do without the stopping one
-        going |= departures.passing
+        going |= departures.passing - _list_last_voter(voters, ready)
     if _has_control_plane(voters, ready):
         going |= {voter.name for voter in voters if not voter.is_control_plane}
     return going
+
+
+def _list_last_voter(voters: Sequence[Member], ready: Sequence[Member]) -> set[str]:
+    """Return the leader if all voters stop and no other member can take their votes; otherwise return no name.
+
+    One of them has to remain the voter. Demoting the leader would take an election, and another wait for promises. Both
+    machines would then stop as voters, and neither could restart the cluster alone.
+    """
+    if ready or not all(voter.is_stopping for voter in voters):
+        return set()
+    return {voter.name for voter in voters if voter.is_leader}
 
 
 def _has_control_plane(voters: Sequence[Member], ready: Sequence[Member]) -> bool:
