@@ -72,7 +72,7 @@ test-cluster: setup ## As root: the documentation's commands in such clusters; T
 	@tools/cluster/cluster prepare $(RELEASED)
 	-@$(if $(filter routing upstream,$(or $(TESTS),routing)),tools/apiserver upstream) # the tests cannot download
 	@$(PYTEST) --timeout 5400 --verbose --capture no $(ARGS) \
-		$(patsubst %,tests/cluster/test_%.py,$(or $(TESTS),guides first_service upgrade steady pair shrinking recipes routing anycast manager removal))
+		$(patsubst %,tests/cluster/test_%.py,$(or $(TESTS),guides first_service upgrade steady pair shrinking recipes routing anycast manager removal readiness))
 
 chart: setup     ## Write the Helm chart and the plain manifests into dist/
 	@$(BIN)/python tools/manifests.py dist

@@ -1,0 +1,84 @@
+"""Services' addresses leave a Node that stays not ready, and ignore the usual short interruptions."""
+
+import pytest
+from tests.cluster.cluster import SERVICES_STATE, VIP, eventually, is_ready, pause
+
+API_SERVER = "/etc/kubernetes/manifests/kube-apiserver.yaml"
+
+
+@pytest.fixture(scope="module")
+def cluster(nodes):
+    nodes.tool("create", 1, 2)
+    nodes.kubectl("taint nodes n1 node-role.kubernetes.io/control-plane-")
+    nodes.sh("n1", "kubevip manifest daemonset --services --pool default=192.168.0.200/29 | kubectl apply -f -")
+    nodes.start_shop(3)
+    nodes.kubectl("expose deployment shop --type LoadBalancer --port 80")
+    nodes.wait_for_roll_out()
+    nodes.wait_for_voters(3, SERVICES_STATE)
+    return nodes
+
+
+@pytest.fixture
+def address(cluster):
+    eventually(lambda: list_ready(cluster) == cluster.nodes, "ready Nodes")
+    address = cluster.address_of("shop")
+    eventually(lambda: cluster.ask(address), "an answer")
+    return address
+
+
+def list_ready(cluster):
+    return [it["metadata"]["name"] for it in cluster.get("nodes")["items"] if is_ready(it)]
+
+
+def list_drained(cluster):
+    statuses = {node: cluster.status(node, SERVICES_STATE) for node in cluster.nodes}
+    return [node for node, status in statuses.items() if any(it["fitness"] <= 2 for it in status["groups"])]
+
+
+def test_restart_of_the_kubelet_moves_nothing(cluster, address):
+    holder = cluster.holder(address)
+    with cluster.watching("http", address) as seen:
+        cluster.sh(holder, "systemctl stop kubelet")
+        eventually(lambda: holder not in list_ready(cluster), "a Node that is not ready")
+        cluster.sh(holder, "systemctl start kubelet")
+        pause(40)
+    assert cluster.holders(address) == [holder]
+    assert seen["longest"] <= 2.5
+
+
+def test_outage_of_the_api_server_moves_nothing(cluster, address):
+    """The holder's kubelet returns last, long after the controller manager has marked its Node."""
+    holder = cluster.holder(address)
+    cluster.sh("n1", f"mv {API_SERVER} /root")
+    eventually(lambda: not cluster.sh("n1", "ss -Hltn sport = :6443"), "a stopped API server")
+    pause(60)
+    cluster.sh("n1", f"mv /root/kube-apiserver.yaml {API_SERVER}")
+    eventually(lambda: cluster.sh("n1", "ss -Hltn sport = :6443"), "a running API server")
+    cluster.sh(holder, "systemctl stop kubelet")
+    eventually(lambda: holder not in list_ready(cluster), "a Node that is not ready")
+    pause(5)
+    cluster.sh(holder, "systemctl start kubelet")
+    pause(40)
+    assert cluster.holders(address) == [holder]
+
+
+def test_address_leaves_a_node_whose_kubelet_stays_down(cluster, address):
+    holder = cluster.holder(address)
+    cluster.sh(holder, "systemctl stop kubelet")
+    eventually(lambda: cluster.holders(address) not in ([], [holder]), "another holder")
+    assert list_drained(cluster) == [holder]
+    eventually(lambda: cluster.ask(address), "an answer")
+    cluster.sh(holder, "systemctl start kubelet")
+    eventually(lambda: not list_drained(cluster), "no drained node")
+
+
+def test_addresses_stay_up_while_no_node_is_ready(cluster, address):
+    with cluster.watching("ping", address) as seen:
+        for node in cluster.nodes:
+            cluster.sh(node, "systemctl stop kubelet")
+        eventually(lambda: list_drained(cluster) == cluster.nodes, "only drained nodes")
+        pause(5)
+    assert len(cluster.holders(address)) == 1
+    assert seen["longest"] <= 1.5
+    assert cluster.holders(VIP) == ["n1"]
+    assert [it["fitness"] for it in cluster.status("n1")["groups"]] == [100]
