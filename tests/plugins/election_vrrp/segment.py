@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from contextlib import asynccontextmanager
+import math
+from contextlib import asynccontextmanager, contextmanager
 from ipaddress import ip_address, ip_interface
 
 from anyio import CancelScope, Event, create_task_group, current_time, sleep
@@ -32,6 +33,7 @@ class Link:
         self.segment, self.node, self.site = segment, node, site
         self.packets, self.arrived = [], Event()
         self.has_bounced = False
+        self.is_paused = False
         segment.links.append(self)
 
     def close(self) -> None:
@@ -54,7 +56,8 @@ class Link:
 
     def deliver(self, packet) -> None:
         self.packets.append(packet)
-        self.arrived.set()
+        if not self.is_paused:
+            self.arrived.set()
 
     async def wait(self) -> None:
         if not self.packets:
@@ -82,6 +85,22 @@ class Node:
     @property
     def terms(self) -> set[int]:
         return {it.term for it in self.reports if isinstance(it, Leading)}
+
+    @contextmanager
+    def paused(self):
+        """Stop the candidate as SIGSTOP would. Packets wait in its socket."""
+        candidate = self.election._candidates["web"]
+        links = [port._link for port in candidate.ports]
+        for link in links:
+            link.is_paused = True
+        candidate.step = lambda: setattr(candidate.router, "due", math.inf)
+        due = candidate.router.due
+        yield
+        for link in links:
+            link.is_paused = False
+        del candidate.step
+        candidate.router.due = due
+        candidate.wake()
 
     def problems(self) -> list[str]:
         return [it["message"] for it in self.election.status()["problem_details"]]

@@ -150,6 +150,33 @@ async def test_prefer_orders_members_without_priorities(tmp_path) -> None:
         assert await segment.watch(2) == [["n1"], ["n2"]]
 
 
+@pytest.mark.parametrize("prefer", [("n2",), ("N2", "n1"), ("n3", "n4", "n5", "n2", "n1")], ids=str)
+@pytest.mark.parametrize("keys", [{}, {"interval": "1400ms", "priority": 250}], ids=str)
+async def test_prefer_needs_no_members(tmp_path, keys, prefer) -> None:
+    async with open_segment(tmp_path) as segment:
+        _, second = await start_pair(segment, config_of(id=51, **keys), prefer=prefer, fail_back_seconds=5.0)
+        assert await segment.watch(15) == [["n1"], ["n2"]]
+        assert second.reports[-1].cause.is_planned
+
+
+async def test_names_of_members_are_added_without_a_restart(tmp_path) -> None:
+    async with open_segment(tmp_path) as segment:
+        first, second = await start_pair(segment, config_of(id=51))
+        named = config_of(id=51, members=[{"name": "n1"}, {"name": "n2"}])
+        assert [it.election.reconfigure(named) for it in (first, second)] == [True, True]
+        await sleep(1)
+        assert second.reports[-1] == Following(leader="n1")
+        first.scope.cancel()
+        await sleep(0.005)
+        assert segment.holders() == ["n2"]
+
+
+async def test_prefer_moves_nothing_without_fail_back(tmp_path) -> None:
+    async with open_segment(tmp_path) as segment:
+        await start_pair(segment, config_of(id=51), prefer=("n2",))
+        assert await segment.watch(15) == [["n1"]]
+
+
 @pytest.mark.parametrize(("priorities", "winner"), [((150, 100), "n1"), ((100, 100), "n2"), ((255, 255), "n2")])
 async def test_one_holder_stays_within_an_interval_after_a_partition(tmp_path, priorities, winner) -> None:
     members = [{"name": name, "priority": it} for name, it in zip(("n1", "n2"), priorities, strict=True)]
@@ -183,6 +210,19 @@ async def test_unfit_holder_gives_way_without_preemption(tmp_path, priorities) -
         assert await segment.watch(0.05) == [["n1"], ["n2"]]
         first.fitness.set(100)
         assert await segment.watch(3) == [["n2"]]
+
+
+@pytest.mark.parametrize("interval", ["100ms", "1400ms"])
+async def test_unfit_backup_follows_its_holder_through_offers(tmp_path, interval) -> None:
+    async with open_segment(tmp_path) as segment:
+        first, second = await start_pair(segment, config_of(id=51, interval=interval))
+        second.fitness.set(0)
+        first.fitness.set(0)
+        await sleep(30)
+        assert second.reports == [Following(leader="10.0.0.1")]
+        first.scope.cancel()
+        await sleep(3)
+        assert segment.holders() == ["n2"]
 
 
 async def test_holder_stays_while_all_are_unfit(tmp_path) -> None:

@@ -2,8 +2,9 @@
 
 import pytest
 from anyio import sleep
-from tests.plugins.election_vrrp.segment import open_segment
-from tests.plugins.election_vrrp.test_election import PAIR, start_pair
+from tests.plugins.election_vrrp.segment import config_of, open_segment
+from tests.plugins.election_vrrp.test_election import MEMBERS, PAIR, start_pair
+from tests.waiting import until
 
 pytestmark = pytest.mark.anyio
 
@@ -37,5 +38,48 @@ async def test_holder_records_a_second_holder_that_had_addresses(tmp_path, fitne
         second.fitness.set(fitness)
         await sleep(1)
         segment.dropped.clear()
-        await sleep(1)
+        await sleep(2)
         assert [(record.kind, record.member) for record in first.records] == records
+
+
+@pytest.mark.parametrize("interval", ["100ms", "1400ms"])
+@pytest.mark.parametrize(("paused", "other"), [("n1", "n2"), ("n2", "n1")], ids=["loses the tie", "wins the tie"])
+async def test_pause_of_the_holder_is_no_split_brain(tmp_path, interval, paused, other):
+    config = config_of(id=51, interval=interval, priority=250)
+    async with open_segment(tmp_path) as segment:
+        old = segment.start(paused, config)
+        await sleep(10)
+        new = segment.start(other, config)
+        await sleep(10)
+        with old.paused():
+            await sleep(10)
+            assert segment.holders() == [other]
+        assert await segment.watch(10) == [[other]]
+        assert (old.records, new.records) == ([], [])
+
+
+@pytest.mark.parametrize("interval", ["100ms", "1400ms"])
+async def test_backup_that_only_probed_is_no_split_brain(tmp_path, interval):
+    """The backup misses the advertisements during its own pause, so it claims the group when it resumes."""
+    async with open_segment(tmp_path) as segment:
+        first, second = await start_pair(segment, config_of(id=51, interval=interval, members=MEMBERS))
+        await sleep(10)
+        second.has_all_up = False
+        segment.dropped.add(("n1", "n2"))
+        with second.paused():
+            await sleep(10)
+        segment.dropped.clear()
+        await sleep(10)
+        assert (segment.holders(), len(second.terms), first.records, second.records) == (["n1"], 1, [], [])
+
+
+async def test_firewall_that_drops_vrrp_is_no_split_brain(tmp_path):
+    async with open_segment(tmp_path) as segment:
+        first, second = await start_pair(segment)
+        second.has_all_up = False
+        segment.dropped.add(("n1", "n2"))
+        await until(lambda: second.holds)
+        await sleep(0.3)
+        second.fitness.set(0)  # the holder has answered its probes
+        await sleep(10)
+        assert first.records == []

@@ -15,6 +15,7 @@ import logging
 import math
 import zlib
 from contextlib import ExitStack
+from functools import partial
 from typing import TYPE_CHECKING
 
 from anyio import CancelScope, create_task_group, current_time, get_cancelled_exc_class, sleep, sleep_forever
@@ -23,7 +24,17 @@ from kubevip import Cause, Following, Latest, Leading
 from kubevip.status import HistoryRow
 from kubevip_election_vrrp._network import neighbours, raw
 from kubevip_election_vrrp._port import Port
-from kubevip_election_vrrp._protocol.router import GOODBYE, UPGRADED, PeerAdvertisement, Router, State, rank_of, weigh
+from kubevip_election_vrrp._protocol.router import (
+    GOODBYE,
+    NO_ADDRESSES,
+    OWNER,
+    UPGRADED,
+    PeerAdvertisement,
+    Router,
+    State,
+    rank_of,
+    weigh,
+)
 
 if TYPE_CHECKING:
     from kubevip import Candidacy, Host, IPAddress, VirtualIP
@@ -38,6 +49,8 @@ _FIRST_CLEANUP_ORDER = 1000  # the goodbye runs after all other cleanup actions
 #: The delay before the addresses are announced a second time after a split brain. The loser's last announcement may
 #: still be in flight, and Linux ignores a second change within one second.
 _ANNOUNCE_AGAIN_SECONDS = 1.1
+#: A new holder advertises before it probes. If it then leaves the addresses alone, it says so within this time.
+_CONFIRM_SPLIT_BRAIN_SECONDS = 1.0
 
 
 class Candidate:
@@ -69,6 +82,7 @@ class Candidate:
         self._reported: Leading | Following = Following()
         self._timer = CancelScope()
         self._split_brains = Latest(0)
+        self._unconfirmed: dict[str, float] = {}  # when to record each second holder, unless it only probes
         self._read_at = -math.inf  # when the sockets were last read
         # At the last advertisement: this node had all addresses, and heard no second holder.
         self._is_sole_holder = False
@@ -132,6 +146,7 @@ class Candidate:
         self._follow_vips()
         self._update_rank(now)
         router.set_link(all([port.is_up() for port in self.ports]), now)
+        router.has_addresses = self._candidacy.has_all_up()
         self._receive(now)
         router.may_hold = self._candidacy.may_lead() and not self.is_listening(now)
         priority = router.tick(now)
@@ -144,24 +159,32 @@ class Candidate:
             self._report_leading(now)
         if router.split_brains != self._split_brains.value:
             self._split_brains.set(router.split_brains)
-            self._record_split_brain(now)
+            self._note_second_holder(now)
+        self._record_split_brains(now)
         has_all_up = router.state is State.HOLDER and self._candidacy.has_all_up()
         self._has_all_up_since = min(self._has_all_up_since, now) if has_all_up else math.inf
         self._timer.deadline = router.due
 
-    def _record_split_brain(self, now: float) -> None:
-        """Record the second holder that this node has just heard, if both nodes have had the addresses."""
+    def _note_second_holder(self, now: float) -> None:
+        """Note the second holder that this node has just heard, if both nodes may have had the addresses."""
         other = self.router.second_holder
-        # A node that finds all addresses in use advertises the priority 1. The previous holder advertises once more
-        # after this node has preempted it.
-        if other is not None and other.priority > 1 and now > self._has_all_up_since + other.interval_seconds:
-            group = self._candidacy.group
+        if other is None or other.priority == NO_ADDRESSES:
+            return
+        # The previous holder advertises once more after this node has preempted it.
+        if now > self._has_all_up_since + other.interval_seconds:
+            self._unconfirmed.setdefault(other.sender, now + _CONFIRM_SPLIT_BRAIN_SECONDS)
+
+    def _record_split_brains(self, now: float) -> None:
+        """Record each second holder that has not said in time that it has no addresses."""
+        group = self._candidacy.group
+        for sender in [sender for sender, due in self._unconfirmed.items() if now >= due]:
+            del self._unconfirmed[sender]
             message = (
-                f"{other.sender} and {self._host.node_name} both held group {group}, until they received each other's "
+                f"{sender} and {self._host.node_name} both held group {group}, until they received each other's "
                 "advertisements"
             )
             logger.warning("split brain: %s", message)
-            self._host.record(HistoryRow(kind="split-brain", message=message, groups=(group,), member=other.sender))
+            self._host.record(HistoryRow(kind="split-brain", message=message, groups=(group,), member=sender))
 
     def _receive(self, now: float) -> None:
         """Pass the advertisements that have come to the router."""
@@ -183,6 +206,8 @@ class Candidate:
                     is_planned=advertisement.is_planned,
                 )
                 self.router.hear(heard, now)
+                if heard.priority == NO_ADDRESSES:
+                    self._unconfirmed.pop(heard.sender, None)
 
     def _hears_mismatch(self) -> bool:
         return any(port.hears_mismatch for port in self.ports)
@@ -204,12 +229,15 @@ class Candidate:
         fitness = candidacy.fitness.value
         added = candidacy.weights.value
         self._max_added = max(self._max_added, added)
-        others = (config.priority_of(it, prefer) for it in config.members if it is not own)
-        best = tuple(weigh(it, weight=config.weight, added=self._max_added) for it in others)
-        self.router.other_priorities = None if own is None else best
-        self.effective_priority = weigh(
-            config.priority_of(own, prefer), weight=config.weight, passes_checks=fitness > 0, added=added
-        )
+        weigh_when_fit = partial(weigh, weight=config.weight, added=self._max_added)
+        others = tuple(weigh_when_fit(config.priority_of(it, prefer)) for it in config.members if it is not own)
+        self.router.other_priorities = None if own is None else others
+        if prefer and not config.members:  # the nodes share one file, so an unnamed node has the election's priority
+            self.router.min_fit_priority = weigh_when_fit(config.priority)
+        else:
+            self.router.min_fit_priority = min(self.router.other_priorities or (OWNER,))
+        priority = config.priority_of_node(self._host.node_name, prefer)
+        self.effective_priority = weigh(priority, weight=config.weight, passes_checks=fitness > 0, added=added)
         if self.is_cut_off or candidacy.is_drained.value:
             fitness = 0
         elif config.weight and not fitness:  # the weight replaces the checks, but no other failure

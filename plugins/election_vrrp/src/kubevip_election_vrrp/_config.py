@@ -93,8 +93,8 @@ class VrrpConfig:
     `id` is the VRRP router ID, and each group of virtual IPs needs its own ID. For several groups or network segments,
     list the IDs under `routers` instead.
 
-    An edit of priorities or weights takes effect without downtime, and an edit of `startupDelay` takes effect at the
-    next start. Any other edit restarts the election.
+    An edit of priorities, weights or the members' names takes effect without downtime, and an edit of `startupDelay`
+    takes effect at the next start. Any other edit restarts the election.
     """
 
     id: int | None = None
@@ -120,10 +120,14 @@ class VrrpConfig:
     """
     members: tuple[MemberConfig, ...] = ()
     """The machines that take part, so that one configuration file can give each its own priority. There may be more
-    than two. The list is optional.
+    than two. The list is optional. With exactly two members, a handover is faster, because the backup knows that no
+    third machine competes.
     """
     priority: int = 100
-    """The VRRP priority of every machine that has no priority in `members`, from 1 to 255."""
+    """The VRRP priority of every machine that has no priority in `members`, from 1 to 255. A group's `prefer` raises it
+    for the machines that it names. A backup with a high priority takes over sooner: it waits for (256 - priority) / 256
+    of an interval after the holder has stopped.
+    """
     weight: int = 0
     """Makes the group's health checks change the node's priority, like `weight` in keepalived. The range is -253 to
     253. A positive weight is added while all checks pass, and a negative weight lowers the priority while a check
@@ -257,6 +261,11 @@ class VrrpConfig:
             bonus = len(prefer) - prefer.index(member.name)
             return min(self.priority + bonus, max(self.priority, 254))  # 255 is reserved for the address owner
         return self.priority
+
+    def priority_of_node(self, node_name: str, prefer: tuple[str, ...]) -> int:
+        """Return the priority of a node. Without `members`, the names in `prefer` stand for them."""
+        members = self.members or tuple(MemberConfig(name=name) for name in prefer)
+        return self.priority_of(next((it for it in members if it.is_node(node_name)), None), prefer)
 
     def read_password(self) -> Password:
         """Return the password, from the configuration or from its file.

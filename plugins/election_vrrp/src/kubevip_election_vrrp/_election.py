@@ -130,7 +130,7 @@ class Vrrp:
         same = evolve(config, priority=old.priority, weight=old.weight, members=old.members)
         if evolve(same, startup_delay=old.startup_delay) != old:
             return False
-        if {it.address for it in config.members} != {it.address for it in old.members}:
+        if {it.address for it in config.members if it.address} != {it.address for it in old.members if it.address}:
             return False
         self._config = config
         for candidate in self._candidates.values():

@@ -25,6 +25,7 @@ from attrs import frozen
 from kubevip import FitnessScale
 
 GOODBYE = 0
+NO_ADDRESSES = 1  # the priority of a node that has none of the addresses, for example because they are in use
 OWNER = 255  # the priority of the address owner (RFC 9568 5.2.4)
 
 #: A backup waits for at least three intervals. 1.2 is the safety margin that the other elections use too.
@@ -126,12 +127,16 @@ class Router:
         self.failover = _FIRST
         self.split_brains = 0
         self.second_holder: PeerAdvertisement | None = None
-        """The advertisement that `split_brains` has counted last."""
+        """The last advertisement of a second holder."""
         self.holder: PeerAdvertisement | None = None
         self.may_hold = True
         """False: a backup only listens, even when nobody holds."""
         self.other_priorities: tuple[int, ...] | None = None
         """The priorities of all other members when they are fit; None where the members are not known."""
+        self.min_fit_priority = OWNER
+        """A holder with a lower priority may have failed a check."""
+        self.has_addresses = True
+        """False while a new holder still probes for the addresses."""
         self._version = version
         self._interval = interval_seconds
         self._fail_back = fail_back_seconds
@@ -184,6 +189,7 @@ class Router:
 
     def hear(self, advertisement: PeerAdvertisement, now: float) -> None:
         """Handle a peer's advertisement."""
+        self._end_expired_lease(now)  # the advertisement may have waited in the socket while this node was paused
         if self.state is State.HOLDER:
             self._hear_as_holder(advertisement, now)
         elif self.state is State.BACKUP and advertisement.priority == GOODBYE:
@@ -195,9 +201,8 @@ class Router:
         """Run the timers that are due; return the priority to advertise, or None. Read `now` before sending."""
         if self._has_yielded:
             self._has_yielded = False
-            return self.rank.priority
-        if self.state is State.HOLDER and now >= self.valid_until:
-            self._listen(now, Failover(kind="returned", why="this node was late", silent_since=self.valid_until))
+            return NO_ADDRESSES if self.rank.is_fit and not self.has_addresses else self.rank.priority
+        self._end_expired_lease(now)
         if now < self.due or self.state is State.FAULT:
             return None
         if self.state is State.BACKUP and not self.may_hold:
@@ -219,6 +224,10 @@ class Router:
         self._offered_until = now + 2 * self._interval
         return GOODBYE
 
+    def _end_expired_lease(self, now: float) -> None:
+        if self.state is State.HOLDER and now >= self.valid_until:
+            self._listen(now, Failover(kind="returned", why="this node was late", silent_since=self.valid_until))
+
     def _hear_as_holder(self, advertisement: PeerAdvertisement, now: float) -> None:
         """Yield to a better router, or to one that has accepted an offer. Otherwise advertise again at once."""
         is_better = (advertisement.priority, advertisement.wins_tie) > (self.rank.priority, False)
@@ -229,13 +238,13 @@ class Router:
         self.due = min(self.due, max(now, self._sent_at + _SOONEST_REPLY_SECONDS))
         if advertisement.priority != GOODBYE and now > self._second_holder_at + 3 * advertisement.interval_seconds:
             self.split_brains += 1
+        if advertisement.priority != GOODBYE:
             self.second_holder = advertisement
         self._second_holder_at = now
 
     def _hear_goodbye(self, advertisement: PeerAdvertisement, now: float) -> None:
         """Schedule the failover after a holder's goodbye: at once if this is the best backup, else after the skew."""
         holder_priority = OWNER if self.holder is None else self.holder.priority
-        self.holder = None
         self.failover = Failover(
             kind="stopped",
             why=f"{advertisement.sender} {'was stopped or drained' if advertisement.is_planned else 'gave it up'}",
@@ -245,9 +254,11 @@ class Router:
         )
         self.due = now + self._skew(advertisement.interval_seconds)
         if not self.rank.is_fit and holder_priority >= self.rank.priority:
-            # If that was an offer, the holder's next advertisement comes first.
+            # If that was an offer, the sender is still the holder, and its next advertisement comes first.
             self.due += advertisement.interval_seconds
-        elif self.other_priorities is not None:
+            return
+        self.holder = None
+        if self.other_priorities is not None:
             at_least_as_good = sum(priority >= self.rank.priority for priority in self.other_priorities)
             if holder_priority >= self.rank.priority:
                 at_least_as_good -= 1  # the holder that said goodbye does not compete
@@ -269,7 +280,7 @@ class Router:
         is_worse = self.rank.is_fit and advertisement.priority < self.rank.priority
         self._better_since = min(self._better_since, now) if is_worse else math.inf
         if self._fail_back is not None and now >= self._better_since + self._fail_back:  # preempt: let the timer expire
-            is_lowered = advertisement.priority < min(self.other_priorities or (OWNER,))  # perhaps by a failed check
+            is_lowered = advertisement.priority < self.min_fit_priority
             self.holder = advertisement
             self.failover = Failover(
                 kind="preferred", why=f"{advertisement.sender} has a lower priority", may_be_fault=is_lowered
