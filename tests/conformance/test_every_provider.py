@@ -38,6 +38,7 @@ ELSEWHERE = {
     (Kind.CHECK, "apiserver"): "plugins.control_plane.test_apiserver_check:test_check_keeps_the_duties_of_a_check",
     (Kind.CHECK, "exec"): "plugins.exec.test_exec:test_exec_check_keeps_the_contract",
     (Kind.CHECK, "http"): "plugins.checks.test_checks:test_http_check_keeps_the_contract",
+    (Kind.CHECK, "dns"): "plugins.checks.test_dns:test_dns_check_keeps_the_contract",
     (Kind.CHECK, "process"): "plugins.checks.test_checks:test_process_check_keeps_the_contract",
     (Kind.CHECK, "tcp"): "plugins.checks.test_checks:test_tcp_check_keeps_the_contract",
     (Kind.PROXY, "nft"): "conformance.test_every_proxy:test_kernel_keeps_the_duties_of_a_proxy",

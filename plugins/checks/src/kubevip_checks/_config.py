@@ -1,4 +1,4 @@
-"""The configuration keys of the health checks `tcp`, `http` and `process`.
+"""The configuration keys of the health checks `tcp`, `http`, `dns` and `process`.
 
 A check tests a service on this node. While it fails, the node is unfit, and its virtual IPs move to another node. The
 docstrings are the text of the configuration reference.
@@ -8,12 +8,14 @@ from __future__ import annotations
 
 from ipaddress import IPv4Address
 from pathlib import Path
+from typing import Literal
 
 from attrs import frozen
 
-from kubevip import CaFile, IPAddress, Port
+from kubevip import BackendCheck, CaFile, IPAddress, Port
 
 _LOOPBACK = IPv4Address("127.0.0.1")
+_DNS_PORT = Port(53)
 
 
 @frozen(kw_only=True)
@@ -77,6 +79,28 @@ class HttpConfig:
 
 
 @frozen(kw_only=True)
+class DnsConfig:
+    """The check `dns` passes while a name server on this node answers a query over UDP."""
+
+    query: str | None = None
+    """The name that the check asks for, such as `example.org`. The server passes if it responds without an error.
+    Choose a name that the server knows itself, so that the check does not depend on other servers. By default the check
+    asks for the root zone, and any response passes, even a refusal.
+    """
+    query_type: Literal["A", "AAAA", "CNAME", "MX", "NS", "PTR", "SOA", "SRV", "TXT"] = "A"
+    """The type of record that the check asks for."""
+    port: Port = _DNS_PORT
+    """The UDP port of the name server."""
+    address: IPAddress = _LOOPBACK
+    """The address at which the name server listens on this node. Never use the virtual IP, because every node would
+    then test the holder's server instead of its own.
+    """
+
+    def __attrs_post_init__(self) -> None:
+        BackendCheck(type="dns", query=self.query, query_type=self.query_type)  # raises ValueError for a bad query
+
+
+@frozen(kw_only=True)
 class ProcessConfig:
     """The check `process` passes while a process is running on this node.
 
@@ -106,7 +130,7 @@ class ProcessConfig:
             raise ValueError(f"name: expected a name without its directory, such as {Path(self.name).name}")
 
 
-def show_server(server: TcpConfig) -> str:
+def show_server(server: TcpConfig | DnsConfig) -> str:
     """Return "127.0.0.1:80" or "[::1]:80"."""
     return f"[{server.address}]:{server.port}" if server.address.version == 6 else f"{server.address}:{server.port}"
 

@@ -1,4 +1,4 @@
-"""The health checks `tcp` and `http`, which test a service on this node.
+"""The health checks `tcp`, `http` and `dns`, which test a service on this node.
 
 kubevip's core calls `probe` periodically, cancels it at the check's timeout, and moves the virtual IPs away while the
 check fails. Each probe uses a new connection, as a new client would. The argument `target` is unused, because the
@@ -15,21 +15,24 @@ import sys
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from anyio import BrokenResourceError, EndOfStream, connect_tcp, to_thread, wait_writable
+from anyio import BrokenResourceError, EndOfStream, connect_tcp, to_thread, wait_readable, wait_writable
 from anyio.streams.tls import TLSStream
 
 from kubevip import CheckResult, make_tls_context
 from kubevip_checks._config import show_server
+from kubevip_dataplane import dns
 from kubevip_observing.client import Reply, get
 
 if TYPE_CHECKING:
     from anyio.abc import ByteStream
 
     from kubevip import Target
-    from kubevip_checks._config import HttpConfig, TcpConfig
+    from kubevip_checks._config import DnsConfig, HttpConfig, TcpConfig
 
 #: The maximum number of bytes that a probe reads. A probe does not wait for the response body.
 MAX_HEADER_BYTES = 65536
+#: The size of a DNS response over UDP, if the query does not offer more (RFC 1035 2.3.4).
+_MAX_DNS_BYTES = 512
 _NO_ANSWER = "the connection ended without an answer"
 
 
@@ -48,10 +51,8 @@ class TcpCheck:
         return CheckResult(is_good=True)
 
     async def _connect(self) -> None:
-        family, kind, _, _, address = socket.getaddrinfo(  # no lookup; this reads the scope of an IPv6 address
-            str(self._config.address), self._config.port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST
-        )[0]
-        with socket.socket(family, kind) as sock:
+        family, address = _find_socket_address(self._config)
+        with socket.socket(family, socket.SOCK_STREAM) as sock:
             sock.setblocking(False)
             if sys.platform == "linux" and not self._config.address.is_loopback:
                 # Send a RST instead of the last ACK of the handshake, so that the service sees no connection.
@@ -112,6 +113,45 @@ class HttpCheck:
             return make_tls_context(ca_file=ca_file, verify=ca_file is not None)
         except OSError as error:
             raise OSError(f"caFile {ca_file}: {_explain(error)}") from None
+
+
+class DnsCheck:
+    """Passes while a name server answers a query."""
+
+    def __init__(self, config: DnsConfig) -> None:
+        self._config = config
+
+    async def probe(self, target: Target) -> CheckResult:
+        """Send the query, and check the response code."""
+        try:
+            response = await self._ask()
+        except OSError as error:
+            problem = _explain(error)
+        else:
+            problem = "" if self._config.query is None else dns.find_error(response)
+        if problem:
+            return CheckResult(is_good=False, reason=f"{show_server(self._config)}: {problem}")
+        return CheckResult(is_good=True)
+
+    async def _ask(self) -> bytes:
+        query = dns.encode_query(os.urandom(2), self._config.query or ".", self._config.query_type)
+        family, address = _find_socket_address(self._config)
+        with socket.socket(family, socket.SOCK_DGRAM) as sock:
+            sock.setblocking(False)
+            sock.connect(address)  # only a connected socket hears of a closed port
+            sock.send(query)
+            while True:
+                await wait_readable(sock)
+                with suppress(BlockingIOError):
+                    datagram = sock.recv(_MAX_DNS_BYTES)
+                    if dns.is_response_to(query, datagram):
+                        return datagram
+
+
+def _find_socket_address(server: TcpConfig | DnsConfig) -> tuple[socket.AddressFamily, tuple[object, ...]]:
+    """Return the family and the address for `connect`. This looks nothing up; it reads the scope of an IPv6 address."""
+    family, _, _, _, address = socket.getaddrinfo(str(server.address), server.port, flags=socket.AI_NUMERICHOST)[0]
+    return family, address
 
 
 def _explain(error: BaseException) -> str:

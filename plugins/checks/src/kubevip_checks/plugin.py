@@ -1,4 +1,4 @@
-"""Registers the health checks "tcp", "http" and "process", which keep an address on a node whose service works.
+"""Registers the health checks "tcp", "http", "dns" and "process", which keep an address on a node that serves it.
 
 Each `Provider` gives kubevip's core the configuration class of one check, and its functions for the daemon (`open`) and
 for `kubevip check` (`describe`). An `Outlook` has the facts that `describe` works from, such as the configured virtual
@@ -12,7 +12,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 from kubevip import Description, Place, Problem, Provider, hookimpl, make_tls_context
-from kubevip_checks._config import HttpConfig, ProcessConfig, TcpConfig, show_server
+from kubevip_checks._config import DnsConfig, HttpConfig, ProcessConfig, TcpConfig, show_server
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Iterable
@@ -20,16 +20,23 @@ if TYPE_CHECKING:
     from kubevip import CheckProvider, Host, Outlook
     from kubevip.abc import Check
 
+NetworkConfig = TcpConfig | HttpConfig | DnsConfig
+
 
 @asynccontextmanager
-async def open_network_check(config: TcpConfig | HttpConfig, host: Host) -> AsyncGenerator[Check]:
-    """Open a `tcp` or `http` check."""
+async def open_network_check(config: NetworkConfig, host: Host) -> AsyncGenerator[Check]:
+    """Open a `tcp`, `http` or `dns` check."""
     from anyio import to_thread
 
     await to_thread.run_sync(import_module, "kubevip_checks._network")  # in a thread, so heartbeats are not delayed
-    from kubevip_checks._network import HttpCheck, TcpCheck
+    from kubevip_checks._network import DnsCheck, HttpCheck, TcpCheck
 
-    yield TcpCheck(config) if isinstance(config, TcpConfig) else HttpCheck(config)
+    if isinstance(config, TcpConfig):
+        yield TcpCheck(config)
+    elif isinstance(config, DnsConfig):
+        yield DnsCheck(config)
+    else:
+        yield HttpCheck(config)
 
 
 @asynccontextmanager
@@ -40,10 +47,12 @@ async def open_process_check(config: ProcessConfig, host: Host) -> AsyncGenerato
     yield ProcessCheck(config)
 
 
-def describe_network_check(config: TcpConfig | HttpConfig, outlook: Outlook) -> Description:
+def describe_network_check(config: NetworkConfig, outlook: Outlook) -> Description:
     """Describe the check, and report an error if its address is a virtual IP."""
     if isinstance(config, TcpConfig):
         line = f"a connection to {show_server(config)}"
+    elif isinstance(config, DnsConfig):
+        line = f"a DNS query for {config.query or '.'} ({config.query_type}) to {show_server(config)}"
     else:
         line = f"GET {'https' if config.tls else 'http'}://{show_server(config.server)}{config.path}"
     if all(vip.address != config.address for vip in outlook.vips):
@@ -52,8 +61,8 @@ def describe_network_check(config: TcpConfig | HttpConfig, outlook: Outlook) -> 
     return Description(lines=(line,), problems=(Problem(place=Place(file="", path=("address",)), message=message),))
 
 
-def _try_ca_file(config: TcpConfig | HttpConfig, outlook: Outlook) -> tuple[Problem, ...]:
-    if isinstance(config, TcpConfig) or config.ca_file is None:
+def _try_ca_file(config: NetworkConfig, outlook: Outlook) -> tuple[Problem, ...]:
+    if not isinstance(config, HttpConfig) or config.ca_file is None:
         return ()
     return outlook.try_file("caFile", config.ca_file, lambda path: make_tls_context(ca_file=path))
 
@@ -80,6 +89,14 @@ HTTP = Provider(
     describe=describe_network_check,
 )
 
+DNS = Provider(
+    name="dns",
+    summary="Check that a name server of this node answers a query",
+    config=DnsConfig,
+    open=open_network_check,
+    describe=describe_network_check,
+)
+
 PROCESS = Provider(
     name="process",
     summary="Check that a process runs on this node, and notice its end at once",
@@ -92,4 +109,4 @@ PROCESS = Provider(
 @hookimpl
 def kubevip_checks() -> Iterable[CheckProvider]:
     """Provide the checks."""
-    yield from (TCP, HTTP, PROCESS)
+    yield from (TCP, HTTP, DNS, PROCESS)
