@@ -11,6 +11,7 @@ from types import SimpleNamespace
 
 import anyio
 import pytest
+import yaml
 from anyio.from_thread import start_blocking_portal
 from attrs import evolve
 
@@ -28,7 +29,7 @@ from kubevip_cluster._member.admission import Admission
 from kubevip_cluster._member.daemon import Daemon
 from kubevip_cluster._member.observer import open_member
 from kubevip_cluster._member.peers import load_peers, save_peers
-from kubevip_cluster._setup import checks, installation, network, service
+from kubevip_cluster._setup import checks, installation, network, router_ids, service
 from kubevip_cluster._versions import store
 from kubevip_daemon._cli.main import main
 
@@ -62,6 +63,7 @@ class Site:
         self.subnets = {"lo": "127.0.0.1/8", "eth0": "192.0.2.70/24"}
         self.owner = ""  # the MAC address that answers for the virtual IP
         self.firewall = ""
+        self.routers = {}  # the sender of each VRRP router ID on the network
         self.status = None
         self.seconds = 0.0
         self.requests = []
@@ -136,6 +138,7 @@ def site(tmp_path, capsys, monkeypatch):
 
     monkeypatch.setattr(machine_reader, "_manager", lambda: SimpleNamespace(hook=site))
     monkeypatch.setattr(checks, "find_owner", lambda *_: site.owner)
+    monkeypatch.setattr(router_ids, "listen_for_ids", lambda _: site.routers)
     monkeypatch.setattr(installation.Installation, "run_command", site.run_command)
     monkeypatch.setattr(network, "FIRMWARE", tmp_path)
     monkeypatch.setattr(service, "time", site)
@@ -196,6 +199,51 @@ def test_init_refuses_ports_that_cannot_work(site):
     assert site.init("--raft-port", site.port) == 1
     assert site.init("--pair", "--raft-port", site.raft_port) == 1
     assert site.read("n1") == {}
+
+
+def read_vrrp(site):
+    return yaml.safe_load(site.read("n1")["etc/config.yaml"])["elections"]["vrrp"]
+
+
+@pytest.mark.parametrize(
+    ("options", "keys"),
+    [
+        ((), {"interval": "1400ms", "priority": 250}),
+        (("--timing", "steady"), {"interval": "1400ms", "priority": 250}),
+        (("--timing", "relaxed"), {"interval": "400ms", "priority": 250}),
+        (("--timing", "default"), {}),
+    ],
+)
+def test_init_writes_the_timing_of_a_pair(site, options, keys):
+    assert site.init("--pair", *options) == 0
+    assert read_vrrp(site) == {"id": 75, **keys}
+
+
+def write_first_file(site, more=""):
+    site.write("first.yaml", f"apiVersion: kubevip/v1\nvirtualIPs: [{{name: dns, address: {VIP}}}]\n{more}")
+    site.address = site.directory / "first.yaml"
+
+
+@pytest.mark.parametrize("has_file", [False, True])
+@pytest.mark.parametrize(("used", "chosen"), [((74, 76), 75), ((75, 76), 77), (range(2, 256), 1)], ids=str)
+def test_pair_gets_a_router_id_that_is_free(site, has_file, used, chosen):
+    if has_file:
+        write_first_file(site)
+    site.routers = dict.fromkeys(used, "192.0.2.9")
+    assert site.init("--pair") == 0
+    assert read_vrrp(site)["id"] == chosen
+
+
+def test_init_refuses_a_pair_without_a_free_router_id(site):
+    site.routers = dict.fromkeys(range(1, 256), "192.0.2.9")
+    assert (site.init("--pair"), site.read("n1")) == (1, {})
+
+
+def test_init_keeps_the_users_router_id_and_warns(site):
+    write_first_file(site, "elections: {vrrp: {id: 51}}")
+    site.routers = {51: "192.0.2.9", 52: "192.0.2.8"}
+    assert site.init("--pair") == 0
+    assert (read_vrrp(site), "192.0.2.9" in site.output, "192.0.2.8" in site.output) == ({"id": 51}, True, False)
 
 
 def test_repeated_init_accepts_only_the_same_cluster(site):

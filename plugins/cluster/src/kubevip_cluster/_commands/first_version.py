@@ -18,6 +18,7 @@ from kubevip_cluster._versions.version import Version
 
 if TYPE_CHECKING:
     import argparse
+    from collections.abc import Collection, Mapping
     from pathlib import Path
 
     from kubevip import IPAddress, VirtualIP
@@ -28,10 +29,15 @@ if TYPE_CHECKING:
 _PLACEHOLDER = ip_address("192.0.2.1")
 
 
-def make_default_version(address: IPAddress, parsed: argparse.Namespace) -> Version:
+def make_default_version(address: IPAddress, parsed: argparse.Namespace, used_ids: Collection[int] = ()) -> Version:
     """Return the configuration of `kubevip init ADDRESS`, without a number."""
     text = write_configuration(
-        address, is_pair=parsed.pair, timing=parsed.timing, port=parsed.port, raft_port=parsed.raft_port
+        address,
+        is_pair=parsed.pair,
+        timing=parsed.timing,
+        port=parsed.port,
+        raft_port=parsed.raft_port,
+        used_ids=used_ids,
     )
     return Version(text=text)
 
@@ -58,9 +64,12 @@ class FirstFile:
             raise SetupError(f"{file} has no virtual IP with a fixed address: add one to `virtualIPs`")
         self.vip: VirtualIP = self._found.resolved.vips[0]
 
-    def make_version(self) -> Version:
-        """Return the file with the cluster's sections and the files that it names, without a number."""
-        default = self._make_default(self.vip.address)
+    def make_version(self, used_ids: Mapping[int, str]) -> Version:
+        """Return the file with the cluster's sections and the files that it names, without a number.
+
+        :param used_ids: the VRRP router IDs that were heard on the network, each with its sender.
+        """
+        default = self._make_default(self.vip.address, used_ids)
         document, added = keep_sections(self._original, default)
         keys = [loss.key for loss in list_losses(document, default, self._found)]
         if "elections" not in added and (self._parsed.raft_port or self._parsed.timing not in (None, "default")):
@@ -73,14 +82,16 @@ class FirstFile:
                 "`observers.cluster` out of it"
             )
         self._check_pair()
+        self._warn_of_used_ids(used_ids)
         private = [self._directory / PKI_NAME, self._directory / CA_KEY_NAME]
         try:
             return collect(document, self._found.list_files(), self._directory, private, list_credentials(self._found))
         except ConfigError as error:
             raise locate_errors(error.problems, self._file, self._original) from None
 
-    def _make_default(self, address: IPAddress) -> Document:
-        return Document(decode_text(make_default_version(address, self._parsed).write_text(self._directory)))
+    def _make_default(self, address: IPAddress, used_ids: Collection[int] = ()) -> Document:
+        version = make_default_version(address, self._parsed, used_ids)
+        return Document(decode_text(version.write_text(self._directory)))
 
     def _validate(self, document: Document) -> Survey:
         found = survey_text(document.text, self._options)
@@ -89,6 +100,16 @@ class FirstFile:
             errors = [it for it in found.errors if it.place.path[-1:] not in (("pki",), ("caKey",))]
             raise locate_errors(errors or found.errors, self._file, self._original)
         return found
+
+    def _warn_of_used_ids(self, used_ids: Mapping[int, str]) -> None:
+        """Only warn of an ID that the user has chosen, because it may belong to another interface or IP version."""
+        chosen = {node.get("id").value for node in self._original.root.get("elections").walk()}
+        for router_id, sender in used_ids.items():
+            if str(router_id) in chosen:
+                print(
+                    f"Warning: {sender} already advertises the router ID {router_id}, and this pair may make it fail "
+                    f"over. Choose another `id`, or leave `elections` out of {self._file}."
+                )
 
     def _check_pair(self) -> None:
         keys = {key for node in self._original.root.get("elections").walk() for key in node.children}

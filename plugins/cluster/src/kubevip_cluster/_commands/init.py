@@ -13,7 +13,7 @@ from kubevip_cluster._commands.first_version import FirstFile, make_default_vers
 from kubevip_cluster._commands.settling import wait_for_cluster
 from kubevip_cluster._commands.token import DEFAULT_HOURS, find_observer, find_raft_port, make_token, write_join
 from kubevip_cluster._config import DEFAULT_PORT, DEFAULT_RAFT_PORT, PROVIDER
-from kubevip_cluster._setup import checks, network, service
+from kubevip_cluster._setup import checks, network, router_ids, service
 from kubevip_cluster._setup.installation import Installation, SetupError
 from kubevip_cluster._setup.resilience import SPLIT_BRAIN, Cluster
 
@@ -78,15 +78,18 @@ def run(parsed: argparse.Namespace, client: Client) -> None:
 
 def _set_up(installation: Installation, address: IPAddress, file: FirstFile | None, parsed: argparse.Namespace) -> None:
     interface = ""
+    used_ids: dict[int, str] = {}
     if file is None or network.uses_arp(file.vip):
         interface = checks.find_interface(address)
         network.warn_of_cloud()
         checks.check_free(address, interface)
+        if parsed.pair:
+            used_ids = router_ids.listen_for_ids(interface)
     else:
         checks.check_unassigned(address)
         checks.check_route(address)
     version = evolve(
-        make_default_version(address, parsed) if file is None else file.make_version(),
+        make_default_version(address, parsed, used_ids) if file is None else file.make_version(used_ids),
         number=1,
         time=time.time(),  # noqa: TID251 -- other machines compare it
         author=f"`kubevip init` on {installation.node}",
@@ -123,14 +126,14 @@ def _check_same_cluster(installation: Installation, address: IPAddress, parsed: 
     if not has_address or not has_ports or parsed.pair != (raft_port is None):
         raise SetupError(
             f"{installation.node} is a member of a cluster with another address, port or election: change that "
-            "cluster with `kubevip apply`, or run `kubevip leave` first"
+            "cluster with `kubevip edit`, or run `kubevip leave` first"
         )
 
 
 def _restore(installation: Installation, parsed: argparse.Namespace, client: Client) -> None:
     """Let the daemon bootstrap the cluster once. The role stays, so silence never makes it do that again."""
     if parsed.pair or parsed.port or parsed.raft_port or parsed.timing not in (None, "default"):
-        raise SetupError("--restore keeps the restored configuration: change that later, with `kubevip apply`")
+        raise SetupError("--restore keeps the restored configuration: change that later, with `kubevip edit`")
     if not installation.is_member():
         raise SetupError(f"{installation.directory} has no member's files: restore it from this machine's backup first")
     if installation.read_role() == "witness":

@@ -58,6 +58,7 @@ def run(parsed: argparse.Namespace, client: Client) -> None:
         cluster = wait_for_cluster(installation, client)
         resilience = cluster.describe(cluster.choose_address(str(parsed.address)))
         print(f"Joined as {cluster.status.node}{', a witness' if parsed.witness else ''}. {resilience}")
+        print("To change the configuration, run `kubevip edit` on any machine. Scripts use `kubevip apply FILE`.")
 
 
 def _read_token(parsed: argparse.Namespace) -> str:
@@ -86,7 +87,7 @@ def _set_up(installation: Installation, token: Token, parsed: argparse.Namespace
     version = Version.from_json(part(answer, "version"))
     authority = Authority(certificate=certificate, key=text(answer, "ca_key"))
     with installation.stage(version, "witness" if parsed.witness else "member", authority) as staged:
-        found = checks.check_configuration(staged, installation, "change the cluster's port with `kubevip apply`")
+        found = checks.check_configuration(staged, installation, "change the cluster's port with `kubevip edit`")
         raft_port = find_raft_port(found)
         if parsed.raft_port not in (None, raft_port):
             raise SetupError(f"the cluster's election does not use port {parsed.raft_port}: join without --raft-port")

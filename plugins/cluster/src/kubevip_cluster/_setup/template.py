@@ -6,15 +6,16 @@ from typing import TYPE_CHECKING
 
 from kubevip_cluster._config import ROLE_NAME
 from kubevip_cluster._setup.installation import CA_KEY_NAME, PKI_NAME
+from kubevip_cluster._setup.router_ids import choose_id
 from kubevip_cluster._versions.version import HOME
 
 if TYPE_CHECKING:
+    from collections.abc import Collection
+
     from kubevip import IPAddress
 
-_MAX_ROUTER_ID = 255
-
 _FILE = """\
-# The configuration of the whole cluster. To change it on all machines, edit it on any of them and run: kubevip apply
+# The configuration of the whole cluster. To change it, run `kubevip edit` on any machine, or `kubevip apply FILE`.
 apiVersion: kubevip/v1
 
 elections:
@@ -60,15 +61,35 @@ _TIMINGS = {
 
 _VRRP = """\
   # VRRP needs no majority. If the machines run but cannot reach each other, both hold the address.
-  # It elects one group, so give each further virtual IP the key `group: web`.
+  # It elects one group, so put each further virtual IP into the group of the first, as in `group: web`.
   vrrp:
-    id: {id} # no other VRRP router on this network may have this ID"""
+    id: {id} # no other VRRP router on this network may have this ID{pair_timing}"""
+
+#: A lease lasts 2.5 intervals, and a pause may begin just before its renewal. A backup waits for 3 intervals.
+_PAIR_PRIORITY = "priority: 250 # of both machines; a high value shortens handovers. To choose the holder, use `prefer`"
+_PAIR_TIMINGS = {
+    "steady": ("interval: 1400ms # tolerates pauses of 2 s; fails over up to 4.3 s after a power cut", _PAIR_PRIORITY),
+    "relaxed": (
+        "interval: 400ms # tolerates pauses of 0.5 s; fails over up to 1.3 s after a power cut",
+        _PAIR_PRIORITY,
+    ),
+    "default": (),
+}
 
 
 def write_configuration(
-    address: IPAddress, *, is_pair: bool, timing: str | None, port: int | None = None, raft_port: int | None = None
+    address: IPAddress,
+    *,
+    is_pair: bool,
+    timing: str | None,
+    port: int | None = None,
+    raft_port: int | None = None,
+    used_ids: Collection[int] = (),
 ) -> str:
-    """Return the text of a new cluster's first version. An option that is None keeps its default."""
+    """Return the text of a new cluster's first version. An option that is None keeps its default.
+
+    :param used_ids: the router IDs that a pair must avoid.
+    """
     fields = {
         "address": address if address.version == 4 else f'"{address}"',
         "home": HOME,
@@ -76,9 +97,10 @@ def write_configuration(
         "ca_key": CA_KEY_NAME,
         "role": ROLE_NAME,
         "timing": _TIMINGS[timing or "steady"],
+        "pair_timing": "".join(f"\n    {line}" for line in _PAIR_TIMINGS[timing or "steady"]),
         "port": _write_port(port),
         "raft_port": _write_port(raft_port),
-        "id": address.packed[-1] or _MAX_ROUTER_ID,  # pairs in one subnet get different IDs
+        "id": choose_id(address, used_ids),
     }
     return _FILE.format(election=(_VRRP if is_pair else _RAFT).format_map(fields), **fields)
 
