@@ -32,7 +32,7 @@ from kubevip import (
     structure,
 )
 from kubevip.errors import ConfigError
-from kubevip_source_file._native.sections import spell_sections, unannounced
+from kubevip_source_file._native.sections import equal_priorities, spell_sections, unannounced
 from kubevip_source_file._native.shape import (
     HEALTH_CHECK_KEYS,
     KINDS,
@@ -77,7 +77,7 @@ def read_native(data: Mapping[str, object], places: Places) -> tuple[Desired, tu
     desired = reader.desired(data)
     if reader.problems:
         raise ConfigError(sorted(reader.problems, key=lambda problem: problem.place.line), desired)
-    return desired, tuple(unannounced(desired))
+    return desired, (*unannounced(desired), *equal_priorities(desired))
 
 
 class _Reader:

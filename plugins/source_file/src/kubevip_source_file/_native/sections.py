@@ -1,4 +1,4 @@
-"""Finds mistyped top-level keys in a native file, and warns about virtual IPs that clients may fail to reach.
+"""Finds mistyped top-level keys in a native file, and warns about unreachable virtual IPs and ineffective keys.
 
 An announcer is a plugin that makes a virtual IP reachable: `address` assigns it to an interface, and `arp` tells the
 neighbours. `Places` maps each key to its line in the file, for error messages.
@@ -7,13 +7,14 @@ neighbours. `Places` maps each key to its line in the file, for error messages.
 from __future__ import annotations
 
 import difflib
-from typing import TYPE_CHECKING
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, cast
 
 from kubevip import Kind, Places, Severity
 from kubevip_source_file._native.shape import KINDS
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterator, Sequence
 
     from kubevip import Desired, Problem
 
@@ -68,3 +69,28 @@ def unannounced(desired: Desired) -> Iterator[Problem]:
         elif vip.announcers == ("arp",):
             message = f"nothing puts {vip.address} on an interface, so nobody answers for it: write [address, arp]"
             yield vip.places.problem(message, "announce", severity=Severity.WARNING)
+
+
+def equal_priorities(desired: Desired) -> Iterator[Problem]:
+    """Yield a warning for each key of a group that has no effect, because all nodes share one file and one priority.
+
+    The reader accepts these keys beside any `priority`, because each node may have a file of its own.
+    """
+    observers = (it.section for it in desired.instances if it.kind is Kind.OBSERVER)
+    if not any(it.provider == "cluster" and it.data.get("acceptApply") for it in observers):
+        return
+    elections = {it.name: it.section.data for it in desired.instances if it.kind is Kind.ELECTION}
+    for group in desired.groups:
+        keys = elections.get(group.election or next(iter(elections), ""), {})
+        members = keys.get("members")
+        entries = cast("Sequence[object]", members) if isinstance(members, list | tuple) else ()
+        if "priority" not in keys or any(isinstance(it, Mapping) and "priority" in it for it in entries):
+            continue
+        has_weights = any(check.weight for check in group.checks)
+        fails_back = group.placement.fail_back_seconds is not None
+        if has_weights and not fails_back:
+            message = "a check with a weight moves nothing without failBack: remove `weight`, or set `failBack`"
+            yield group.places.problem(message, "healthCheck", severity=Severity.WARNING)
+        elif fails_back and not (group.placement.prefer or has_weights or keys.get("weight")):
+            message = "failBack has no effect, because all nodes have the same priority: name a node in `prefer`"
+            yield group.places.problem(message, "failBack", severity=Severity.WARNING)
