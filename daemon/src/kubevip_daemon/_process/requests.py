@@ -14,15 +14,16 @@ from typing import TYPE_CHECKING, cast
 from anyio import current_time, move_on_after, sleep
 from attrs import asdict
 
-from kubevip._contract.desired import Backend, Kind
+from kubevip._contract.desired import Backend, Kind, Placement
 from kubevip._contract.health import Level
 from kubevip._contract.names import LOOK
 from kubevip._contract.toolbox.sizes import CHEAP_PER_TURN
 from kubevip._contract.toolbox.turns import in_turns
 from kubevip._runtime.resolved import Resolved
-from kubevip.abc import SupportsPlacement, SupportsRequests, SupportsStatus
+from kubevip.abc import SupportsFitness, SupportsPlacement, SupportsRequests, SupportsStatus
 from kubevip.errors import ControlError, KubevipError
 from kubevip.status import part, rows, text
+from kubevip_daemon._process.pair_move import PairMove
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -78,6 +79,7 @@ class Requests:
         self._upgrades = upgrades
         self._backend_drain = backend_drain
         self._node_drain = node_drain
+        self._pair_move = PairMove(store.node, status, node_drain, observers)
         self._observers = observers
         self._process = process
 
@@ -197,6 +199,10 @@ class Requests:
                 f"group {group!r}: election {found.election!r} is not running on {self._store.node}, because it is "
                 "starting or has failed; see kubevip status, or run this command on another node"
             )
+        if not isinstance(election, SupportsPlacement) and isinstance(election, SupportsFitness):
+            groups = (self._sources.wanted.value or Resolved()).groups
+            placement = next((it.placement for it in groups if it.name == group), Placement())
+            return await self._pair_move.move(group, to, placement)
         if not isinstance(election, SupportsPlacement):
             raise ControlError(f"group {group!r}: election {found.election!r} cannot move a group")
         to = _spell_member(to, election, self._store.node)
