@@ -4,6 +4,7 @@
 [--only PATTERN] [--jobs N]. Needs root and keepalived, and takes about three minutes for each subject and round.
 
 Three nodes share one virtual IP, and each runs a web server. The raft clusters come from `kubevip init` and `join`.
+The subjects that are called `pair` have two nodes, and come from `kubevip init --pair`; see also `pair.py`.
 keepalived has its default interval of 1 s, and `nopreempt`. A client keeps four connections open, and sends on two of
 them. A round counts as broken if any of them gets no response after the disturbance. A paused node's clock runs on.
 
@@ -16,9 +17,9 @@ from __future__ import annotations
 import re
 import signal
 import socket
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from concurrent.futures import ProcessPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from multiprocessing import get_context
 from pathlib import Path
@@ -37,7 +38,7 @@ from kubevip_lab._network.lab import CLIENT, VIP, VIP_PORT, Lab, Plan, open_lab,
 from kubevip_lab._network.network import Network
 from kubevip_lab._network.subject import Subject
 from kubevip_lab._programs.priority import become_punctual
-from kubevip_lab._rounds.faults import FAULTS
+from kubevip_lab._rounds.faults import FAULTS, Fault
 from kubevip_lab._subjects.joined import prepare_joined
 from kubevip_lab._subjects.keepalived import DEFAULT_SECONDS, prepare_keepalived
 from kubevip_lab._subjects.kubevip import prepare_kubevip
@@ -46,7 +47,8 @@ from kubevip_lab._watch.usage import usage
 from kubevip_lab._watch.watch import ProbeSpec, Watch, arp_socket, icmp_socket, start_probers
 
 PEER = "keepalived"
-SUBJECTS = (PEER, "steady", "relaxed", "default", "vrrp-1s", "vrrp-100ms")
+SUBJECTS = (PEER, "steady", "relaxed", "default", "pair", "vrrp-1s", "vrrp-100ms")
+PAIRS = ("keepalived-pair", "pair", "pair-members", "pair-relaxed", "pair-default")
 PING_SECONDS = 0.005
 TIMEOUT_SECONDS = 60.0
 #: After a disturbance, a lost lease has had its effect within this time.
@@ -54,6 +56,9 @@ AFTER_SECONDS = 1.5
 #: Longer than any subject needs to take part again after its restart.
 REST_SECONDS = 5.0
 IDLE_SECONDS = 15.0
+#: The worst moment for a pause is this long before an advertisement.
+WORST_PHASE_SECONDS = 0.05
+VRRP = 112
 
 HELD = Condition(holds=True)
 DROPPED = Condition(loss=1.0)
@@ -68,6 +73,7 @@ class Disturbance:
     seconds: float
     condition: Condition
     pauses: bool = False
+    is_at_worst_phase: bool = False
 
 
 def list_disturbances() -> Mapping[str, Disturbance]:
@@ -111,6 +117,8 @@ class Site:
                 ]
             busy = connections[:2]
             self._keep_sending(busy, self._rng.random())  # meet each phase of the heartbeats
+            if disturbance.is_at_worst_phase:
+                self._wait_for_worst_phase(holder)
             send(pids, signal.SIGSTOP)
             with self._cables.disturbed(nodes, disturbance.condition):
                 self._keep_sending(busy, disturbance.seconds)
@@ -118,19 +126,19 @@ class Site:
             self._keep_sending(busy, AFTER_SECONDS)
             return not all(map(_gets_response, connections))
 
-    def measure_outage(self, fault: str) -> float:
+    def measure_outage(self, fault: Fault) -> float:
         """Return for how many milliseconds the address is down after a fault of its holder."""
         self._wait_for_holder()
         self._watch.pump(REST_SECONDS + self._rng.random())
         holder = self._wait_for_holder()
         pings = self._watch.probers["icmp"]
         began = monotonic()
-        FAULTS[fault].inject(self._lab, holder)
+        fault.inject(self._lab, holder)
         self._watch.pump(REST_SECONDS)
         self._wait_until(lambda: bool(pings.since(monotonic() - 0.1)))
         answers = pings.since(0)
         outage = longest_silence(answers, began, answers[-1].received)
-        FAULTS[fault].repair(self._lab, holder)
+        fault.repair(self._lab, holder)
         return outage.seconds * 1000
 
     def measure_cpu(self) -> Sequence[float]:
@@ -150,8 +158,20 @@ class Site:
         """Let the nodes take turns as the holder, because raft's leader and its followers behave differently."""
         nodes = self._lab.nodes
         holder = self._wait_for_holder()
-        with suppress(KubevipError):  # VRRP has no such request
+        with suppress(KubevipError):  # VRRP moves a group only in a pair
             self._lab.subject.move(holder, nodes[nodes.index(holder) - 1])
+
+    def _wait_for_worst_phase(self, holder: str) -> None:
+        """Time two VRRP advertisements, and return shortly before the third."""
+        listener_node = next(node for node in self._lab.nodes if node != holder)  # it has joined the multicast group
+        with self._lab.network.hosts[listener_node].entered():
+            listener = socket.socket(socket.AF_INET, socket.SOCK_RAW, VRRP)
+        with listener:
+            listener.settimeout(TIMEOUT_SECONDS)
+            listener.recv(1)
+            first = monotonic()
+            listener.recv(1)
+        self._watch.pump(monotonic() - first - WORST_PHASE_SECONDS)
 
     def _wait_for_holder(self) -> str:
         """Return the only node that answers ARP, when all are ready. Constant requests would cost them CPU time."""
@@ -191,6 +211,8 @@ def prepare(name: str, directory: Path, network: Network, layout: Plan) -> Subje
             route.route("add", dst="default", gateway=str(network.hosts[CLIENT].address))
     if name == PEER:
         return prepare_keepalived(network, layout, directory, DEFAULT_SECONDS)
+    if name in PAIRS:
+        return prepare_pair(name, directory, network, layout)
     election, _, interval = name.partition("-")
     if election != "vrrp":
         return prepare_joined(network, layout, directory, name)
@@ -200,16 +222,45 @@ def prepare(name: str, directory: Path, network: Network, layout: Plan) -> Subje
     return subject
 
 
-def measure(name: str, rounds: int, only: str) -> Sequence[Row]:
-    """Return the rows of one subject. Runs in a sandbox."""
-    rows: list[Row] = []
+def prepare_pair(name: str, directory: Path, network: Network, layout: Plan) -> Subject:
+    if name.startswith(PEER):
+        keepalived = prepare_keepalived(network, layout, directory, DEFAULT_SECONDS)
+        for daemon in keepalived.daemons.values():
+            drained = daemon.log.with_suffix(".drained")
+            drained.write_text("0\n")
+            file = daemon.log.with_suffix(".conf")
+            text = file.read_text().replace("nopreempt\n", "nopreempt\ntrack_file {\ndrained weight 0\n}\n")
+            file.write_text(f"track_file drained {{\nfile {drained}\n}}\n{text}")
+        return keepalived
+    variant = name.partition("-")[2]
+    timing = variant if variant in ("relaxed", "default") else "steady"
+    subject = prepare_joined(network, evolve(layout, uses_vrrp=True), directory, timing)
+    if variant == "members":
+        members = ", ".join(f"{{name: {node}}}" for node in layout.nodes)
+        for file in subject.files:
+            file.write_text(file.read_text().replace("  vrrp:\n", f"  vrrp:\n    members: [{members}]\n"))
+        subject.reload()
+    return subject
+
+
+@contextmanager
+def open_site(name: str) -> Generator[Site]:
+    """Start a subject and its client. Call this in a sandbox."""
+    layout = plan(2 if name in PAIRS else 3, backends=0, serves_on_nodes=True)
     with ExitStack() as stack:
         directory = Path(stack.enter_context(TemporaryDirectory()))
-        lab = stack.enter_context(open_lab(plan(backends=0, serves_on_nodes=True), partial(prepare, name, directory)))
+        lab = stack.enter_context(open_lab(layout, partial(prepare, name, directory)))
         watch = Watch(client=lab.client, address=VIP, port=VIP_PORT, interval=PING_SECONDS)
         stack.enter_context(start_probers(watch, [ProbeSpec("icmp", "icmp", icmp_socket(lab.client), 1, VIP)]))
         site = Site(lab, watch)
         become_punctual()  # or a busy machine would prolong the disturbances
+        yield site
+
+
+def measure(name: str, rounds: int, only: str) -> Sequence[Row]:
+    """Return the rows of one subject. Runs in a sandbox."""
+    rows: list[Row] = []
+    with open_site(name) as site:
         if re.search(only, "CPU at rest"):
             holder, *others = site.measure_cpu()
             rows += [row("CPU at rest: holder", [holder], "%"), row("CPU at rest: others", others, "%")]
@@ -219,30 +270,35 @@ def measure(name: str, rounds: int, only: str) -> Sequence[Row]:
                 rows.append(row(case, [broken], f"of {rounds} rounds broken"))
         for case, fault in OUTAGES.items():
             if re.search(only, f"outage: {case}"):
-                rows.append(row(f"outage: {case}", [site.measure_outage(fault) for _ in range(rounds)], "ms"))
+                outages = [site.measure_outage(FAULTS[fault]) for _ in range(rounds)]
+                rows.append(row(f"outage: {case}", outages, "ms"))
     return [evolve(each, subject=name) for each in rows]
 
 
-def measure_in_sandbox(name: str, rounds: int, only: str) -> Sequence[Row]:
-    return [Row(**fields) for fields in sandbox.call(lambda: [asdict(each) for each in measure(name, rounds, only)])]
+def measure_in_sandbox(measure_subject: Callable[[str], Sequence[Row]], name: str) -> Sequence[Row]:
+    return [Row(**fields) for fields in sandbox.call(lambda: [asdict(each) for each in measure_subject(name)])]
 
 
-def run(subjects: Sequence[str], rounds: int, only: str, jobs: int) -> Sequence[Row]:
+def compare(
+    measure_subject: Callable[[str], Sequence[Row]], subjects: Sequence[str], peer_name: str, jobs: int
+) -> Sequence[Row]:
+    """Measure each subject in a sandbox of its own. Return the rows by case, with their ratios to the peer."""
     with ProcessPoolExecutor(jobs, get_context("fork")) as pool:
-        columns = list(pool.map(partial(measure_in_sandbox, rounds=rounds, only=only), subjects))
+        columns = list(pool.map(partial(measure_in_sandbox, measure_subject), subjects))
     rows: list[Row] = []
     for same_case in zip(*columns, strict=True):
-        peer = next((each.median for each in same_case if each.subject == PEER), 0.0)
+        peer = next((each.median for each in same_case if each.subject == peer_name), 0.0)
         for each in same_case:
-            has_ratio = peer > 0 and each.subject != PEER
-            rows.append(evolve(each, peer=PEER, ratio=each.median / peer) if has_ratio else each)
+            has_ratio = peer > 0 and each.subject != peer_name
+            rows.append(evolve(each, peer=peer_name, ratio=each.median / peer) if has_ratio else each)
     return rows
 
 
 if __name__ == "__main__":
     parser = argument_parser(__doc__, rounds=3)
-    parser.add_argument("--subjects", nargs="+", choices=SUBJECTS, default=SUBJECTS)
+    parser.add_argument("--subjects", nargs="+", choices=sorted({*SUBJECTS, *PAIRS}), default=SUBJECTS)
     parser.add_argument("--only", default="", metavar="PATTERN", help="measure only the cases that match")
     parser.add_argument("--jobs", type=int, default=1, help="how many subjects run side by side")
     options = parser.parse_args()
-    publish(run(options.subjects, options.rounds, options.only, options.jobs), options.json)
+    measure_subject = partial(measure, rounds=options.rounds, only=options.only)
+    publish(compare(measure_subject, options.subjects, PEER, options.jobs), options.json)

@@ -9,6 +9,7 @@ import yaml
 
 from kubevip.control import Client
 from kubevip.errors import KubevipError
+from kubevip_cluster._setup.template import write_configuration
 from kubevip_lab import plugin
 from kubevip_lab._network.lab import plan
 from kubevip_lab._rounds.faults import FAULTS
@@ -147,6 +148,16 @@ def test_native_file_elects_by_vrrp_when_the_plan_says_so() -> None:
     file = yaml.safe_load(native_file(pair))
     assert [member["name"] for member in file["elections"]["vrrp"]["members"]] == ["n1", "n2"]
     assert file["groups"] == {"web": {"election": "vrrp"}}
+
+
+@pytest.mark.parametrize("timing", ["steady", "relaxed", "default"])
+def test_vrrp_has_the_timing_that_init_writes(timing: str) -> None:
+    pair = plan(2)
+    pair.uses_vrrp = True
+    own = yaml.safe_load(native_file(pair, timing))["elections"]["vrrp"]
+    del own["interface"], own["members"]
+    written = write_configuration(ip_address("192.0.2.77"), is_pair=True, timing=timing)
+    assert own == yaml.safe_load(written)["elections"]["vrrp"]
 
 
 def test_native_file_has_the_timing() -> None:

@@ -290,7 +290,10 @@ def configure(parser: argparse.ArgumentParser) -> None:
         )
     for command in (failover, connections, many, chaos, idle, load, soak, up):
         command.add_argument(
-            "--timing", choices=TIMINGS, default="default", help="raft's timing profile; needs the native format"
+            "--timing",
+            choices=TIMINGS,
+            default="default",
+            help="the timing of raft or VRRP, as `kubevip init` writes it; needs the native format",
         )
     for command in (failover, chaos, idle, up):
         command.add_argument(
@@ -345,15 +348,15 @@ def run(args: argparse.Namespace, client: Client) -> int:
     if election != "raft":
         if args.format == "original":
             raise KubevipError(f"--election {election} needs --format native: the original format has no key for it")
-        if timing != "default":
-            raise KubevipError("--timing is raft's: leave it out, or use --election raft")
+        if timing != "default" and (election != "vrrp" or timing == "fast"):
+            raise KubevipError(f"--election {election} has no timing `{timing}`: leave --timing out, or use raft")
         args.format = "native"
     if getattr(args, "announce", "arp") == "bgp":
         if args.format == "original" or election != "raft":
             raise KubevipError("--announce bgp needs the native format and raft; leave out --format and --election")
         args.format = "native"
     if election == "vrrp" and "move" in (getattr(args, "fault", None) or ()):
-        raise KubevipError("--fault move: VRRP cannot be told to hand over to a certain node")
+        raise KubevipError("--fault move: with VRRP, that needs the observer `cluster`, which these nodes lack")
     if getattr(args, "services", 0) and election != "k8s":
         raise KubevipError("--services needs a Kubernetes API: add --election k8s")
     if args.lab_command == "connections":
@@ -434,6 +437,7 @@ def _seconds(text: str) -> float:
 LAB = Command(
     name="lab",
     summary="try kubevip on this machine: a network in namespaces, faults and measurements",
+    category="get started",
     configure=configure,
     run=run,
 )

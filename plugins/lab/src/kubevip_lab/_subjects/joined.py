@@ -35,7 +35,7 @@ class JoinedSetup(Setup):
 
     def list_plugins(self, plan: Plan) -> list[str]:
         """Return the plugins that the nodes load."""
-        return ["raft", "arp", "tcp", "http", "nft", "cluster"]
+        return [self.election, "arp", "tcp", "http", "nft", "cluster"]
 
     def make_environment(self, node: str) -> dict[str, str]:
         """Return the environment in which a command finds the node's daemon and files."""
@@ -66,14 +66,14 @@ class JoinedSetup(Setup):
 def prepare_joined(
     network: Network, plan: Plan, directory: Path, timing: str, program: tuple[str, ...] = THIS_INSTALLATION
 ) -> Kubevip:
-    """Make the cluster, and return it with its daemons running.
+    """Make the cluster, which is a pair if the plan uses VRRP, and return it with its daemons running.
 
     :raises KubevipError: when a command fails, or the nodes do not get ready.
     """
     setup = JoinedSetup(
         directory=directory,
         program=program,
-        election="raft",
+        election="vrrp" if plan.uses_vrrp else "raft",
         form="native",
         config=None,
         timing=timing,
@@ -85,7 +85,7 @@ def prepare_joined(
     for node in plan.nodes:
         host = network.hosts[node]
         if host is first:
-            setup.run(host, "init", str(plan.vip), "--timing", timing)
+            setup.run(host, "init", str(plan.vip), "--timing", timing, *(["--pair"] if plan.uses_vrrp else []))
         else:
             setup.run(host, "join", str(plan.vip), "--token", setup.run(first, "token"))
         subject.files.append(setup.find_file(node))
@@ -106,7 +106,7 @@ def find_missing_member(subject: Kubevip) -> str:
             status = subject.read_status(node)
         except KubevipError as error:  # a daemon that is starting may answer late
             return f"{node}: {error}"
-        for election in status.elections:
+        for election in (it for it in status.elections if it.provider == "raft"):
             listed = sorted(member.name for member in election.members)
             if (listed, election.voters) != (nodes, voters):
                 return (

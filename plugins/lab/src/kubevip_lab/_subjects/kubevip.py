@@ -38,6 +38,12 @@ THIS_INSTALLATION = (sys.executable, "-m", "kubevip_keeper")
 """The command `kubevip` of the installation that runs the lab."""
 
 _STATUS_SECONDS = 2.0
+#: The keys that `kubevip init --pair` writes for each timing.
+_VRRP_TIMINGS = {
+    "default": "",
+    "relaxed": "interval: 400ms, priority: 250, ",
+    "steady": "interval: 1400ms, priority: 250, ",
+}
 
 
 @frozen(kw_only=True)
@@ -276,7 +282,7 @@ def prepare_kubevip(
     """Write the nodes' configuration below `directory`, and return the subject without starting it.
 
     :param config: a configuration for all nodes instead of the generated ones. It must name its own certificates.
-    :param timing: raft's timing profile. Only the native format supports it.
+    :param timing: the timing profile of raft or VRRP. Only the native format supports it.
     :param is_insecure: run raft without TLS. By default, certificates are created for this run.
     :param store: the server through which the nodes elect. Without one they use raft, or VRRP if the plan says so.
     :param program: the `kubevip` command that the nodes run.
@@ -385,7 +391,7 @@ def native_file(
         if pki is not None:
             lines.append(f"    pki: {pki}")
     if election == "vrrp":
-        lines += ["elections:", f"  vrrp: {{id: 77, interface: {DEVICE}, members: [{members}]}}"]
+        lines += ["elections:", f"  vrrp: {{id: 77, interface: {DEVICE}, {_VRRP_TIMINGS[timing]}members: [{members}]}}"]
     if store.etcd is not None:
         lines += ["elections:", f"  etcd: {{endpoints: {store.etcd}}}"]
     if kubeconfig is not None:
