@@ -191,8 +191,8 @@ def test_machines_join_again_after_a_recovery():
 
 @pytest.mark.long
 def test_pair_grows_is_restored_and_changes_to_raft():
-    page = (ROOT / "docs/tutorial/first-cluster.md").read_text()
-    raft = into_lab(re.search(r"### Grow a pair.*?```text\n(.*?)```", page, re.DOTALL)[1])
+    page = (ROOT / "docs/how-to/serve/two-servers.md").read_text().replace("192.168.0.53", "192.168.0.75")
+    raft = into_lab(re.search(r"## Grow a pair.*?```text\n(.*?)```", page, re.DOTALL)[1])
 
     def wait_until_all_know_all(machines):
         for name in NODES:

@@ -13,6 +13,8 @@ from tests.waiting import wait_until
 VIP = "10.77.0.75"
 TUTORIAL = "docs/tutorial/first-cluster.md"
 HTTP = "docs/how-to/serve/http.md"
+TWO_SERVERS = "docs/how-to/serve/two-servers.md"
+DNS_VIP = "10.77.0.53"
 
 _SHOP = f"curl -sS -m 5 --resolve shop.example.org:443:{VIP} https://shop.example.org"
 _MAIL = f"echo 'a LOGOUT' | timeout 10 openssl s_client -quiet -connect {VIP}:993 2>/dev/null"
@@ -31,8 +33,8 @@ def client_gets(command, expected=""):
 
 
 def apply_file_of_readme(site):
-    (site.machines.directory / "n2/web.yaml").write_text(read_block("README.md", "Add a load balancer", "yaml"))
-    site.run("n2", "kubevip apply web.yaml")
+    site.edit(read_block("README.md", "Add a load balancer", "yaml"))
+    site.run("n1", "kubevip apply cluster.yaml")
     site.run("admin", f"curl -sS http://{VIP}:8000/", "Welcome to the shop")
 
 
@@ -199,6 +201,41 @@ STEPS = {
         check_all_services,
     ],
 }
+
+
+def start_dns_servers_of_pair(reader):
+    reader.machines.environment["DNSMASQ_OPTIONS"] = f"--host-record=ns.example.org,{DNS_VIP}"
+    for name in ("n1", "n2"):
+        reader.run(name, "systemctl start dnsmasq")
+    (reader.machines.directory / "n1/dns.yaml").write_text(
+        read_block(TWO_SERVERS, "2. Write the configuration", "yaml")
+    )
+
+
+def dns_is_served_by(name):
+    def check(reader):
+        wait_until(lambda: reader.machines.list_holders(DNS_VIP), [name])
+        reader.run("admin", f"dig +short @{DNS_VIP} ns.example.org", DNS_VIP)
+
+    return check
+
+
+#: This guide makes a cluster of its own.
+PAIR_STEPS = [
+    start_dns_servers_of_pair,
+    "3. Start the pair",
+    dns_is_served_by("n1"),
+    "4. Test a failover",
+    dns_is_served_by("n2"),
+    "5. Let the address return",
+    dns_is_served_by("n1"),
+    "Maintain a machine",
+    dns_is_served_by("n1"),
+    "Speed up handovers",
+    lambda reader: reader.run("n2", "kubevip status", "dns ... dns n1 ..."),
+    lambda reader: reader.machines.power_off("n1"),
+    dns_is_served_by("n2"),
+]
 
 #: The sections that have a fragment but are not among the steps, with the reason.
 NOT_RUN = {
