@@ -16,6 +16,7 @@ from kubevip_cluster._config import DEFAULT_PORT, DEFAULT_RAFT_PORT, PROVIDER
 from kubevip_cluster._setup import checks, network, router_ids, service
 from kubevip_cluster._setup.installation import Installation, SetupError
 from kubevip_cluster._setup.resilience import SPLIT_BRAIN, Cluster
+from kubevip_cluster._setup.template import HOW_TO_EDIT
 
 if TYPE_CHECKING:
     import argparse
@@ -63,6 +64,7 @@ def run(parsed: argparse.Namespace, client: Client) -> None:
             service.wait_for_status(client, lambda it: len(Cluster(it).names) > 1 or Cluster(it).has_moved(routed))
         cluster = _wait_until_served(installation, client)
         print(cluster.describe(str(address)))
+        print(HOW_TO_EDIT)
         is_alone = len(cluster.names) == 1
     else:
         is_alone = True

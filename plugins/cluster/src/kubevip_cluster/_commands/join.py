@@ -23,6 +23,7 @@ from kubevip_cluster._member.peers import load_peers, save_peers
 from kubevip_cluster._member.search import load_addresses, save_addresses
 from kubevip_cluster._setup import checks, network, service
 from kubevip_cluster._setup.installation import PKI_NAME, Authority, Installation, SetupError
+from kubevip_cluster._setup.template import HOW_TO_EDIT
 from kubevip_cluster._token import Token
 from kubevip_cluster._versions.version import Version
 from kubevip_keeper.secret_files import read_secret, to_utf8
@@ -58,7 +59,7 @@ def run(parsed: argparse.Namespace, client: Client) -> None:
         cluster = wait_for_cluster(installation, client)
         resilience = cluster.describe(cluster.choose_address(str(parsed.address)))
         print(f"Joined as {cluster.status.node}{', a witness' if parsed.witness else ''}. {resilience}")
-        print("To change the configuration, run `kubevip edit` on any machine. Scripts use `kubevip apply FILE`.")
+        print(HOW_TO_EDIT)
 
 
 def _read_token(parsed: argparse.Namespace) -> str:

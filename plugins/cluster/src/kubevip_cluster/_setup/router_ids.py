@@ -8,6 +8,7 @@ import struct
 import time
 from contextlib import ExitStack, suppress
 from ipaddress import ip_address
+from itertools import chain
 from typing import TYPE_CHECKING
 
 from kubevip.errors import NotPermittedError
@@ -57,7 +58,7 @@ _FILTER = (
 def choose_id(address: IPAddress, used: Collection[int] = ()) -> int:
     """Return the last byte of the address, which differs between the pairs of a subnet, or else the next free ID."""
     first = address.packed[-1] or _MAX_ID
-    for candidate in (*range(first, _MAX_ID + 1), *range(1, first)):
+    for candidate in chain(range(first, _MAX_ID + 1), range(1, first)):
         if candidate not in used:
             return candidate
     raise SetupError("all VRRP router IDs are in use on this network: leave out --pair, and use three machines")

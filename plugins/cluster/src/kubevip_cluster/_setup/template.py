@@ -14,6 +14,8 @@ if TYPE_CHECKING:
 
     from kubevip import IPAddress
 
+HOW_TO_EDIT = "To change the configuration, run `kubevip edit` on any machine. Scripts use `kubevip apply FILE`."
+
 _FILE = """\
 # The configuration of the whole cluster. To change it, run `kubevip edit` on any machine, or `kubevip apply FILE`.
 apiVersion: kubevip/v1
