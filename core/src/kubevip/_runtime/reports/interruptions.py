@@ -24,10 +24,10 @@ logger = logging.getLogger("kubevip.reconcile")
 _EFFECTS: dict[object, str] = {
     Kind.ELECTION: "its groups are elected again",
     Kind.ANNOUNCER: "its addresses are withdrawn and announced again",
-    Kind.PROXY: "its listeners restart, and their connections end",
+    Kind.PROXY: "its load balancers restart, and their connections end",
     Group: "the group is elected again",
     VirtualIP: "the address is withdrawn and announced again",
-    LoadBalancer: "the listener restarts, and its connections end after `drain`",
+    LoadBalancer: "the load balancer restarts, and its connections end after `drain`",
 }
 
 #: The keys that a file spells differently from the core's values; "": the value has no key of its own.
