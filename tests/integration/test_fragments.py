@@ -7,7 +7,7 @@ import pytest
 import yaml
 from tests.checkout import ROOT
 from tests.integration.how_to.guide import FRAGMENT, merge, read_block, read_sections
-from tests.integration.how_to.steps import NOT_RUN, STEPS, VIP
+from tests.integration.how_to.steps import NOT_RUN, PAIR_STEPS, STEPS, TWO_SERVERS, VIP
 from tests.plugins.election_raft.certificates import make_keys
 from tests.plugins.proxy_http.authority import Authority
 
@@ -22,7 +22,8 @@ FRAGMENTS = [
     for _, block in blocks
     if block.startswith(FRAGMENT)
 ]
-RUN = {(page, step) for page, steps in STEPS.items() for step in steps if isinstance(step, str)}
+ALL_STEPS = {**STEPS, TWO_SERVERS: PAIR_STEPS}
+RUN = {(page, step) for page, steps in ALL_STEPS.items() for step in steps if isinstance(step, str)}
 
 
 def test_each_fragment_is_run_or_has_a_reason():
@@ -52,6 +53,8 @@ def test_fragments_are_valid_one_after_another(tmp_path, monkeypatch):
 
     for page, heading, fragment in FRAGMENTS:
         if "/extend/" in page:  # its provider is not installed
+            continue
+        if page == TWO_SERVERS:  # it has a cluster of its own
             continue
         merged = merge(merged, yaml.safe_load(fragment))
         text = re.sub(r"/etc/\S+\.pem", str(certificate), yaml.safe_dump(merged))

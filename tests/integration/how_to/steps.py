@@ -34,7 +34,7 @@ def client_gets(command, expected=""):
 
 def apply_file_of_readme(site):
     site.edit(read_block("README.md", "Add a load balancer", "yaml"))
-    site.run("n1", "kubevip apply cluster.yaml")
+    site.run("n1", "kubevip edit")
     site.run("admin", f"curl -sS http://{VIP}:8000/", "Welcome to the shop")
 
 
