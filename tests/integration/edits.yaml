@@ -510,6 +510,10 @@ others:
   at: groups.web.healthCheck
   start: {type: http, port: 8080, interval: 20s, timeout: 15s}
   edits: {port: 8081, address: 10.0.1.3, path: /healthz, host: backend.example, status: 200, tls & port: [true, 8443], caFile: $ca}
+- of: check dns
+  at: groups.web.healthCheck
+  start: {type: dns, interval: 20s, timeout: 15s}
+  edits: {port: 5353, address: 10.0.1.3, query: example.org, queryType: AAAA}
 - of: check apiserver
   at: groups.web.healthCheck
   start: {type: apiserver, port: 8443, serverName: backend.example, caFile: $ca, interval: 20s, timeout: 15s}
