@@ -20,6 +20,7 @@ from kubevip._runtime.address_mover import AddressMover
 from kubevip._runtime.bound_listeners import LISTEN_SECONDS, BoundListener
 from kubevip._runtime.context import Context, Observers
 from kubevip._runtime.leadership.campaign import Campaign
+from kubevip._runtime.leadership.delays import RISE_SECONDS
 from kubevip._runtime.leadership.fitness import Fitness
 from kubevip._runtime.slot import Slot
 from kubevip._runtime.status_store import StatusStore
@@ -313,7 +314,7 @@ async def test_removed_listener_no_longer_counts(rig: Rig) -> None:
         await sleep(1)
         assert rig.fitness.value.value == 50
         task.listeners.set(())
-        await sleep(1)
+        await sleep(RISE_SECONDS + 0.1)
         assert rig.fitness.value.value == 100
 
 
@@ -343,6 +344,7 @@ async def test_removed_address_takes_listener_troubles_along(rig: Rig) -> None:
             await sleep(1)
             assert rig.fitness.value.value == 50
             tg.cancel_scope.cancel()
+        await sleep(RISE_SECONDS + 0.1)
         assert rig.fitness.value.value == 100
 
 
@@ -383,8 +385,27 @@ async def test_node_is_less_fit_when_a_listener_cannot_stand_by(ready_rig: Rig) 
         await sleep(1)
         assert (rig.fitness.value.value, rig.fitness.reason) == (
             1,
-            "listener port of vip api: 192.0.2.1:6443 is taken",
+            "load balancer port on vip api: 192.0.2.1:6443 is taken",
         )
+        tg.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("repaired", [(evolve(PORT, port=6444),), ()], ids=["moved", "removed"])
+async def test_standby_recovers_slowly_from_a_repaired_listener(ready_rig: Rig, repaired) -> None:
+    """The holder may get the same edit later, and has to keep the group until then."""
+    rig = ready_rig
+    rig.proxy.refusal = ProxyError("192.0.2.1:6443 is taken")
+    task = rig.task(API, PORT)
+    async with rig.tasks() as tg:
+        tg.start_soon(rig.fitness.run)
+        tg.start_soon(task.run)
+        await sleep(5)
+        rig.proxy.refusal = None
+        task.listeners.set(tuple(map(rig.bound, repaired)))
+        await sleep(RISE_SECONDS - 0.1)
+        assert rig.fitness.value.value < 100
+        await sleep(0.2)
+        assert (rig.fitness.value.value, rig.fitness.reason) == (100, "")
         tg.cancel_scope.cancel()
 
 

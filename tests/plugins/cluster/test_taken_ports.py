@@ -37,7 +37,7 @@ def taken():
         yield server.getsockname()[1]
 
 
-@pytest.mark.parametrize("bind_to", ["bindTo: [web]", "bindTo: [127.0.0.1]", "proxy: tcp"])
+@pytest.mark.parametrize("bind_to", ["bindTo: [web]", "bindTo: [127.0.0.1]", "bindTo: all"])
 def test_only_force_moves_a_listener_to_a_taken_port(machines, taken, bind_to):
     start(machines, site(free_port(), bind_to))
     with pytest.raises(UnchangedError):
@@ -68,9 +68,9 @@ def test_kernel_proxy_needs_no_port(machines, taken, capsys):
 
 def test_load_balancers_may_swap_their_ports(machines, capsys):
     first, second = free_port(), free_port()
-    start(machines, site(first, "proxy: tcp"), site(second, "proxy: tcp", "other"))
+    start(machines, site(first, "bindTo: all"), site(second, "bindTo: all", "other"))
     with socket.create_server(("0.0.0.0", first)), socket.create_server(("0.0.0.0", second)):
-        machines[0].apply(write_file(site(second), site(first, "proxy: tcp", "other")))
+        machines[0].apply(write_file(site(second), site(first, "bindTo: all", "other")))
     assert "taken" not in capsys.readouterr().out
 
 

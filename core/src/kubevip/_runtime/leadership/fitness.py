@@ -65,6 +65,7 @@ class Fitness:
         self._facts = Facts()
         self._parts: dict[str, DelayedCondition] = {}
         self._timers: list[tuple[float, str]] = []  # a heap of the parts that wait; an entry may be obsolete
+        self._leaving: set[str] = set()  # the parts to forget as soon as they count as healthy
         self._not_up: set[str] = set()  # the addresses that are not assigned to this node
         self._may_have_missed_holder = False  # whether this node holds the group only because it heard no holder
         # `tenure` is set while this node holds the group. A holder's reports have other delays.
@@ -163,11 +164,22 @@ class Fitness:
         """Leave `part` out from now on: it is no longer wanted here."""
         delayed = self._parts.pop(part, DelayedCondition())
         self._not_up.discard(part)
+        self._leaving.discard(part)
         self._facts.set_condition(part, None, delayed.address)
         self._facts.set_address(part, None)
         self._facts.checks.pop(part, None)
         self.expected_healthy.pop(part, None)
         self._publish()
+
+    def forget_after_recovery(self, part: str) -> None:
+        """Forget `part`, but end its fault only after the usual delay of a recovery. A further report keeps the part.
+
+        An edit that removes a fault of all nodes then causes no failover, although the holder may get that edit last.
+        """
+        if part in self._parts:
+            self._parts[part].report(HEALTHY, current_time())
+            self._leaving.add(part)
+            self._advance(part)
 
     # Checks
 
@@ -216,6 +228,7 @@ class Fitness:
         self._report(address, condition)
 
     def _report(self, part: str, condition: Condition, settle_seconds: float = 0.0, address: str = "") -> None:
+        self._leaving.discard(part)
         self._delayed(part, address).report(condition, current_time(), settle_seconds)
         self._advance(part)
 
@@ -242,6 +255,9 @@ class Fitness:
         if delayed is None:
             return
         due = delayed.advance(current_time(), self._facts.role)
+        if part in self._leaving and due == math.inf:
+            self.forget(part)
+            return
         if due < math.inf:
             heapq.heappush(self._timers, (due, part))
             self.delays.set(self.delays.value + 1)

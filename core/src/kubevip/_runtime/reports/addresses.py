@@ -144,9 +144,9 @@ class AddressReports:
         """Report the health of one of the address's listeners; None means that the listener is gone."""
         if self.is_retired:
             return
-        part = f"listener {name} of {self.part}"  # the load balancer may be bound to other addresses, too
+        part = f"load balancer {name} on {self.part}"  # it may be bound to other addresses, too
         if health is None:
-            self._fitness.forget(part)
+            self._fitness.forget_after_recovery(part)
         else:
             self._fitness.report(part, health, address=self.part)
 
