@@ -238,3 +238,15 @@ async def test_node_is_unfit_while_any_of_its_checks_fails(rig: Rig) -> None:
         await sleep(20)
         assert (rig.fit, rig.fitness.reason) == (0, "health check 2: /readyz: 500")
         tg.cancel_scope.cancel()
+
+
+async def test_failed_check_without_a_reason_is_explained() -> None:
+    async def fail() -> CheckResult:
+        return CheckResult(is_good=False)
+
+    rig = Rig()
+    rig.check.answer = fail
+    async with rig.running():
+        await sleep(1)
+        assert rig.fit == 0
+        assert rig.fitness.unexpected_reason  # without it, the status has no problem

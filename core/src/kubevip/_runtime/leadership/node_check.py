@@ -126,12 +126,13 @@ class NodeCheckTask:
             self._fitness.report_check(self._part, self._failure, last_probe_failed=not result.is_good)
 
     def _change_state(self, result: CheckResult) -> None:
-        self._failure = None if result.is_good else result.reason
+        reason = result.reason or f"{self._check.check} has failed, and gives no reason"  # the status needs one
+        self._failure = None if result.is_good else reason
         if result.is_good:
             logger.info("fit group=%s", self._group)
             self._observers.notify("fit", f"passes the health check of {self._group}", group=self._group)
         else:
             level = logging.WARNING if self._check.expect_healthy is None else logging.INFO
-            logger.log(level, "unfit group=%s reason=%r", self._group, result.reason)
-            self._observers.notify("unfit", result.reason, group=self._group)
+            logger.log(level, "unfit group=%s reason=%r", self._group, reason)
+            self._observers.notify("unfit", reason, group=self._group)
         self._store.touch()
