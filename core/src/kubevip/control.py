@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, cast
 
 from kubevip.errors import ControlError, NoDaemonError, NotPermittedError
 from kubevip.status import read_status
-from kubevip_keeper._state.place import has_systemd_unit, instance_name, state_dir_path
+from kubevip_keeper._state.place import DEFAULT_CONFIG, has_systemd_unit, instance_name, state_dir_path
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Generator
@@ -108,6 +108,10 @@ class Client:
     def _how_to_start(self) -> str:
         default_dir = state_dir_path(None, {}, instance_name(None, {}))
         is_default = str(self.path.parent) == default_dir  # the unit starts no other
+        if is_default and _is_unconfigured(self.path):
+            from kubevip._plugins.registry import how_to_configure  # not at the top: this import is slow
+
+            return f"there is no {DEFAULT_CONFIG} yet; {how_to_configure()}"
         command = "systemctl start kubevip" if is_default and has_systemd_unit() else "kubevip run"
         return f"start it with `{command}`"
 
@@ -250,6 +254,17 @@ def reachable(path: Path) -> Generator[str]:
         yield f"/proc/self/fd/{directory}/{path.name}"
     finally:
         os.close(directory)
+
+
+def _is_unconfigured(socket_path: Path) -> bool:
+    """Return whether a daemon that is started without options would find no configuration."""
+    if os.environ.get("KUBEVIP_CONFIG") or os.environ.get("KUBEVIP_PLUGINS") or os.path.exists(socket_path):
+        return False
+    try:
+        os.stat(DEFAULT_CONFIG)
+    except OSError as error:
+        return isinstance(error, FileNotFoundError)
+    return False
 
 
 @cache

@@ -95,9 +95,8 @@ def test_broken_plugin_harms_nobody_when_not_selected(caplog: pytest.LogCaptureF
     ]
     assert "dist-broken" in caplog.text
     assert "no module named scapy" in registry.why_missing(Kind.ANNOUNCER, "broken")
-    assert (
-        registry.why_missing(Kind.ANNOUNCER, "x")
-        == "no plugin provides the announcer 'x' (there is none; broken: broken)"
+    assert registry.why_missing(Kind.ANNOUNCER, "x").startswith(
+        "no plugin provides the announcer 'x' (there is none; broken: broken)"
     )
 
 
@@ -115,14 +114,15 @@ def test_registry_imports_only_what_is_selected() -> None:
         == "announcer 'arp' is installed but not loaded; add it to --plugins"
     )
     assert registry.why_missing(Kind.ANNOUNCER, "address").endswith("not loaded; add arp to --plugins")
-    assert registry.why_missing(Kind.ANNOUNCER, "smoke").endswith("(there is none; not loaded: broken, arp)")
+    assert "not loaded: broken, arp); add its plugin to --plugins" in registry.why_missing(Kind.ANNOUNCER, "smoke")
 
 
 def test_hint_names_only_an_extra_that_has_the_provider() -> None:
     registry = PluginRegistry.load([], origins=[])
     assert "[checks]" in registry.why_missing(Kind.CHECK, "http")
     assert "[http]" in registry.why_missing(Kind.PROXY, "http")
-    assert registry.why_missing(Kind.CHECK, "nft") == "no plugin provides the check 'nft' (there is none)"
+    assert "pip" not in registry.why_missing(Kind.CHECK, "nft")
+    assert "`kubevip reload --upgrade`" in registry.why_missing(Kind.CHECK, "nft")  # the daemon may not see it yet
 
 
 def test_name_selects_every_entry_point_of_that_name() -> None:

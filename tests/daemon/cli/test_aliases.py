@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
 from typing import TYPE_CHECKING
 
 import pytest
 from tests.daemon.cli.test_cli import VERSION_LINE
+from tests.users import needs_other_users
 
+from kubevip._plugins.registry import how_to_configure
 from kubevip_daemon._cli import status
 from kubevip_daemon._cli.main import main
 
@@ -127,6 +130,7 @@ def test_advice_to_start_fits_the_installation(has_unit, tmp_path, monkeypatch, 
     monkeypatch.setattr("kubevip_keeper._state.place.BOOTED_BY_SYSTEMD", str(tmp_path))
     monkeypatch.setattr("kubevip_keeper._state.place.UNIT_DIRECTORIES", (str(tmp_path),))
     monkeypatch.setattr("kubevip.control.state_dir_path", lambda *_: str(tmp_path))
+    monkeypatch.setattr("kubevip.control.DEFAULT_CONFIG", __file__)
     if has_unit:
         (tmp_path / "kubevip.service").touch()
     advice = "`systemctl start kubevip`" if has_unit else "`kubevip run`"
@@ -136,3 +140,35 @@ def test_advice_to_start_fits_the_installation(has_unit, tmp_path, monkeypatch, 
     assert advice in capsys.readouterr().err
     assert main(["status", "--state-dir", str(tmp_path / "of another instance")]) == 69
     assert "`kubevip run`" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("command", ["status", "doctor", "token", "edit"])
+@pytest.mark.parametrize("has_init", [True, False])
+def test_machine_without_a_file_gets_the_first_step(command, has_init, tmp_path, monkeypatch, capsys) -> None:
+    monkeypatch.setattr("kubevip.control.state_dir_path", lambda *_: str(tmp_path))
+    monkeypatch.setattr("kubevip.control.DEFAULT_CONFIG", tmp_path / "none")
+    monkeypatch.setattr("kubevip_daemon._config.options.DEFAULT_CONFIG", tmp_path / "none")
+    if not has_init:
+        monkeypatch.setattr("kubevip._plugins.registry.extra_with", lambda *_: "")
+    how_to_configure.cache_clear()
+    status = main([command, "--state-dir", str(tmp_path)])
+    how_to_configure.cache_clear()
+    error = capsys.readouterr().err
+    assert status == (78 if command in ("doctor", "token") else 69)
+    assert ("`kubevip init" in error, "`kubevip sample" in error) == (has_init, not has_init)
+    assert "start it" not in error
+
+
+@needs_other_users
+@pytest.mark.parametrize("command", ["doctor", "check", "token"])
+def test_unreadable_file_asks_for_root(command, tmp_path, monkeypatch, capsys) -> None:
+    (tmp_path / "config.yaml").touch(0o600)
+    monkeypatch.setenv("KUBEVIP_CONFIG", str(tmp_path / "config.yaml"))
+    assert main([command]) == 78  # as root first, because another user may be unable to import the modules
+    assert "as root" not in "".join(capsys.readouterr())
+    os.seteuid(65534)
+    try:
+        assert main([command]) == 78
+    finally:
+        os.seteuid(0)
+    assert "as root" in "".join(capsys.readouterr())

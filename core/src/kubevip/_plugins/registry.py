@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Mapping, Sequence
+from functools import cache
 from importlib import metadata
 from typing import TYPE_CHECKING
 
@@ -133,11 +134,13 @@ class PluginRegistry:
         if why:
             return why
         known = f"there is {', '.join(sorted(self.providers(kind))) or 'none'}"
+        remedy = "install its plugin, and run `kubevip reload --upgrade` to make a running daemon load it"
         if self.left_out:
             known += f"; not loaded: {', '.join(origin.name for origin in self.left_out)}"
+            remedy = "add its plugin to --plugins; `kubevip plugins` shows the names"
         if self.broken:
             known += f"; broken: {', '.join(error.plugin for error in self.broken)}"
-        return f"no plugin provides the {kind.value} {name!r} ({known})"
+        return f"no plugin provides the {kind.value} {name!r} ({known}); {remedy}"
 
     def why_not_loaded(self, kind: Kind, name: str) -> str:
         """Explain why a known provider is not loaded, with a remedy; "" when no such provider is known."""
@@ -166,6 +169,14 @@ def installed_providers() -> Mapping[Kind, Mapping[str, AnyProvider]]:
     """Load all installed plugins, and return their providers by kind and name."""
     registry = PluginRegistry.load()
     return {kind: registry.providers(kind) for kind in Kind}
+
+
+@cache  # `kubevip.control.follow` fails ten times a second while it waits for a daemon
+def how_to_configure() -> str:
+    """Return the first step on a machine without a configuration, by the commands that are installed."""
+    if extra_with("command", "init") in {origin.name for origin in installed()}:
+        return "run `kubevip init ADDRESS` to start a cluster, or `kubevip join` to add this machine to one"
+    return "write that file first; `kubevip sample config --native` prints an example"
 
 
 def extra_with(kind: str, name: str) -> str:

@@ -13,7 +13,7 @@ from kubevip._contract.calls.host import Host
 from kubevip._contract.desired import Desired, Instance, Kind, Section
 from kubevip._contract.names import BASE_PLUGIN, FILE_SOURCE
 from kubevip._contract.places import Place, Places, Problem
-from kubevip._plugins.registry import PluginRegistry
+from kubevip._plugins.registry import PluginRegistry, how_to_configure
 from kubevip._structuring.structure import structure
 from kubevip.abc import SupportsLoad
 from kubevip.errors import ConfigError, UnknownNodeError
@@ -112,7 +112,13 @@ def load(options: Options, registry: PluginRegistry) -> Loaded:
         rng=Random(0),
         will=lambda order, function, payload: None,
     )
-    file = _read_file(provider, section, host)
+    try:
+        file = _read_file(provider, section, host)
+    except ConfigError as error:
+        if options.config is None or options.is_config_named or not _is_missing(options.config):
+            raise
+        first, *others = error.problems
+        raise ConfigError([evolve(first, message=f"{first.message}; {how_to_configure()}"), *others]) from None
     return Loaded(base=base, file=file, origin=str(options.config))
 
 

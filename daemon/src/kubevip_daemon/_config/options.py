@@ -8,12 +8,11 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from kubevip_keeper._state.place import DEFAULT_INSTANCE, instance_name, state_dir_path
+from kubevip_keeper._state.place import DEFAULT_CONFIG, DEFAULT_INSTANCE, instance_name, state_dir_path
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-DEFAULT_CONFIG = Path("/etc/kubevip/config.yaml")
 LOG_LEVELS = ("debug", "info", "warning", "error")
 LOG_FORMATS = ("text", "json")
 
@@ -77,7 +76,7 @@ def options_from(given: Mapping[str, object], environment: Mapping[str, str]) ->
     given_state_dir, _ = pick("state_dir")
     instance = instance_name(given_instance, environment)
     return Options(
-        config=Path(config) if config else DEFAULT_CONFIG,
+        config=Path(config or DEFAULT_CONFIG),
         is_config_named=bool(config),
         plugins=split_names(plugins) if plugins is not None else None,
         node=node,

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
 DEFAULT_INSTANCE = "default"
+DEFAULT_CONFIG = "/etc/kubevip/config.yaml"
 INSTANCE_LIMIT = 12  # characters: labels and table names are made of it
 #: The file with a container's namespace, and the variables that mark a container which is named after its namespace.
 NAMESPACE_FILE = "/var/run/secrets/kubernetes.io/serviceaccount/namespace"

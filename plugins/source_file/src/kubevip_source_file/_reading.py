@@ -58,6 +58,10 @@ def read_file(path: Path) -> tuple[bytes, Identity]:
             parts: list[bytes] = []
             while sum(map(len, parts)) <= MAX_FILE_BYTES and (part := file.read(MAX_FILE_BYTES + 1)):
                 parts.append(part)
+    except PermissionError as error:
+        raise _refusal(
+            path, f"cannot be read: {error.strerror}; run kubevip as root, or let its user read it"
+        ) from None
     except OSError as error:
         raise _refusal(path, f"cannot be read: {error.strerror}") from None
     return b"".join(parts), _identity(status)
