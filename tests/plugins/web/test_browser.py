@@ -114,6 +114,20 @@ async def test_page_follows_the_node_without_a_reload(browser: Browser, monkeypa
     await in_thread(look_again)
 
 
+async def test_heading_follows_a_failover(browser: Browser, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_site, "FRESH_SECONDS", 0.0)
+    monkeypatch.setattr(_site, "MAX_TIME_FRACTION", 1.0)
+    said = status()
+    async with site(said) as address:
+
+        def look() -> None:
+            browser.go(address)
+            said["node"] = "n2"  # another node answers at the virtual IP
+            browser.wait_until("document.querySelector('header b').textContent == 'n2'")
+
+        await in_thread(look)
+
+
 async def test_page_works_without_scripts(browser: Browser) -> None:
     async with site(status(vips=[vip(0), vip(1, "n2")])) as address:
 

@@ -266,3 +266,27 @@ def test_unknown_or_impossible_values_are_left_out() -> None:
         "12 s",
     ]
     assert format_time(NOW) == "2027-01-15 08:00:00 UTC"
+
+
+def test_lost_quorum_is_one_problem_with_its_effects() -> None:
+    lost = election(member("n1"), member("n2", state="unreachable"), waiting={"members": [{"name": "n2"}]})
+    said = status(elections=[lost], vips=[vip(holder=None)])
+    (problem,) = seen(said).problems
+    assert [problem.what, *problem.effects] == degraded(said)
+
+
+def test_standbys_failed_listener_follows_from_the_backends() -> None:
+    failed = listener(0, [backend(**DOWN)], problem="all its backends are down")
+    standby = status(node="n2", listeners=[failed | {"backends": []}])
+    report = report_of(read_status(standby), History(began_at=NOW).past())
+    assert len(seen(status(listeners=[failed]), report).problems) == 1
+
+
+def test_nodes_share_a_dead_backend_in_any_words() -> None:
+    def lose_backend(node, reason):
+        down = listener(0, [backend(is_up=False, reason=reason)], problem="no backend is up")
+        return status(node=node, listeners=[down], groups=[{"name": "vip0", "problem": "no backend is up"}])
+
+    other = report_of(read_status(lose_backend("n2", "timeout")), History(began_at=NOW).past())
+    (problem,) = seen(lose_backend("n1", "refused"), decode_report(encode_report(other))).problems
+    assert (problem.nodes, len(problem.effects)) == (("n1", "n2"), 2)

@@ -56,7 +56,7 @@ def test_page_has_all_facts() -> None:
     text = Text(shown(status(listeners=[listener(0, backends)]), history=history)).text
     for fact in (
         "1 problem",
-        "listener web0: 192.0.2.22:80 down 1m: connection refused",
+        "load balancer web0: 192.0.2.22:80 down 1m: connection refused",
         "192.0.0.1",
         "2027-01-15 07:00:00 UTC",
         "n3 is silent",

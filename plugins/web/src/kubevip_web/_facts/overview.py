@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Generic, TypeVar
 
 from attrs import evolve, frozen
 
-from kubevip.status import ProblemKind, Status, problems_of
+from kubevip.status import ProblemKind, Status, group_by_cause, problems_of
 from kubevip_web._facts.report import Problem
 from kubevip_web._facts.rows import Address, Balancer, address, balancer
 
@@ -122,7 +122,6 @@ def overview(
         if expected - up > known_expected - known_up:
             counts[listener.name] = up, expected
 
-    unheld = problems_of(Status(vips=vips, groups=status.groups))
     shared = {it.name for it in status.groups if it.has_many_holders}
     reporting_nodes = {it.node for it in reports}
     return Overview(
@@ -134,7 +133,7 @@ def overview(
         config_since=status.config.since,
         fence=status.fence or "",
         row_filter=row_filter,
-        problems=_merge_problems(reports, [Problem.of(it) for it in unheld if it.kind == ProblemKind.VIP_UNHELD]),
+        problems=_merge_problems(reports, _list_unheld(status._replace(vips=vips))),
         addresses=_table(
             vips,
             row_filter,
@@ -170,18 +169,34 @@ def overview(
     )
 
 
+def _list_unheld(status: Status) -> list[Problem]:
+    """Return the problems of addresses without a holder, each under its cause if this node knows that."""
+    problems = problems_of(Status(vips=status.vips, groups=status.groups, elections=status.elections))
+    unheld: list[Problem] = []
+    for cause, effects in group_by_cause(problems, status).items():
+        if any(it.kind == ProblemKind.VIP_UNHELD for it in (cause, *effects)):
+            unheld.append(Problem.of(cause, effects))
+    return unheld
+
+
 def _merge_problems(reports: Sequence[Report], unheld: Sequence[Problem]) -> tuple[Problem, ...]:
     """Merge the problems of all nodes, urgent ones first. Each lists the nodes that report it.
 
     An address without a holder comes after the problems that may explain it.
     """
-    nodes: dict[Problem, list[str]] = {}
-    for report in reports:
-        for it in report.problems:
-            nodes.setdefault(it, []).append(report.node)
-    nodes |= {it: [] for it in unheld}
-    reported = (it._replace(nodes=tuple(dict.fromkeys(names))) for it, names in nodes.items())
-    return tuple(sorted(reported, key=lambda it: not it.is_urgent))
+    reported = (it._replace(nodes=(report.node,)) for report in reports for it in report.problems)
+    merged: dict[tuple[str, bool], Problem] = {}
+    for problem in (*reported, *unheld):
+        key = (problem.subject or problem.what, problem.is_urgent)
+        first = merged.setdefault(key, problem)
+        merged[key] = first._replace(
+            nodes=tuple(dict.fromkeys(first.nodes + problem.nodes)),
+            effects=tuple(dict.fromkeys(first.effects + problem.effects)),
+        )
+    # Only one node may see a cause: a standby does not list the backends for which its listener fails.
+    explained = {effect for it in merged.values() for effect in it.effects if effect != it.what}
+    causes = (it for it in merged.values() if it.what not in explained)
+    return tuple(sorted(causes, key=lambda it: not it.is_urgent))
 
 
 def _merge_failovers(reports: Sequence[Report], seen: Sequence[Failover]) -> tuple[Failover, ...]:

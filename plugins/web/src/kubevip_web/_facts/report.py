@@ -6,10 +6,20 @@ that each page can show the whole cluster.
 """
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple, Self, cast
 
-from kubevip.status import ListenerRow, ProblemDetail, ProblemKind, Status, VipRow, problems_of, read_row, row_to_json
+from kubevip.status import (
+    ListenerRow,
+    ProblemDetail,
+    ProblemKind,
+    Status,
+    VipRow,
+    group_by_cause,
+    problems_of,
+    read_row,
+    row_to_json,
+)
 from kubevip_web._facts.history import Failover, HistorySnapshot
 
 MAX_SAMPLED_LISTENERS = 50  # the maximum number of listeners whose samples are in a report
@@ -17,23 +27,36 @@ MAX_REPORT_BYTES = 1 << 24
 
 #: Each page finds the addresses without a holder itself, from the reports of all nodes.
 _NOT_REPORTED = (ProblemKind.VIP_UNHELD, ProblemKind.SOURCE_UNREAD)
+#: Several nodes report these problems, each with its own reasons and times.
+_SEEN_BY_ALL = (ProblemKind.MEMBER_SILENT, ProblemKind.BACKEND_DOWN)
 #: The fields of a report whose rows have a line each, and the key of those lines.
 _LINE_KEYS = {"vips": "vip", "listeners": "listener", "problems": "problem", "failovers": "takeover"}
 
 
 class Problem(NamedTuple):
-    """A problem as the page shows it. `is_urgent` means that clients are affected. `nodes` report it."""
+    """A problem as the page shows it. `is_urgent` means that clients are affected. `nodes` report it.
+
+    `effects` are the problems that follow from it. `subject` is set if other nodes may report it in other words.
+    """
 
     what: str
     remedy: str = ""
     is_urgent: bool = False
     nodes: tuple[str, ...] = ()
+    effects: tuple[str, ...] = ()
+    subject: str = ""
 
     @classmethod
-    def of(cls, detail: ProblemDetail) -> Self:
+    def of(cls, detail: ProblemDetail, effects: Sequence[ProblemDetail] = ()) -> Self:
         """Convert a problem from the status, and format its consequence and fix as sentences."""
         sentences = (f"{it[0].upper()}{it[1:]}." for it in (detail.consequence, detail.remedy) if it)
-        return cls(what=detail.message, remedy=" ".join(sentences), is_urgent=detail.is_urgent)
+        return cls(
+            what=detail.message,
+            remedy=" ".join(sentences),
+            is_urgent=detail.is_urgent,
+            effects=tuple(it.message for it in effects),
+            subject=" ".join([detail.kind, *sorted(detail.objects)]) if detail.kind in _SEEN_BY_ALL else "",
+        )
 
 
 class Report(NamedTuple):
@@ -61,11 +84,12 @@ def report_of(status: Status, past: HistorySnapshot) -> Report:
     node = status.node
     listeners = status.listeners
     series = past.connections.by_listener
+    causes = group_by_cause([it for it in problems_of(status) if it.kind not in _NOT_REPORTED], status)
     return Report(
         node=node,
         vips=tuple(it for it in status.vips if it.is_held),
         listeners=listeners,
-        problems=tuple(Problem.of(it) for it in problems_of(status) if it.kind not in _NOT_REPORTED),
+        problems=tuple(Problem.of(cause, effects) for cause, effects in causes.items()),
         failovers=tuple(it for it in past.failovers if it.holder == node),
         connections=past.connections.total,
         samples=tuple(series.get((it.name, it.on), ()) for it in listeners[:MAX_SAMPLED_LISTENERS]),

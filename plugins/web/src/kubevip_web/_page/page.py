@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 from urllib.parse import urlencode
 
+from kubevip.status import list_some
 from kubevip_web._facts.history import count_failovers
 from kubevip_web._facts.overview import DEFAULT_ROWS, MAX_ROWS
 from kubevip_web._facts.words import format_count, format_duration, format_time
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
 
 RELOAD_SECONDS = 15  # the refresh interval without JavaScript
 MAX_PROBLEMS = 30
+MAX_EFFECTS = 10
 PERIODS = 48  # the number of bars in the failover graph
 # The minimum and maximum time range of the failover graph.
 MIN_GRAPH_SECONDS = 600.0
@@ -124,7 +126,8 @@ def _header(view: Overview) -> Markup:
         element("button", "Filter"),
         role="search",
     )
-    brand = element("a", element("span", "kubevip"), element("b", view.node), href="/", class_="brand")
+    node = element("b", view.node, id="node", data_live=True)  # at a virtual IP, a failover changes it
+    brand = element("a", element("span", "kubevip"), node, href="/", class_="brand")
     updated_at = element(
         "p",
         "As of ",
@@ -166,6 +169,7 @@ def _problems(problems: Sequence[Problem], node: str) -> Markup:
             "li",
             element("span", "urgent: ", class_="hidden") if it.is_urgent else None,
             element("p", it.what),
+            element("p", _describe_effects(it.effects), class_="remedy") if it.effects else None,
             element("p", _with_commands(it.remedy), class_="remedy") if it.remedy else None,
             element("p", element("small", f"reported by {', '.join(it.nodes)}")) if set(it.nodes) - {node} else None,
             class_="bad" if it.is_urgent else "warn",
@@ -181,6 +185,10 @@ def _problems(problems: Sequence[Problem], node: str) -> Markup:
         id="problems",
         data_live=True,
     )
+
+
+def _describe_effects(effects: Sequence[str]) -> Markup:
+    return element("small", f"Also: {list_some(effects, MAX_EFFECTS, separator='; ')}")
 
 
 def _graphs(view: Overview) -> Markup:
