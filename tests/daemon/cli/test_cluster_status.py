@@ -14,7 +14,8 @@ from kubevip.status import (
     problems_of,
     row_to_json,
 )
-from kubevip_daemon._cli.cluster_status import Others, list_problems
+from kubevip_daemon._cli.cluster_problems import list_causes, list_problems
+from kubevip_daemon._cli.cluster_status import Others
 from kubevip_daemon._cli.status import render
 
 MEMBERS = tuple(MemberRow(name=name, state="follower") for name in ("n1", "n2", "n3"))
@@ -95,3 +96,22 @@ def test_pair_shows_its_leader_by_name_and_no_blind_spot():
     assert find_line(render(backup, others=answers(n1=holder)), "vrrp").split()[1] == "n1"
     assert "UNSEEN" not in render(holder, others=answers(n2=backup))
     assert "UNSEEN" in render(holder)
+
+
+def test_backend_of_two_members_balancers_is_one_cause():
+    other = STANDBY._replace(node="n3", listeners=(HOLDER.listeners[0]._replace(name="shop"),))
+    (cause,) = list_causes(STANDBY, answers(n1=HOLDER, n3=other))
+    assert len(cause.effects) == 1
+
+
+def test_port_of_all_members_is_one_cause_with_each_detail():
+    n1, n2, n3 = (
+        STANDBY._replace(node=f"n{it}", listeners=(ListenerRow(name="site", problem=f"pid {it}"),)) for it in (1, 2, 3)
+    )
+    (cause,) = list_causes(n2, answers(n1=n1, n3=n3))
+    assert [it[-1] for it in (cause.problem.message, *cause.effects)] == ["2", "1", "3"]
+
+
+def test_drain_is_no_effect_of_a_dead_backend():
+    drained = HOLDER._replace(is_drained=True, groups=(GroupRow(name="web", problem="this node is drained"),))
+    assert [it.problem.kind for it in list_causes(drained, answers())] == ["backend-down", "group-unfit"]

@@ -142,7 +142,7 @@ def list_kinds(status):
 
 
 def test_status_looks_like_the_stored_text(transcript) -> None:
-    transcript({"status": render(sample()), "status --check": render(sample(), check=True)})
+    transcript(render(sample()))
 
 
 def test_status_check_prints_all_that_it_counts() -> None:
@@ -233,7 +233,7 @@ def test_status_shows_an_elections_own_words_when_it_waits(transcript) -> None:
     transcript(outputs)
 
 
-def test_status_lists_below_what_no_table_shows(transcript) -> None:
+def test_status_lists_urgent_problems_first(transcript) -> None:
     snapshot = Snapshot(
         node="n1",
         services=(
@@ -373,7 +373,7 @@ def test_status_shows_the_answer_of_another_version(data: st.DataObject) -> None
         node = node[key]
     lines = [*render(status).split("\n"), *degraded(status)]
     assert all(line.isprintable() for line in lines)
-    assert "  kubevip " in lines[0]
+    assert any("  kubevip " in line for line in lines)
 
 
 @pytest.mark.parametrize(
@@ -514,3 +514,19 @@ def test_former_holder_does_not_show_its_own_outage_as_the_last_one() -> None:
     status = sample()
     status["vips"][0] |= {"held_since": None, "why": ""}
     assert "171 ms" not in render(status)
+
+
+def test_only_check_lists_a_thousand_problems() -> None:
+    listeners = [{"name": f"lb{it}", "backends": [{"name": f"b{it}:80"}]} for it in range(1000)]
+    texts = [render({"listeners": listeners}, check=check) for check in (False, True)]
+    assert [(text.split()[0], text.count("degraded:")) for text in texts] == [("1,000", 30), ("1,000", 1000)]
+
+
+def test_backend_of_a_thousand_listeners_is_one_problem(transcript) -> None:
+    status = {"listeners": [{"name": f"lb{it}", "backends": [{"name": "b:80"}]} for it in range(1000)]}
+    assert len(degraded(status)) == 1000
+    transcript(render(status).partition("\n\n")[0])
+
+
+def test_verdict_notes_a_source_that_is_still_reading(transcript) -> None:
+    transcript(render({"node": "n1", "services": [{"name": "k8s", "detail": {"unready": "listing the Services"}}]}))

@@ -17,8 +17,13 @@ if TYPE_CHECKING:
     #: The kind and an object of a problem. The object "" means any.
     _Key = tuple[str, str]
 
-#: A node without a quorum also reports these problems.
-_EFFECTS_OF_NO_QUORUM = (ProblemKind.MEMBER_SILENT, ProblemKind.MEMBER_UNREACHABLE, ProblemKind.VIP_UNHELD)
+#: A node without a quorum also reports these problems. An announcer that hears no other node degrades its addresses.
+_EFFECTS_OF_NO_QUORUM = (
+    ProblemKind.MEMBER_SILENT,
+    ProblemKind.MEMBER_UNREACHABLE,
+    ProblemKind.VIP_UNHELD,
+    ProblemKind.VIP_DEGRADED,
+)
 _LISTENER_KINDS = (ProblemKind.LISTENER_FAILED, ProblemKind.LISTENER_AT_RISK, ProblemKind.ROUTE_DOWN)
 
 
@@ -68,6 +73,7 @@ def _find_causes(
     for problem in problems:
         if problem.kind == ProblemKind.NO_MAJORITY:
             causes |= {(kind, ""): problem for kind in _EFFECTS_OF_NO_QUORUM}
+            causes |= {(ProblemKind.ELECTION_WARNING, name): problem for name in problem.objects}  # how to recover
         elif problem.kind == ProblemKind.LISTENER_FAILED and problem.objects:
             failures.setdefault(problem.objects[0], problem)
     vips = {vip.address: vip for vip in status.vips}

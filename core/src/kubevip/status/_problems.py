@@ -142,6 +142,7 @@ def _of_member(member: MemberRow, election: ElectionRow, own_digest: str) -> Ite
         yield ProblemDetail(ProblemKind.MEMBER_UNREACHABLE, (name,), message, consequence, remedy)
     elif digest and own_digest and digest != own_digest:
         message = f"{who} has different members, groups, virtual IPs or load balancers in its configuration ({digest})"
+        consequence = "a failover to that member may change what clients get"
         remedy = "give all members the same configuration, with `kubevip apply` if the cluster uses that command"
         yield ProblemDetail(ProblemKind.MEMBER_DIFFERS, (name,), message, consequence, remedy)
 
@@ -216,15 +217,15 @@ def _of_listeners(status: Status) -> Iterator[ProblemDetail]:
     """Yield the problems of the listeners, and of their routes and backends."""
     for listener in status.listeners:
         if listener.problem:
-            message = f"listener {listener.name} on {listener.on}: {listener.problem}"
+            message = f"load balancer {listener.name} on {listener.on}: {listener.problem}"
             yield ProblemDetail(ProblemKind.LISTENER_FAILED, (listener.name,), message, is_urgent=True)
         if listener.warning:
-            message = f"listener {listener.name} on {listener.on}: {listener.warning}"
-            consequence = "" if listener.problem else "the listener may fail later"
+            message = f"load balancer {listener.name} on {listener.on}: {listener.warning}"
+            consequence = "" if listener.problem else "the load balancer may fail later"
             yield ProblemDetail(ProblemKind.LISTENER_AT_RISK, (listener.name,), message, consequence)
         down_routes = [it.name for it in listener.routes if it.backends and not it.backends_up]
         if down_routes:
-            message = f"listener {listener.name}: no backend of {_name_some(down_routes, 'route')} is up"
+            message = f"load balancer {listener.name}: no backend of {_name_some(down_routes, 'route')} is up"
             consequence = "requests for that route fail"
             remedy = "start one of its backends"
             yield ProblemDetail(
@@ -233,7 +234,7 @@ def _of_listeners(status: Status) -> Iterator[ProblemDetail]:
         up, wanted = listener.count_backends()
         if up < wanted:
             down = describe_down_backends(listener, status.time)
-            message = f"listener {listener.name}: {list_some([*down.values()], separator='; ')}"
+            message = f"load balancer {listener.name}: {list_some([*down.values()], separator='; ')}"
             is_all_down = not up
             served = f"{up:,} of {wanted:,} backends are up"
             consequence = "clients get no answer until a backend is up" if is_all_down else served

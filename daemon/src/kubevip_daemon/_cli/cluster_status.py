@@ -9,18 +9,19 @@ import sys
 from typing import TYPE_CHECKING, NamedTuple
 
 from kubevip.errors import KubevipError
-from kubevip.status import ElectionRow, MemberRow, ProblemKind, Status, part, problems_of, read_status, text
+from kubevip.status import (
+    ElectionRow,
+    MemberRow,
+    Status,
+    part,
+    read_status,
+    text,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
     from kubevip.control import Client
-    from kubevip.status import ProblemDetail
-
-#: This node's status says these things better, or they are no problems.
-_NOT_REPEATED = (ProblemKind.VIP_UNHELD, ProblemKind.MEMBER_DIFFERS, ProblemKind.SOURCE_UNREAD)
-#: The problems of objects that all members see, each with its own reasons and times.
-_SHARED = (ProblemKind.MEMBER_SILENT, ProblemKind.BACKEND_DOWN, ProblemKind.ROUTE_DOWN)
 
 
 class Others(NamedTuple):
@@ -97,28 +98,3 @@ def _mark_drained(own: Status, others: Others) -> Iterator[ElectionRow]:
             members += tuple(MemberRow(name=name, state="unreachable") for name in others.errors)
         marked = (row._replace(state=f"{row.state}, drained") if row.name in drained else row for row in members)
         yield election._replace(members=tuple(marked))
-
-
-def _identify_problems(status: Status) -> Iterator[tuple[object, ProblemDetail]]:
-    """Yield each problem after what its reports share. A member's own fault shares a line only if no detail is lost.
-
-    Each listener is examined alone, because the objects of BACKEND_DOWN do not include it.
-    """
-    listeners = [(it.name, Status(time=status.time, listeners=(it,))) for it in status.listeners]
-    for listener, section in [("", status._replace(listeners=())), *listeners]:
-        for problem in problems_of(section):
-            detail = "" if problem.kind in _SHARED else problem.message
-            yield (problem.kind, listener, frozenset(problem.objects), problem.is_urgent, detail), problem
-
-
-def list_problems(own: Status, others: Others) -> list[str]:
-    """Return the problems that only other members have, each after the names of these members."""
-    known = dict(_identify_problems(own))
-    silent = {name for it in known.values() if it.kind == ProblemKind.MEMBER_SILENT for name in it.objects}
-    found: dict[object, dict[str, list[str]]] = {}  # the messages of each member, by identity
-    for name, status in others.statuses.items():
-        for identity, problem in _identify_problems(status):
-            if problem.kind not in _NOT_REPEATED and identity not in known:
-                found.setdefault(identity, {}).setdefault(name, []).append(problem.message)
-    lines = [f"on {', '.join(nodes)}: {message}" for nodes in found.values() for message in nodes[min(nodes)]]
-    return lines + [f"{name} cannot be asked: {error}" for name, error in others.errors.items() if name not in silent]

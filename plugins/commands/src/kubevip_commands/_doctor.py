@@ -125,7 +125,7 @@ def _render(entry: _Entry) -> Iterator[str]:
     if finding.consequence:
         yield from _wrapped("      so: ", finding.consequence)
     for effect in entry.effects:
-        yield from _wrapped("      so: ", effect.message)
+        yield from _wrapped("    also: ", effect.message)
     if finding.remedy:
         yield from _wrapped("      do: ", finding.remedy)
 
