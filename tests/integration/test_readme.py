@@ -1,7 +1,8 @@
-"""The README's plugin works, and its table of hooks is true. test_how_to.py applies its `web.yaml`."""
+"""The README's plugin works, and its table of hooks is true. test_how_to.py adds its load balancer."""
 
 import json
 import re
+from importlib import import_module
 from importlib.metadata import entry_points
 
 import pytest
@@ -11,6 +12,7 @@ from tests.integration.how_to.machines import open_machines
 from tests.integration.how_to.steps import VIP
 from tests.waiting import wait_until
 
+from kubevip.testing import check_plugin
 from kubevip_lab._network import sandbox
 
 README = (ROOT / "README.md").read_text()
@@ -23,6 +25,14 @@ def test_table_of_hooks_lists_the_installed_plugins():
 
     assert len(listed) == 4
     assert listed == {hook: {plugin.name for plugin in plugins if hasattr(plugin.load(), hook)} for hook in listed}
+
+
+@pytest.mark.process
+def test_plugin_passes_the_test_of_the_guide(tmp_path, monkeypatch):
+    install_plugin(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.chdir(tmp_path)  # for the process that imports it too
+    check_plugin(import_module("kubevip_load"))
 
 
 def install_plugin(directory):

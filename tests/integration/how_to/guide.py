@@ -54,7 +54,7 @@ def _index(items):
 def generalize(line):
     """Remove from a line of output what differs between runs: times, the interface, and which member leads."""
     line = re.sub(r"\d{4}-\d\d-\d\d [\d:.]+|\b[\d.]+ m?s\b", "TIME", line)
-    line = re.sub(r"^raft +(n\d|-) +\d+ +(\S+) .*", r"raft \2", line)  # only the quorum is the same in every run
+    line = re.sub(r"^raft +(n\d +|- +)?\d+ +(\S+).*", r"raft \2", line)  # only the quorum is the same in every run
     line = re.sub(r"groups (\w+, )*web(, \w+)*", "group web", line)  # raft may have put others on the same node
     return " ".join(line.replace("eth0", "e0").split())
 

@@ -47,9 +47,9 @@ class ClusterConfig:
     `kubevip init` has made needs no list either.
     """
     accept_apply: bool = False
-    """If true, `kubevip apply` on any member may replace this node's configuration and the files that it names. Root on
-    any member can then run commands on this node, as hooks. The daemon needs permission to write to the directory of
-    its configuration file.
+    """If true, `kubevip edit` and `kubevip apply` on any member may replace this node's configuration and the files
+    that it names. Root on any member can then run commands on this node, as hooks. The daemon needs permission to write
+    to the directory of its configuration file.
     """
     ca_key: Path | None = None
     """The private key of the CA in `pki`. With this key, the node lets machines with a valid token join the cluster,
