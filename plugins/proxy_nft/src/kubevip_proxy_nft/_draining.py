@@ -4,7 +4,9 @@ With NAT, the kernel keeps forwarding a connection even after its backend has le
 connections itself. The listener calls `plan` after each change, and the task `run` acts when a deadline passes:
 
 - A backend that was removed keeps its connections for the drain time. So does a drained backend of UDP.
-- A backend that is down loses them at once, if the listener asks for that.
+- A backend that is down loses them at once, if the listener asks for that. Otherwise it loses only those that it
+  has never answered. A client that connects again from the same port would keep such a connection alive, and stay on
+  that backend.
 - A backend whose address DNS no longer returns, but whose name is still configured, is *spared*: it keeps its
   connections until they end by themselves.
 
@@ -23,7 +25,7 @@ from kubevip import Backend
 from kubevip_proxy_nft._kernel.settings import is_local
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+    from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Set
 
     from kubevip_proxy_nft._kernel.closer import ConnectionCloser
     from kubevip_proxy_nft._rules.balanced import Balanced
@@ -64,6 +66,8 @@ class Drainer:
         """The backends that may have connections."""
         self._deadlines: dict[End, float] = {}  # when the connections to each draining backend end
         self._spared: set[End] = set()  # backends whose connections are only checked at that time, not ended
+        self._down: Set[End] = frozenset()  # the backends that are down, and keep their connections
+        self._may_have_unanswered = False
         self._may_have_refused = False
         self._drains_until = -math.inf  # the deadline of `end_all`
         self._has_changed = Event()
@@ -101,6 +105,14 @@ class Drainer:
         self.used_backends.update(used)
         self._has_changed.set()
 
+    def set_down(self, down: Set[End]) -> None:
+        """Note which backends are down. When one goes down, the connections that it has not answered are deleted."""
+        down = down & self.used_backends.keys()
+        if down - self._down:
+            self._may_have_unanswered = True
+            self._has_changed.set()
+        self._down = down
+
     def forget_refused(self) -> None:
         """Delete the untranslated UDP flows of clients that started to send while there was no backend.
 
@@ -116,6 +128,10 @@ class Drainer:
             if self._may_have_refused:
                 self._may_have_refused = False
                 await self._end_refused()
+            if self._may_have_unanswered:
+                self._may_have_unanswered = False
+                await self._settle()  # otherwise the clients could get the same backend again
+                await self._closer.forget_unanswered(self._balanced, lambda end: end in self._down)
             now = current_time()
             over = [end for end, when in self._deadlines.items() if when <= now]
             if over:

@@ -22,6 +22,7 @@ from kubevip_proxy_nft._draining import Drainer
 from kubevip_proxy_nft._kernel.settings import is_local
 from kubevip_proxy_nft._ports import refuse_own_server
 from kubevip_proxy_nft._rules.balanced import Target
+from kubevip_proxy_nft._rules.connections import End
 from kubevip_proxy_nft._rules.table import elements_of, end_of
 from kubevip_proxy_nft._serving import SETTLE_SECONDS, KernelListener, bare_listener
 
@@ -36,7 +37,6 @@ if TYPE_CHECKING:
     from kubevip_proxy_nft._kernel.closer import ConnectionCloser
     from kubevip_proxy_nft._kernel.settings import Settings
     from kubevip_proxy_nft._kernel.table import Table
-    from kubevip_proxy_nft._rules.connections import End
     from kubevip_proxy_nft._rules.table import Elements
 
 log = logging.getLogger("kubevip.nft")
@@ -169,7 +169,8 @@ class TranslatingListener(KernelListener):
             backends = self.drainer.used_backends | known
             ends = ((it.address, it.port) for it in targets)
             in_use = {end: backends[end] for end in ends if end in backends}
-        closing = {end for end, it in known.items() if str(it) in self._down} if self._closes_when_down else ()
+        down = {end for end, it in known.items() if str(it) in self._down} if self._down else set[End]()
+        closing = down if self._closes_when_down else set[End]()
         self.drainer.plan(
             in_use,
             self._find_lasting_ends(),
@@ -177,6 +178,7 @@ class TranslatingListener(KernelListener):
             lambda backend: not is_udp and self._watch.is_still_named(backend),
             self._listener.drain_seconds,
         )
+        self.drainer.set_down(down - closing)
 
     def _find_problem(self) -> tuple[str, bool]:
         problem = self._table.problem.value or self._settings.problem(self._balanced) or self._watch.problem

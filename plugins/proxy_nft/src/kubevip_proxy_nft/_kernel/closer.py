@@ -7,10 +7,10 @@ a backend. A *tickle* is a TCP segment that makes an idle peer notice that its c
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Literal
 
 from anyio import CancelScope, CapacityLimiter, Lock, to_thread
-from attrs import define, field
+from attrs import define, evolve, field
 
 from kubevip_proxy_nft._kernel.conntrack import Conntrack, explain
 from kubevip_proxy_nft._rules.table import key_of
@@ -20,9 +20,12 @@ if TYPE_CHECKING:
 
     from kubevip_proxy_nft._kernel.tickles import SendTickles
     from kubevip_proxy_nft._rules.balanced import Balanced
-    from kubevip_proxy_nft._rules.connections import Connection
+    from kubevip_proxy_nft._rules.connections import Connection, End
 
 log = logging.getLogger("kubevip.nft")
+
+#: The connections that a listing is about. Those that are unanswered are translated too.
+_Kind = Literal["translated", "untranslated", "unanswered"]
 
 
 @define
@@ -45,27 +48,38 @@ class ConnectionCloser:
     def __init__(self, send_tickles: SendTickles) -> None:
         self._send_tickles = send_tickles
         self._conntrack: Conntrack | None = None
-        self._next: dict[bool, _Listing] = {}  # listings that have not begun, by `is_translated`
+        self._next: dict[_Kind, _Listing] = {}  # listings that have not begun
         self._lock = Lock()
         self._limiter = CapacityLimiter(1)
         self._problem = ""
 
     async def connections(self, balanced: Balanced, *, is_translated: bool = True) -> Sequence[Connection]:
         """Return the connections to a listener that were given a backend, or the connections that were given none."""
+        return await self._list(balanced, "translated" if is_translated else "untranslated")
+
+    async def forget_unanswered(self, balanced: Balanced, is_down: Callable[[End], bool]) -> None:
+        """Delete the connections to backends that are down and never replied. The client's next SYN gets another."""
+        unanswered = [it for it in await self._list(balanced, "unanswered") if is_down(it.backend)]
+        await self.end([evolve(it, to_tickle=None) for it in unanswered])  # the client retransmits by itself
+
+    async def _list(self, balanced: Balanced, kind: _Kind) -> Sequence[Connection]:
         key = key_of(balanced)
-        listing = self._next.setdefault(is_translated, _Listing())
+        is_translated = kind != "untranslated"
+        listing = self._next.setdefault(kind, _Listing())
         listing.requested[key] = balanced
 
         def list_all(conntrack: Conntrack) -> None:
-            if len(listing.requested) == 1:
+            if kind == "unanswered":
+                listing.found = conntrack.unanswered_connections(listing.requested)
+            elif len(listing.requested) == 1:
                 listing.found = {key: conntrack.connections(balanced)}
             else:
                 listing.found = conntrack.connections_of_many(listing.requested, is_translated=is_translated)
 
         with CancelScope(shield=True):  # bounded by the socket's timeout
             async with self._lock:
-                if self._next.get(is_translated) is listing:
-                    del self._next[is_translated]
+                if self._next.get(kind) is listing:
+                    del self._next[kind]
                     await self._work(list_all)
         return [one for one in listing.found.get(key, ()) if one.is_translated == is_translated]
 

@@ -10,7 +10,7 @@ import errno
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from kubevip_netfilter.conntrack import is_over, request_for_all
+from kubevip_netfilter.conntrack import is_over, is_unanswered, request_for_all, request_for_unanswered
 from kubevip_netfilter.netlink_socket import NetlinkSocket
 from kubevip_netfilter.nftables import NETLINK_NETFILTER
 from kubevip_proxy_nft._rules import connections as messages
@@ -49,13 +49,15 @@ class Conntrack(NetlinkSocket):
         :param is_translated: which kind is wanted; an old kernel lists both.
         :raises OSError: when the kernel refuses.
         """
-        found: dict[bytes, list[Connection]] = {key: [] for key in listeners}
-        for _, _, body, _ in self.ask(request_for_all(is_translated=is_translated)):
-            keys = messages.read_keys(body)
-            listener = None if keys is None else messages.listener_among(keys[0], found)
-            if listener is not None:
-                found[listener].append(messages.read(body))
-        return found
+        return _group_by_listener(listeners, (it.body for it in self.ask(request_for_all(is_translated=is_translated))))
+
+    def unanswered_connections(self, listeners: Collection[bytes]) -> dict[bytes, list[Connection]]:
+        """Return the connections that never got a reply, by the keys of their listeners, from one list.
+
+        :raises OSError: when the kernel refuses.
+        """
+        listed = (it.body for it in self.ask(request_for_unanswered()))
+        return _group_by_listener(listeners, filter(is_unanswered, listed))
 
     def open_connections(self) -> Iterator[tuple[bytes, bytes]]:
         """Yield listener and backend of each open connection that was given another destination, of all programs.
@@ -74,6 +76,17 @@ class Conntrack(NetlinkSocket):
         for one in connections:
             with suppress(FileNotFoundError):  # it ended by itself
                 list(self.ask(messages.ending(one)))
+
+
+def _group_by_listener(listeners: Collection[bytes], bodies: Iterable[bytes]) -> dict[bytes, list[Connection]]:
+    """Decode those of the listed connections that belong to one of `listeners`."""
+    found: dict[bytes, list[Connection]] = {key: [] for key in listeners}
+    for body in bodies:
+        keys = messages.read_keys(body)
+        listener = None if keys is None else messages.listener_among(keys[0], found)
+        if listener is not None:
+            found[listener].append(messages.read(body))
+    return found
 
 
 def explain(error: OSError) -> str:
