@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kubevip import Backend, BackendCheck, Latest, Listener
+from kubevip import Backend, BackendCheck, Latest, Listener, Machine
 from kubevip_dataplane.pool import Rendezvous, WorkerPool
 from kubevip_proxy_nft._buckets import (
     MAX_BUCKETS,
@@ -24,6 +24,7 @@ from kubevip_proxy_nft._buckets import (
 )
 from kubevip_proxy_nft._conditions import Conditions
 from kubevip_proxy_nft._config import NftOptions
+from kubevip_proxy_nft._own_backends import LocalSockets
 from kubevip_proxy_nft._rules.balanced import Target
 from kubevip_proxy_nft._selection import find_shared_machines
 from kubevip_proxy_nft._translating import TranslatingListener
@@ -72,8 +73,11 @@ async def test_check_result_takes_few_calls_per_backend(options) -> None:
         options=NftOptions(**options),
         health_check=BackendCheck(type="tcp"),
     )
-    settings, pool = SimpleNamespace(conditions=Conditions(), problem=lambda balanced: ""), WorkerPool((), 1, Random(1))
-    served = TranslatingListener(table, None, pool, listener, settings, lambda health: None, (), is_bound=True)
+    settings = SimpleNamespace(conditions=Conditions(), machine=Machine(), problem=lambda balanced: "")
+    pool = WorkerPool((), 1, Random(1))
+    served = TranslatingListener(
+        table, None, pool, listener, settings, LocalSockets(), lambda health: None, (), is_bound=True
+    )
     served.enter()
     served._watch.handle_message(0, {"do": "checked", "found": {str(it): "" for it in BACKENDS}, "problem": ""})
     sys.setprofile(lambda frame, event, argument: calls.update((event,)))

@@ -1,4 +1,4 @@
-"""Lists and ends TCP connections of other programs on this machine, through sock_diag(7), as `ss --kill` does.
+"""Lists the sockets of other programs, and ends their TCP connections, through sock_diag(7), as `ss --kill` does.
 
 The layouts are those of include/uapi/linux/inet_diag.h; ports and addresses are in network byte order.
 """
@@ -13,7 +13,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import TYPE_CHECKING, NamedTuple
 
 from kubevip_netfilter.devices import address_family
-from kubevip_netfilter.netlink import DUMP, REQUEST, attribute, message
+from kubevip_netfilter.netlink import DUMP, REQUEST, attribute, attributes_of, message
 from kubevip_netfilter.netlink_socket import NetlinkSocket
 
 if TYPE_CHECKING:
@@ -26,6 +26,8 @@ NETLINK_SOCK_DIAG = 4
 _SOCK_DIAG_BY_FAMILY = 20
 _SOCK_DESTROY = 21
 _INET_DIAG_REQ_BYTECODE = 1
+_INET_DIAG_SKV6ONLY = 11
+_MESSAGE_BYTES = 72  # of struct inet_diag_msg
 # include/net/tcp_states.h
 _TCPF_ESTABLISHED = 1 << 1
 _TCPF_SYN_SENT = 1 << 2
@@ -33,8 +35,10 @@ _TCPF_SYN_RECV = 1 << 3
 _TCPF_FIN_WAIT1 = 1 << 4
 _TCPF_FIN_WAIT2 = 1 << 5
 _TCPF_TIME_WAIT = 1 << 6
+_TCPF_CLOSE = 1 << 7
 _TCPF_CLOSE_WAIT = 1 << 8
 _TCPF_LAST_ACK = 1 << 9
+_TCPF_LISTEN = 1 << 10
 _TCPF_CLOSING = 1 << 11
 #: The states in which the peer may be waiting for data.
 _AWAITED = _TCPF_ESTABLISHED | _TCPF_FIN_WAIT1 | _TCPF_CLOSE_WAIT
@@ -138,6 +142,25 @@ def list_served(addresses: Collection[bytes]) -> Iterator[list[bytes]]:
                 yield found
 
 
+def list_listening(transport: int) -> set[End]:
+    """Return where sockets of TCP or UDP wait for clients. A dual-stack socket is listed with both 0.0.0.0 and ::.
+
+    :raises OSError: where the kernel cannot list sockets.
+    """
+    states = _TCPF_LISTEN if transport == socket.IPPROTO_TCP else _TCPF_CLOSE  # the state of UDP without a peer
+    found: set[End] = set()
+    with NetlinkSocket(NETLINK_SOCK_DIAG) as netlink:
+        for family in (socket.AF_INET, socket.AF_INET6):
+            for answer in netlink.ask(_request_for_all(family, states, transport=transport)):
+                address = ip_address(_address(family, answer.body[8:24]))
+                port = int.from_bytes(answer.body[4:6], "big")
+                found.add((address, port))
+                is_wildcard = address.version == 6 and address.is_unspecified
+                if is_wildcard and attributes_of(answer.body, _MESSAGE_BYTES).get(_INET_DIAG_SKV6ONLY) != b"\1":
+                    found.add((IPv4Address(0), port))
+    return found
+
+
 def _list(netlink: NetlinkSocket, family: int, addresses: Sequence[IPv4Address | IPv6Address]) -> Iterator[_Socket]:
     """Yield every connected socket of a family at one of whose ends is one of `addresses`."""
     for answer in netlink.ask(_request_for_all(family, _CONNECTIONS, program_for(addresses))):
@@ -147,9 +170,11 @@ def _list(netlink: NetlinkSocket, family: int, addresses: Sequence[IPv4Address |
         yield _Socket(family, identity, (own, identity[:2]), (other, identity[2:4]))
 
 
-def _request_for_all(family: int, states: int, program: bytes | None = None) -> bytes:
-    """Ask for the sockets of TCP in these states; with a program of `program_for`, for those that it accepts."""
-    request = _REQUEST.pack(family, socket.IPPROTO_TCP, 0, 0, states, bytes(48))
+def _request_for_all(
+    family: int, states: int, program: bytes | None = None, *, transport: int = socket.IPPROTO_TCP
+) -> bytes:
+    """Ask for the sockets in these states; with a program of `program_for`, for those that it accepts."""
+    request = _REQUEST.pack(family, transport, 0, 0, states, bytes(48))
     if program is not None:
         request += attribute(_INET_DIAG_REQ_BYTECODE, program)
     return message(_SOCK_DIAG_BY_FAMILY, REQUEST | DUMP, 0, request)

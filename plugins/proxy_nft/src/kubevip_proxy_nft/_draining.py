@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING
 from anyio import Event, current_time, move_on_after, sleep, to_thread
 
 from kubevip import Backend
-from kubevip_proxy_nft._kernel.settings import is_local
+from kubevip_netfilter.local_address import is_local
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Set

@@ -20,6 +20,7 @@ from kubevip_dataplane.pool import close_sockets, reserve_port
 from kubevip_proxy_nft._direct.listener import DirectListener
 from kubevip_proxy_nft._kernel.counters import read_counts
 from kubevip_proxy_nft._kernel.settings import Settings
+from kubevip_proxy_nft._own_backends import LocalSockets
 from kubevip_proxy_nft._ports import reserve_datagrams
 from kubevip_proxy_nft._rules.table import key_of
 from kubevip_proxy_nft._serving import KernelListener, bare_listener, options_of
@@ -74,12 +75,14 @@ class NftProxy:
         self._direct = direct
         self._tables = (table, *direct.tables.values())
         self._settings = Settings(machine, self._notify_all)
+        self._sockets = LocalSockets()
         self._served: dict[KernelListener, None] = {}
 
     async def run(self) -> None:
         """Run the tasks that all listeners share, until cancelled."""
         async with create_task_group() as tg:
             tg.start_soon(self._settings.run)
+            tg.start_soon(self._sockets.run)
             tg.start_soon(self._poll_counters)
             tg.start_soon(self._follow_repairs)
             tg.start_soon(self._direct.flows.run)
@@ -159,7 +162,15 @@ class NftProxy:
         else:
             is_bound = listener.is_bound or not listens
             served = TranslatingListener(
-                self._table, self._closer, self._pool, listener, self._settings, report, before, is_bound=is_bound
+                self._table,
+                self._closer,
+                self._pool,
+                listener,
+                self._settings,
+                self._sockets,
+                report,
+                before,
+                is_bound=is_bound,
             )
         self._served[served] = None
         try:

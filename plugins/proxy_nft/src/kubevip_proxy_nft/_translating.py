@@ -16,14 +16,17 @@ from anyio import CancelScope, Event, move_on_after
 from attrs import evolve
 
 from kubevip.errors import ProxyError
+from kubevip_netfilter.local_address import is_local
 from kubevip_proxy_nft import _conditions
 from kubevip_proxy_nft._buckets import ORDERS
 from kubevip_proxy_nft._draining import Drainer
-from kubevip_proxy_nft._kernel.settings import is_local
+from kubevip_proxy_nft._kernel.settings import has_ipvs
+from kubevip_proxy_nft._own_backends import NO_SOCKET, OwnBackends
 from kubevip_proxy_nft._ports import refuse_own_server
 from kubevip_proxy_nft._rules.balanced import Target
 from kubevip_proxy_nft._rules.connections import End
 from kubevip_proxy_nft._rules.table import elements_of, end_of
+from kubevip_proxy_nft._selection import select
 from kubevip_proxy_nft._serving import SETTLE_SECONDS, KernelListener, bare_listener
 
 if TYPE_CHECKING:
@@ -37,6 +40,7 @@ if TYPE_CHECKING:
     from kubevip_proxy_nft._kernel.closer import ConnectionCloser
     from kubevip_proxy_nft._kernel.settings import Settings
     from kubevip_proxy_nft._kernel.table import Table
+    from kubevip_proxy_nft._own_backends import LocalSockets
     from kubevip_proxy_nft._rules.table import Elements
 
 log = logging.getLogger("kubevip.nft")
@@ -57,6 +61,7 @@ class TranslatingListener(KernelListener):
         pool: WorkerPool,
         listener: Listener,
         settings: Settings,
+        sockets: LocalSockets,
         report: Callable[[ListenerHealth], None],
         before: Sequence[Described],
         *,
@@ -66,6 +71,9 @@ class TranslatingListener(KernelListener):
         self._translations = table
         self._settings = settings
         self._routes_loopback = settings.conditions.routes_loopback
+        self._machine = settings.machine  # the interfaces by which `_own` was chosen
+        self._own = OwnBackends(sockets, self._balanced.transport, self._follow_sockets)
+        self._refusing = ""  # a target without a socket, which is used because there is no other
         self._versions = set[int]()  # the IP versions that have a target
         self.drainer = Drainer(closer, bare_listener(listener), table.settle, before)
         self.tasks: TaskGroup | None = None
@@ -116,6 +124,7 @@ class TranslatingListener(KernelListener):
         self._is_leaving = True
         self._watch.leave()
         self._single.leave()
+        self._own.set_backends(frozenset(), None)
         self._table.remove(self.key, self)
         await self.close()
 
@@ -128,6 +137,8 @@ class TranslatingListener(KernelListener):
         if self._routes_loopback != self._settings.conditions.routes_loopback:
             self._routes_loopback = not self._routes_loopback
             self._update()
+        if self._machine is not self._settings.machine:
+            self._watch_own_backends()
         super().report_health()
 
     def retry_refused_udp(self) -> None:
@@ -144,6 +155,58 @@ class TranslatingListener(KernelListener):
             except OSError as error:
                 self._translations.stop_serving(self._balanced.address, self)
                 raise ProxyError(f"load balancer {self._listener.name!r}: cannot send on lo: {error}") from error
+
+    def _read_backends(self) -> None:
+        super()._read_backends()
+        self._watch_own_backends()
+
+    def _watch_own_backends(self) -> None:
+        """Have the sockets of those backends watched that are on this node, unless they have `check: false`."""
+        self._machine = self._settings.machine
+        own = {
+            (address, port)
+            for (address, port), backend in self._known.items()
+            if self._machine.device_of(address) or address.is_loopback or address == self._balanced.address
+            if backend.is_checked
+        }
+        self._own.set_backends(own, self._listener.health_check)
+
+    def _follow_sockets(self, has_changed: bool) -> None:
+        """Apply a new list of this node's sockets. Only a new list starts a warning, because a server may be back."""
+        if has_changed:
+            self._update()
+        refusing = ""
+        if self._own.without_socket and self._is_listening and not has_ipvs():
+            used = self._own.without_socket & {(it.address, it.port) for it in self._balanced.targets}
+            refusing = min((str(self._known[end]) for end in used), default="")
+        if refusing != self._refusing:
+            self._refusing = refusing
+            self._publish_health()
+
+    def _choose_targets(self) -> tuple[tuple[Target, ...], bool]:
+        targets, is_waiting = super()._choose_targets()
+        # After an upgrade, the old rules stay until the sockets are listed, because they may leave a backend out.
+        return targets, is_waiting or (self._own.is_pending and bool(targets))
+
+    def _find_unusable(self) -> dict[str, str]:
+        """Return this node's own backends without a socket, if another backend can take their clients.
+
+        The last backend stays, because IPVS serves a port without a socket. That also keeps the node's fitness.
+        """
+        without_socket = self._own.without_socket
+        if not without_socket:
+            return {}
+        others = (backend for end, backend in self._known.items() if end not in without_socket)
+        watch = self._watch
+        versions = self._balanced.versions
+        spare, _ = select(others, watch.down(), watch.address, versions, routes_loopback=self._routes_loopback)
+        served = {it.address.version for it in spare}
+        return {str(self._known[end]): NO_SOCKET for end in without_socket if end[0].version in served}
+
+    def _find_warning(self) -> str:
+        if self._refusing and self._own.without_socket:
+            return f"the clients of {self._refusing} are refused: {NO_SOCKET}"
+        return super()._find_warning()
 
     def _apply(self, targets: Sequence[Target]) -> None:
         before = self._versions

@@ -7,20 +7,19 @@ is one balanced port, which a `Balanced` describes. A `Finding` is a fact with i
 from __future__ import annotations
 
 import logging
-import socket
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from anyio import sleep, to_thread
 
 from kubevip import Finding
+from kubevip_netfilter.local_address import is_local
 from kubevip_netfilter.reverse_path import strict_filter
 from kubevip_proxy_nft import _conditions
 from kubevip_proxy_nft._conditions import BRIDGE_FILTER, EMPTIER, FORWARDING, NEARLY_FULL, ROUTE_LOOPBACK, Conditions
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from ipaddress import IPv4Address, IPv6Address
 
     from kubevip import Machine
     from kubevip_proxy_nft._rules.balanced import Balanced
@@ -32,7 +31,6 @@ POLL_SECONDS = 5.0
 #: The interfaces may have thousands of addresses, so they are read only once in this many polls.
 POLLS_PER_INTERFACE_READ = 12
 
-_DISCARD = 9  # any port would do, because connecting a UDP socket sends no packet
 _TRACKED = "net.netfilter.nf_conntrack_count"
 _MAX_TRACKED = "net.netfilter.nf_conntrack_max"
 
@@ -68,6 +66,11 @@ class Settings:
     def conditions(self) -> Conditions:
         """The settings as they were last read."""
         return self._conditions
+
+    @property
+    def machine(self) -> Machine:
+        """The interfaces as they were last read, which may be a minute ago."""
+        return self._machine
 
     def problem(self, balanced: Balanced) -> str:
         """Return the setting that prevents a listener from working, with the fix; "" if there is none."""
@@ -122,6 +125,11 @@ class Settings:
             self._changed()
 
 
+def has_ipvs() -> bool:
+    """Return whether the kernel has loaded IPVS, which serves ports without a socket."""
+    return Path("/proc/sys/net/ipv4/vs").exists()
+
+
 def subnet_interfaces(machine: Machine) -> tuple[str, ...]:
     """Return the interfaces through which clients and backends may come: up, with a subnet, and not loopback."""
     return tuple(
@@ -138,18 +146,3 @@ def _read(name: str) -> int | None:
         return int(Path("/proc/sys", *name.split(".")).read_text())
     except (OSError, ValueError):
         return None
-
-
-def is_local(address: IPv4Address | IPv6Address) -> bool:
-    """Whether this machine has `address`. It sends nothing."""
-    family = socket.AF_INET6 if address.version == 6 else socket.AF_INET
-    try:
-        with socket.socket(family, socket.SOCK_DGRAM) as probe:
-            probe.bind((str(address), 0))
-            if address.version == 4:  # with ip_nonlocal_bind every address binds, but only an own one has a route
-                probe.connect((str(address), _DISCARD))
-            elif _read("net.ipv6.ip_nonlocal_bind"):
-                return address.packed.hex() in Path("/proc/net/if_inet6").read_text()
-    except OSError:
-        return False
-    return True
