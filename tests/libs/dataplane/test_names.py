@@ -15,7 +15,7 @@ from anyio import create_task_group, sleep
 from tests.waiting import until
 
 from kubevip import Backend, DrainedBackends
-from kubevip_dataplane._control.names import MAX_LOOKUPS, Names
+from kubevip_dataplane._control.names import MAX_LOOKUPS, Names, Resolved
 
 pytestmark = pytest.mark.anyio
 
@@ -136,7 +136,7 @@ async def test_names_tells_what_the_resolver_said(resolver: Resolver, error: Exc
     resolver.may_answer.set()
     async with following(SHOP) as seen:
         await until(lambda: seen)
-    assert seen == [((SHOP,), {"shop.example:80": f"its name cannot be resolved: {problem}"}, {}, frozenset())]
+    assert seen == [Resolved((SHOP,), {"shop.example:80": f"its name cannot be resolved: {problem}"}, {})]
 
 
 async def test_one_address_of_a_name_can_be_drained(resolver: Resolver) -> None:

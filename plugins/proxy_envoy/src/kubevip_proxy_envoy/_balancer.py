@@ -72,6 +72,7 @@ class Balancer:
 
     def enter(self) -> None:
         """Start to watch the backends' host names and the certificate files for changes."""
+        self._watch.exclude_loops(self._listener)
         self._watch.enter()
         self._apply_wanted()
 
@@ -108,6 +109,7 @@ class Balancer:
             self._listener = listener
             self._options = options
             self._health.name = listener.name
+            self._watch.exclude_loops(listener)
             self._watch.set_backends(listener.backends)
             self._update()
 
@@ -173,9 +175,8 @@ class Balancer:
         files = files_of(self._options, self._check)
         used = {key for key, it in self._watch.by_key.items() if it.weight}
         unusable = self._pool.files.find_unusable(files)
-        is_all_down = (
-            self._check is not DEFAULT_CHECK and bool(used) and used <= down.keys() and not self._watch.unchecked()
-        )
+        failed = down.keys() - self._watch.loops
+        is_all_down = self._check is not DEFAULT_CHECK and bool(used) and used <= failed and not self._watch.unchecked()
         self._health.tell(
             self._watch.backends,
             down,

@@ -28,6 +28,7 @@ from kubevip_dataplane.options import (
     wire_check,
 )
 from kubevip_dataplane.options import WorkerTls as FrontTls
+from kubevip_proxy_http._rerouting import Rerouting
 from kubevip_proxy_http._route_config import Headers, RequestHeaders, Route, check_content, find_bad_cookie
 
 if TYPE_CHECKING:
@@ -256,6 +257,11 @@ class HttpOptions(RelayOptions):
 def wire_options(options: HttpOptions, workers: int) -> Message:
     """Return the options for each of `workers` processes; they share the connections evenly."""
     names = name_routes([(route.name, route.host + route.path) for route in options.routes])
+    rerouting = Rerouting(options.routes, options.request_headers)
+    routes = [
+        _wire_route(name, route, options) | {"reroutes": rerouting.applies_to(route)}
+        for name, route in zip(names, options.routes, strict=True)
+    ]
     return options.wire(workers) | {
         "headerSeconds": options.header_timeout,
         "requestSeconds": options.request_timeout,
@@ -266,7 +272,8 @@ def wire_options(options: HttpOptions, workers: int) -> Message:
         "reuseConnections": options.reuse_connections,
         "mostHeaderBytes": options.max_header_bytes,
         "cookieAffinity": options.cookie_affinity,
-        "routes": [_wire_route(name, route, options) for name, route in zip(names, options.routes, strict=True)],
+        "routes": routes,
+        "reroutes": rerouting.applies_to_all,
         "isInWrittenOrder": options.route_order == "written",
         "usesDrained": any(it.cookie_affinity for it in options.routes) or bool(options.cookie_affinity),
         "errorPages": [

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from kubevip_dataplane._backends.health import describe_all_down
 from kubevip_dataplane._control.watching import BackendWatch, add_traffic_options
-from kubevip_dataplane.options import DEFAULT_ROUTE, wire_check
+from kubevip_dataplane.options import DEFAULT_ROUTE, path_of, wire_check
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -42,8 +42,9 @@ class _Layout(NamedTuple):
 class RouteWatches:
     """One `BackendWatch` for each route that checks its backends in its own way, and one for all other backends.
 
-    Each entry of the option `routes` has `name` and `backends`, and may have `healthCheck`, `backendTls` and
-    `needsBackends`. Routes that share a backend must have the same check, so only the first of them watches it.
+    Each entry of the option `routes` has `name` and `backends`, and may have `healthCheck`, `backendTls`,
+    `needsBackends` and `reroutes`. Routes that share a backend must have the same check, so only the first of them
+    watches it. With `reroutes`, a route may call its own listener; the option of that name is for the default route.
     """
 
     def __init__(self, pool: WorkerPool, changed: Callable[[], None]) -> None:
@@ -78,6 +79,7 @@ class RouteWatches:
         for backend in listener.backends:
             backends_by_watch.setdefault(owners.get(str(backend), _LISTENER), []).append(backend)
 
+        spared = _find_rerouted(listener, options)
         before = self._watches
         self._watches = {}
         watched_by = {str(backend): index for index, watch in before.items() for backend in watch.written}
@@ -91,6 +93,7 @@ class RouteWatches:
             self._watches[index] = watch
             watch.uses_drained = bool(options.get("usesDrained"))
             watch.set_wired_check(checks[index] if can_check else None)
+            watch.exclude_loops(listener, spared)
             watch.set_backends(backends)
         for watch in before.values():
             watch.leave()
@@ -150,7 +153,7 @@ class RouteWatches:
         """Return the share of the routes whose backends have all failed their checks."""
         if not self._routes or self._has_source_address:
             return 0.0
-        failed = self.failed()
+        failed = self.failed().difference(*(watch.loops for watch in self._watches.values()))
         if not failed:
             return 0.0
         routes = [keys for keys in self.backends_of_routes().values() if keys]
@@ -161,7 +164,7 @@ class RouteWatches:
         return next((watch.problem for watch in self._watches.values() if watch.problem), "")
 
     def find_warning(self) -> str:
-        """Return a problem that does not take any backend out of service yet; "" if there is none."""
+        """Return a mistake that the user has to fix, such as a name that no longer exists; "" if there is none."""
         return next(filter(None, (watch.find_warning() for watch in self._watches.values())), "")
 
     def _layout(self) -> _Layout:
@@ -197,3 +200,16 @@ class RouteWatches:
             names = (route["backends"] or others) if route.get("needsBackends", True) else ()
             by_name.setdefault(route["name"], set()).update(key for name in names for key in keys.get(name, ()))
         yield from ((name, found) for name, found in by_name.items() if found or name != DEFAULT_ROUTE)
+
+
+def _find_rerouted(listener: Listener, options: Message) -> set[str]:
+    """Return the configured backends whose requests would take another route if they came back to the listener."""
+    if "reroutes" not in options:  # this proxy changes no request
+        return set()
+    routes = options["routes"]
+    spared = {str(it) for it in listener.backends if path_of(it)}
+    spared.update(name for route in routes if route["reroutes"] for name in route["backends"])
+    if options["reroutes"] or any(route["reroutes"] and not route["backends"] for route in routes):
+        routed = {name for route in routes for name in route["backends"]}
+        spared.update({str(it) for it in listener.backends} - routed)
+    return spared

@@ -31,7 +31,8 @@ from kubevip_dataplane.options import path_of, wire_check
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 
-    from kubevip import Backend, BackendCheck
+    from kubevip import Backend, BackendCheck, Listener
+    from kubevip_dataplane._control.names import Resolved
     from kubevip_dataplane._control.workers.pool import WorkerPool
     from kubevip_dataplane._messages import Message
     from kubevip_dataplane.pem import PemFiles
@@ -49,7 +50,7 @@ _SCHEDULE = (
 class BackendWatch:
     """Resolves the names of `backends`, and has a worker run `check` on them, between `enter` and `leave`.
 
-    :param check: None: no backend is checked, and only backends with unknown names are down.
+    :param check: None: no backend is checked, and only backends with unknown names, and loops, are down.
     :param changed: called when `backends`, `down`, `unchecked` or a problem changes without a call from the owner.
     """
 
@@ -65,6 +66,7 @@ class BackendWatch:
         self._changed = changed
         self._configured = tuple(backends)
         self._resolved = pool.names.resolve(backends)
+        self._spared: frozenset[str] = frozenset()  # the configured backends that may be the listener itself
         self._check = None if check is None else wire_check(check)
         self._fingerprint = _fingerprint_of(self._check)  # results stay valid while this hash stays the same
         self._running: Message | None = None  # the check that the worker has, with the content of its files
@@ -96,8 +98,17 @@ class BackendWatch:
         self._changed = lambda: None
         self._is_entered = False
         self._pool.names.forget(self)
+        self._pool.loops.forget(self)
         self._pool.files.forget(self)
         self._stop_checks()
+
+    def exclude_loops(self, listener: Listener, spared: Collection[str] = ()) -> None:
+        """Count the backends that are `listener` itself as down. Applies from the next `set_backends`.
+
+        :param spared: the configured backends, as "HOST:PORT", whose requests take another route the second time.
+        """
+        self._spared = frozenset(spared)
+        self._pool.loops.follow(self, listener, self.names_changed)
 
     def set_backends(self, backends: Sequence[Backend]) -> None:
         """Watch `backends` from now on; backends that stay keep their state."""
@@ -144,6 +155,15 @@ class BackendWatch:
         """The backends as they are configured."""
         return self._configured
 
+    @property
+    def loops(self) -> frozenset[str]:
+        """The keys of the backends that are down because they are the listener itself.
+
+        They must not lower the node's fitness: a listener on all addresses has such a backend only while its node holds
+        the virtual IP, so the address would move for ever.
+        """
+        return self._resolved.loops
+
     def aliases_of(self, backend: Backend) -> Sequence[str]:
         """Return the configured backends, as "HOST:PORT", that one of `backends` stands for."""
         return [*self._resolved.aliases.get(str(backend), ()), *(() if backend.host else (str(backend),))]
@@ -175,12 +195,15 @@ class BackendWatch:
         """Return whether there is a check, and each backend that may get clients has failed it or has no address."""
         if self._check is None or len(self._unhealthy) + len(self._resolved.unknown) < len(self._used):
             return False
-        return self._used.issubset(self.failed())
+        return self._used.issubset(self.failed()) and self._used.isdisjoint(self.loops)
 
     is_dark = is_all_down  # the name that released plugins may use
 
     def find_warning(self) -> str:
-        """Return a problem that affects no backend yet: a deleted name, or an invalid file of the check."""
+        """Return a mistake that the user has to fix: a loop, a deleted name, or an invalid file of the check."""
+        loop = min(self.loops & self._used, default="")
+        if loop:
+            return f"its backend {loop} leads to this load balancer itself: name the server's own address instead"
         return self._pool.files.find_problem(self._files()) or self._pool.names.find_problem(self._configured)
 
     def wire_backends(self) -> Mapping[str, Message]:
@@ -235,7 +258,7 @@ class BackendWatch:
     def _resolve(self) -> None:
         """Take the current addresses of the backends, and tell the checking worker which backends have changed."""
         before = self._resolved
-        self._resolved = self._pool.names.resolve(self._configured)
+        self._resolved = self._find_addresses()
         known = self._by_key
         self._by_key = {str(it): it for it in self._resolved.backends}
         self._used = {key for key, it in self._by_key.items() if it.weight}
@@ -253,6 +276,18 @@ class BackendWatch:
             update = encode_update(sent, self._sent)
             if update is not None:
                 self._pool.workers[0].send({"do": "update", "id": self.name, "drain": 0.0, **update})
+
+    def _find_addresses(self) -> Resolved:
+        resolved = self._pool.names.resolve(self._configured)
+        known = resolved.backends
+        if resolved.unknown:
+            known = tuple(it for it in known if str(it) not in resolved.unknown)
+        own = self._pool.loops.find(self, known)
+        if not own:
+            return resolved
+        # A backend that is written as an address has the same key as a spared name with that address.
+        shared = {key for key in own if not self._spared.isdisjoint(resolved.aliases.get(key, ()))}
+        return self._pool.names.resolve(self._configured, own, self._spared | shared)
 
     def _update_checked(self) -> None:
         """Forget the results of backends that are no longer checked, and inherit those of the previous version."""

@@ -21,6 +21,7 @@ from kubevip import Backoff, DrainedBackends, Handover, Latest
 from kubevip.errors import ProxyError
 from kubevip_dataplane._backends.active import ActiveRecords
 from kubevip_dataplane._control.files import Files
+from kubevip_dataplane._control.loops import Loops
 from kubevip_dataplane._control.names import Names
 from kubevip_dataplane._control.problem_log import ProblemLog
 from kubevip_dataplane._control.reserved_ports import ReservedPorts
@@ -246,6 +247,7 @@ class WorkerPool:
         self.rng = rng
         self.predecessors = Predecessors(before)
         self.names = Names(state_dir, drained)
+        self.loops = Loops()
         self.active_records = ActiveRecords(drained or DrainedBackends())
         self.problem_log = ProblemLog()
         inherited: Message = {} if before is None else dict(before.state)
@@ -362,6 +364,7 @@ async def open_pool(
         for worker in pool.workers:
             await tg.start(worker.run)
         tg.start_soon(pool.names.run)
+        tg.start_soon(pool.loops.run)
         tg.start_soon(pool.active_records.run)
         tg.start_soon(pool.files.run)
         tg.start_soon(pool.reserved_ports.run)
