@@ -160,10 +160,12 @@ _HARMLESS = {
     "http frontend": (
         "capture request header Host len 32|http-request capture req.hdr(Host) len 32|option httplog|option httpslog"
         "|timeout http-keep-alive 15s|timeout http-request 20s|clitimeout 30000"
+        "|http-request set-log-level silent if { path /ping }|tcp-request content set-log-level debug"
     ),
     "http backend": (
         "http-reuse safe|timeout tunnel 1h|stats hide-version|stats realm judge|stats scope .|stats show-desc"
         "|stats show-legends|stats show-modules|stats show-node|stats admin if FALSE"
+        "|http-response set-log-level err if { status 500 }|tcp-response content set-log-level debug"
     ),
 }
 #: What Debian's HAProxy gets in place of the words that it no longer knows.

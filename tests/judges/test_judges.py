@@ -20,6 +20,8 @@ JUDGED_ELSEWHERE = {
         *("virtual_server", "virtual_server_group", "lvs_sync_daemon", "lvs_sync_daemon_interface", "lvs_timeouts"),
     },
 }
+#: The directives that the import accepts, and that Debian 12's HAProxy 2.6 lacks.
+NEWER = {"option forwarded", "no option forwarded", "http-after-response set-log-level"}
 
 
 @pytest.mark.netns
@@ -49,7 +51,7 @@ def test_files_for_haproxy_have_all_that_the_import_accepts(tmp_path):
     text = "".join(it.text for it in files if haproxy.import_file(it))
     harmless = [phrase for phrases in directives.HARMLESS.values() for phrase in phrases]
     patterns = [
-        *(f"^{re.escape(it)}( |$)" for it in (*directives.KEPT, *harmless, *directives.RENAMED)),
+        *(f"^{re.escape(it)}( |$)" for it in {*directives.KEPT, *harmless, *directives.RENAMED} - NEWER),
         *(f"^(default-)?server( .*)? {it}( |$)" for it in backends.SERVER_OPTIONS),
         *(f"^balance {it}$" for it in backends.BALANCES),
         *(f"^bind .* {it}( |$)" for it in binds.BIND_OPTIONS),

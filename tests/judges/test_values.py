@@ -92,6 +92,41 @@ def test_persistence_is_on_where_keepalived_accepts_it(tmp_path, value):
     assert balancer["nft"].get("clientAffinity", False) == ("persistence_timeout invalid" not in said), said
 
 
+@pytest.mark.netns
+@pytest.mark.parametrize("order", ["CIG", "ICG", "IGC", "GCI", "CGI"])  # check, instance, sync group
+@pytest.mark.parametrize("tracker", ["I", "G"])
+@pytest.mark.parametrize(
+    ("kind", "definition"),
+    [
+        ("track_script", "vrrp_script chk {\nscript /bin/false\n}\n"),
+        ("track_process", "vrrp_track_process chk {\nprocess nginx\n}\n"),
+    ],
+    ids=["script", "process"],
+)
+def test_check_is_kept_where_keepalived_finds_it(tmp_path, order, tracker, kind, definition):
+    keepalived = find_program("keepalived")
+    tracked = {"I": "", "G": "", tracker: f"{kind} {{\nchk\n}}\n"}
+    instance = (
+        "vrrp_instance i{0} {{\ninterface e0\nvirtual_router_id {0}\nvirtual_ipaddress {{\n192.0.2.{0}\n}}\n{1}}}\n"
+    )
+    blocks = {
+        "C": definition,
+        "I": instance.format(1, tracked["I"]) + instance.format(2, ""),
+        "G": f"vrrp_sync_group both {{\ngroup {{\ni1\ni2\n}}\n{tracked['G']}}}\n",
+    }
+    file = tmp_path / "keepalived.conf"
+    file.write_text("".join(blocks[it] for it in order))
+
+    def test_file():
+        subprocess.run(["ip", "link", "add", "e0", "up", "type", "veth", "peer", "name", "e1"], check=True)
+        return subprocess.run([keepalived, "-t", "-f", file], capture_output=True, text=True).stderr
+
+    said = call(test_file)
+    draft = convert([read_file(file)])
+    assert is_whole(draft)
+    assert bool(draft.sections["groups"]["both"].get("healthCheck")) == ("chk not found" not in said), said
+
+
 @pytest.mark.process
 @pytest.mark.parametrize("files", [["a.pem", "b.example", "c.crt"], ["a", "b.cer", "c.pem.new"]])
 def test_directory_gives_the_certificates_that_haproxy_serves(tmp_path, files):

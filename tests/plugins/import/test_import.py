@@ -936,3 +936,44 @@ def test_import_knows_the_keywords_that_haproxy_lists() -> None:
     words = set(re.findall(r"\t(?:.*<addr> (?:ssl )?|option )?([\w-]+)", listed))
     assert len(words) > 100
     assert words - KEYWORDS == set()
+
+
+def test_script_below_its_instance_is_left_out_with_a_remark() -> None:
+    text = INSTANCE % "track_script {\nchk\n}" + "vrrp_script chk {\nscript /bin/false\n}\n"
+    draft = convert([File(name="k", text=text)])
+    left_out = [it.text for it in draft.remarks if it.kind is RemarkKind.LEFT_OUT and "below" in it.reason]
+    assert left_out == ["chk", "vrrp_script chk", "script /bin/false"]
+    assert not {"healthCheck", "whenUnfit"} & run(text)[0]["groups"]["web"].keys()
+
+
+@pytest.mark.parametrize(
+    ("defaults", "frontend", "backend", "is_sent"),
+    [
+        ("", "", "option forwarded", True),
+        ("option forwarded proto host for", "", "", True),
+        ("", "http-request del-header Forwarded", "option forwarded", True),
+        ("option forwarded by", "", "no option forwarded", False),
+        ("", "option forwarded", "", False),
+    ],
+)
+def test_option_forwarded_sends_the_header_for_every_client(defaults, frontend, backend, is_sent) -> None:
+    text = f"defaults\nmode http\n{defaults}\nfrontend f\nbind :80\n{frontend}\ndefault_backend b\n"
+    config, lost = run(text + f"backend b\n{backend}\nserver s 192.0.2.81:80\n")
+    http = config["loadBalancers"][0]["http"]
+    assert (lost, "requestHeaders" in http, "trustedProxies" in http) == ([], False, not is_sent)
+
+
+@pytest.mark.parametrize(
+    "more", [" by", " for for_port", " host-expr str(a)", "\nhttp-request set-header Forwarded a=b"]
+)
+def test_option_forwarded_with_more_is_lost(more) -> None:
+    lines = f"option forwarded{more}"
+    assert run(LISTEN % (f"mode http\n{lines}", ""))[1] == lines.splitlines()[:1]
+
+
+@pytest.mark.parametrize(
+    "rule", ["http-request", "http-response", "http-after-response", "tcp-request content", "tcp-response content"]
+)
+def test_log_level_changes_nothing(rule) -> None:
+    lines = f"mode http\nacl probe nbsrv(shop) gt 0\n{rule} set-log-level silent if probe"
+    assert run(LISTEN % (lines, "")) == run(LISTEN % ("mode http", ""))

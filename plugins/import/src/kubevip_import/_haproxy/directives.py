@@ -1,8 +1,8 @@
 """Lists the directives of haproxy.cfg that `kubevip import` converts or can safely leave out.
 
-Any other directive is reported as lost. The names are those of the HAProxy 2.6 configuration manual, in which a proxy
-is a frontend or a backend. A test generates files with the proxy directives, and compares the imported result with the
-behaviour of a real HAProxy.
+Any other directive is reported as lost. The names are those of HAProxy's configuration manual, in which a proxy is a
+frontend or a backend. A test generates files with the proxy directives of HAProxy 2.6, and compares the imported result
+with the behaviour of a real HAProxy.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ KEPT = _split(
     "http-check comment, http-request set-path, http-request replace-path, http-request replace-uri, "
     "option http-keep-alive, option http-server-close, option httpclose, no option http-server-close, "
     "no option httpclose, http-reuse, timeout http-keep-alive, stats enable, stats auth, option abortonclose, "
-    "no option abortonclose, source"
+    "no option abortonclose, source, option forwarded, no option forwarded"
 )
 
 #: The directives of proxies that change nothing for clients and backends, by the reason for leaving them out.
@@ -36,7 +36,9 @@ HARMLESS = {
         "log, no log, log-format, log-format-sd, log-tag, capture, unique-id-format, http-request capture, "
         "option httplog, option httpslog, option tcplog, option dontlognull, option dontlog-normal, option logasap, "
         "option log-health-checks, option log-separate-errors, no option dontlognull, no option dontlog-normal, "
-        "no option logasap, no option log-health-checks, no option log-separate-errors, email-alert"
+        "no option logasap, no option log-health-checks, no option log-separate-errors, email-alert, "
+        "http-request set-log-level, http-response set-log-level, http-after-response set-log-level, "
+        "tcp-request content set-log-level, tcp-response content set-log-level"
     ),
     "see `kubevip status`, and the page of observers.web": _split(
         "stats admin, stats hide-version, stats realm, stats refresh, stats scope, stats show-desc, "

@@ -106,6 +106,20 @@ class HeaderChanges:
             self._set_to_client(name)
             draft.remark(RemarkKind.CHANGED, line, "every request gets this header, and a client's own is replaced")
 
+    def apply_forwarded(self, line: Statement, draft: Draft) -> None:
+        """Apply the line `option forwarded`, which appends the header of RFC 7239 after all rules."""
+        if not {*line.words[2:]} <= {"for", "host", "proto"}:
+            draft.remark_lost(
+                line, "kubevip's Forwarded header has only `for`, `host` and `proto`, without expressions"
+            )
+        elif any("forwarded" in it for it in (self._set, self._added, self._client_address)):
+            draft.remark_lost(line, "kubevip sends either its own Forwarded header, or the one that a rule writes")
+        else:
+            self._forget("forwarded")  # a rule removes only the client's header
+            self.needs_client_headers = True  # a trusted client's X-Forwarded-For would suppress the header
+            reason = "a load balancer of type http always sends Forwarded, with `for`, `host` and `proto`"
+            draft.remark(RemarkKind.CHANGED, line, reason)
+
     def _set_to_client(self, name: str) -> None:
         self._forget(name.lower())
         self._client_address[name.lower()] = name

@@ -121,6 +121,9 @@ class Rules:
         forwardfor = [line for it in proxies for line in it.settings.take("option forwardfor")]
         if forwardfor:
             requests.apply_forwardfor(forwardfor[-1], self._draft)
+        forwarded = backend.settings.last("option forwarded", "no option forwarded")  # HAProxy ignores a frontend's
+        if forwarded and forwarded.begins("option"):
+            requests.apply_forwarded(forwarded, self._draft)
         for line, proxy in {line: it for it in reversed(proxies) for line in it.settings.take("http-response")}.items():
             with self._report_unsupported(line):
                 if _is_applied(self._conditions_of(proxy).read(line)):

@@ -30,6 +30,7 @@ _UNPRIVILEGED_USERS = ("keepalived_script", "nobody")  # they own nothing that a
 #: The kernel tells keepalived of a lost link or an ended process, so a busy machine never looks like either. The checks
 #: that replace these notifications therefore get enough time to finish on a busy machine.
 _TRACKING_TIMEOUT_SECONDS = 10
+_LATE = "keepalived ignores a check that is defined below the block that tracks it; to use it, move it up"
 _STATES = {
     "notify_master": "onMaster",
     "notify_backup": "onBackup",
@@ -46,7 +47,9 @@ class Scripts:
         self._blocks = root.take("vrrp_script", "vrrp_track_process")
         self._draft = draft
         self._user = settings.value("script_user")
+        self._positions = {block: index for index, block in enumerate(root.children)}
         self._used: set[Statement] = set()
+        self._late: set[Statement] = set()  # the blocks that are defined after a block that tracks them
 
     def convert_checks(
         self, blocks: Sequence[Statement], priority: int, interfaces: Collection[object]
@@ -64,7 +67,10 @@ class Scripts:
             for owner, entry in ((block, it) for block in blocks for it in block.entries(kind)):
                 # A sync group's own weights apply to all its instances.
                 has_weights = all_have_weights or owner is blocks[0]
-                if (kind, entry.word(0)) in checks or (found := self._read_tracked(kind, entry, interfaces)) is None:
+                if (kind, entry.word(0)) in checks:
+                    continue
+                found = self._read_tracked(kind, entry, owner, interfaces)
+                if found is None:
                     continue
                 check, weight = found
                 if weight and not has_weights and kind != "track_interface":
@@ -112,14 +118,16 @@ class Scripts:
         """Remark on the blocks that no instance tracks."""
         for block in self._blocks:
             if block not in self._used:
-                self._draft.remark_block(
-                    RemarkKind.LEFT_OUT, block, "no instance tracks it, so keepalived does not run it either"
-                )
+                reason = _LATE if block in self._late else "no instance tracks it, so keepalived does not run it either"
+                self._draft.remark_block(RemarkKind.LEFT_OUT, block, reason)
 
-    def _read_tracked(self, kind: str, entry: Statement, interfaces: Collection[object]) -> tuple[Section, int] | None:
+    def _read_tracked(
+        self, kind: str, entry: Statement, owner: Statement, interfaces: Collection[object]
+    ) -> tuple[Section, int] | None:
         """Return the check and the weight of a tracked item; an empty check if kubevip watches the item anyway.
 
         `entry` is a line such as `chk_nginx weight -20`, in a block of the given `kind`, such as `track_script`.
+        That block is part of `owner`, an instance or a sync group.
         """
         name = entry.word(0)
         draft = self._draft
@@ -135,6 +143,10 @@ class Scripts:
         block = next((it for it in self._blocks if it.words[:2] == (opening, name)), None)
         if block is None:
             draft.remark(RemarkKind.LEFT_OUT, entry, "it is not defined, so keepalived does not run it either")
+            return None
+        if self._positions[block] > self._positions[owner]:  # keepalived looks a name up as it reads the line
+            self._late.add(block)
+            draft.remark(RemarkKind.LEFT_OUT, entry, _LATE)
             return None
         self._used.add(block)
         own = block.last("weight")
