@@ -35,4 +35,4 @@ def kubevip_commands() -> Iterable[Command]:
     summary = (
         "print a configuration that replaces files of keepalived and HAProxy, or of an old MetalLB; changes nothing"
     )
-    yield Command(name="import", summary=summary, configure=_configure, run=_run)
+    yield Command(name="import", summary=summary, configure=_configure, run=_run, category="configure")
