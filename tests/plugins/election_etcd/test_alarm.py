@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 
 import pytest
-from anyio import create_task_group
+from anyio import create_task_group, sleep
 from tests.plugins.election_etcd.nodes import opened, standing
 from tests.plugins.election_etcd.servers import running
 from tests.waiting import until
@@ -73,6 +73,16 @@ async def test_failback_and_move_wait_for_the_end_of_the_alarm(member, tmp_path)
             await nodes["n2"].election.move("api", "n2")
         await until(lambda: has_warning(nodes["n1"]))
         assert await nodes.watch(0.5) == {"n1"}
+
+
+async def test_node_without_a_lease_keeps_its_connection(member, tmp_path, caplog):
+    """etcd disconnects a client that sends only pings, after three of them."""
+    set_alarm(member, "ACTIVATE")
+    async with opened(tmp_path, member.url, "n1") as (node,), create_task_group() as tg:
+        tg.start_soon(node.stand)
+        await sleep(4)
+        tg.cancel_scope.cancel()
+    assert [it.getMessage() for it in caplog.records if it.levelno >= logging.WARNING] == [alarm.PROBLEM]
 
 
 async def test_nodes_notice_the_start_and_the_end_of_the_alarm(member, tmp_path, monkeypatch):

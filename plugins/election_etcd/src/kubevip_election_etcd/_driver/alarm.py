@@ -9,12 +9,10 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import AsyncGenerator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import Callable
 
 from anyio import Event, move_on_after, sleep
 
-from kubevip import Latest
 from kubevip_election_etcd._client.connection import Connection
 from kubevip_election_etcd._client.errors import EtcdError, NoSpaceError
 from kubevip_election_etcd._election.participant import Space
@@ -32,23 +30,18 @@ PROBLEM = (
 
 
 class SpaceAlarm:
-    """Knows whether etcd is full."""
+    """Knows whether etcd is full. `space` is the result of the last check or refusal."""
 
     def __init__(self, key: bytes, changed: Callable[[], None]) -> None:
         """Assume that etcd has space.
 
         :param key: any key that this node may write. The checks do not change it.
-        :param changed: called after each refusal, at the end of the alarm, and after a requested check.
+        :param changed: called at the start and the end of the alarm, and after a requested check.
         """
+        self.space = Space(checked_at=-math.inf)
         self._key = key
         self._changed = changed
-        self._space = Latest(Space(checked_at=-math.inf))
         self._is_check_requested = Event()
-
-    @property
-    def space(self) -> Space:
-        """The result of the last check or refusal."""
-        return self._space.value
 
     def request_check(self) -> None:
         """Check at once, instead of at the end of the interval."""
@@ -58,17 +51,8 @@ class SpaceAlarm:
         """Record that etcd has refused a request for lack of space."""
         if not self.space.is_full:
             logger.warning("%s", PROBLEM)
-        self._space.set(Space(is_full=True))
-        self._changed()
-
-    @asynccontextmanager
-    async def waiting_if_refused(self) -> AsyncGenerator[None]:
-        """If etcd refuses the body's request for lack of space, swallow the error and wait until the alarm is over."""
-        try:
-            yield
-        except NoSpaceError:
-            self.record_refusal()
-            await self._space.wait_until(lambda space: not space.is_full)
+            self.space = Space(is_full=True)
+            self._changed()
 
     async def run(self, connection: Connection) -> None:
         """Check regularly, and on request, until cancelled."""
@@ -80,8 +64,7 @@ class SpaceAlarm:
                 await connection.check_space(self._key)
             except NoSpaceError:
                 self._is_check_requested = Event()
-                if not self.space.is_full:
-                    self.record_refusal()
+                self.record_refusal()
             except EtcdError as error:  # a slow disk must not end a connection that still renews the lease
                 logger.debug("%s", error)
                 await sleep(CHECK_SECONDS)
@@ -92,7 +75,7 @@ class SpaceAlarm:
         was_full = self.space.is_full
         was_requested = self._is_check_requested.is_set()
         self._is_check_requested = Event()
-        self._space.set(Space(checked_at=sent_at))
+        self.space = Space(checked_at=sent_at)
         if was_full:
             logger.info("etcd accepts writes again")
         if was_full or was_requested:

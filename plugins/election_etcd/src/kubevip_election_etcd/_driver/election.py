@@ -49,6 +49,9 @@ TOKEN_SECONDS = 60.0
 #: The timeout for revoking the lease at shutdown, when no group depends on the lease any more.
 REVOKE_SECONDS = 1.0
 
+#: The pause before a refused transaction is repeated. etcd 3.5.0 refuses all of them while it exceeds its quota.
+REFUSED_SECONDS = 0.2
+
 #: How long changes of a group's addresses are gathered, before their keys are written.
 GATHER_SECONDS = 0.01
 
@@ -276,7 +279,11 @@ class EtcdElection:
             try:
                 await self._writer.run(connection)
             except NoSpaceError:
-                self._alarm.record_refusal()
+                if self._alarm.space.is_full:  # it became known meanwhile, or this etcd refuses even deletions
+                    await sleep(REFUSED_SECONDS)
+                    self._decide_writes_again()
+                else:
+                    self._alarm.record_refusal()
             except LeaseNotFoundError:
                 self._renewer.lose()
                 raise
@@ -285,8 +292,11 @@ class EtcdElection:
         """Keep this node's list of drained backends in sync with the list in etcd, which all nodes share."""
 
         async def write(text: str) -> None:
-            async with self._alarm.waiting_if_refused():
+            try:
                 await connection.write([Put(key=self._table.keys.drained, value=text.encode(), lease=0)])
+            except NoSpaceError:
+                self._alarm.record_refusal()
+                await sleep(alarm.CHECK_SECONDS)  # `keep_in` then tries again
 
         await self._drained.keep_in(self._follower.drained, write)
 
@@ -304,8 +314,11 @@ class EtcdElection:
         self.cleanup.set(self._renewer.id, self._connection)
 
     def _space_changed(self) -> None:
-        """Decide all writes again, because a full etcd has refused some, or etcd would now accept more."""
         self._mark_if_working()
+        self._decide_writes_again()
+
+    def _decide_writes_again(self) -> None:
+        """Replace the pending writes, because a full etcd refuses the puts among them, and all that is sent along."""
         self._writer.forget()
         self._groups.review_groups(self._table)
 

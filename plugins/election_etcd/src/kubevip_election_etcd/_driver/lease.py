@@ -13,7 +13,7 @@ from anyio import sleep
 
 from kubevip import Latencies, Lease
 from kubevip_election_etcd._client.connection import Connection
-from kubevip_election_etcd._client.errors import EtcdError, LeaseNotFoundError
+from kubevip_election_etcd._client.errors import EtcdError, LeaseNotFoundError, NoSpaceError
 from kubevip_election_etcd._client.values import Grant
 from kubevip_election_etcd._driver.alarm import SpaceAlarm
 from kubevip_election_etcd._election.timing import Timing
@@ -52,17 +52,17 @@ class LeaseRenewer:
         :raises EtcdError: the endpoint failed to renew the lease in time. Another endpoint may still renew it.
         """
         while True:
-            while not self.id:
-                async with self._alarm.waiting_if_refused():
-                    await self._acquire(connection)
-            sent_at = clock.now()
             try:
-                grant = await connection.renew(self.id)
+                if not self.id:
+                    await self._acquire(connection)
+                sent_at = clock.now()
+                self._apply_grant(await connection.renew(self.id), sent_at)
             except LeaseNotFoundError:
                 self.lose()
-            else:
-                self._apply_grant(grant, sent_at)
-                await sleep(self._timing.renew_seconds)
+                continue
+            except NoSpaceError:  # keep asking at this interval, because etcd closes a connection that has only pings
+                self._alarm.record_refusal()
+            await sleep(self._timing.renew_seconds)
 
     def lose(self) -> None:
         """Record that the lease no longer exists, and that etcd has therefore deleted this node's keys."""
