@@ -89,6 +89,7 @@ def run_command(args: argparse.Namespace, client: Client) -> int:
 COMMAND = Command(
     name="raft",
     summary="members of a raft cluster, and their certificates",
+    category="maintain a cluster",
     configure=configure_command,
     run=run_command,
 )
