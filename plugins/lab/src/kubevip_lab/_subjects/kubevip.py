@@ -234,6 +234,7 @@ class Kubevip(Subject):
     def trouble(self) -> str:
         """Return why a node is not ready, or "" if all nodes are ready and agree on the holder of each group."""
         leaders: dict[str, set[str]] = {}
+        names = {str(it.host.address): node for node, it in self.daemons.items()}  # VRRP may name a node by its address
         for node in self.state:
             try:
                 status = self.read_status(node)
@@ -256,14 +257,14 @@ class Kubevip(Subject):
             for group in status.groups:
                 if not group.leader:
                     return f"{node} knows no leader of {group.name}: {group.problem or 'waiting'}"
-                leaders.setdefault(group.name, set()).add(group.leader)
+                leaders.setdefault(group.name, set()).add(names.get(group.leader, group.leader))
             leading = {group.name for group in status.groups if group.is_leading}
             for vip in status.vips:
                 if vip.group in leading and not vip.is_held:
                     return f"{node} leads {vip.group} and does not hold {vip.name}: {vip.health.reason}"
             if leading and (listening := sum(it.is_listening for it in status.listeners)) < self.listeners:
                 return f"{node} listens for {listening} of {self.listeners} Services"
-        split = [f"{', '.join(sorted(names))} in {group}" for group, names in leaders.items() if len(names) > 1]
+        split = [f"{', '.join(sorted(seen))} in {group}" for group, seen in leaders.items() if len(seen) > 1]
         return f"the nodes follow different leaders: {split[0]}" if split else ""
 
 
