@@ -165,7 +165,7 @@ async def test_names_of_members_are_added_without_a_restart(tmp_path) -> None:
         named = config_of(id=51, members=[{"name": "n1"}, {"name": "n2"}])
         assert [it.election.reconfigure(named) for it in (first, second)] == [True, True]
         await sleep(1)
-        assert second.reports[-1] == Following(leader="n1")
+        assert second.reports == [Following(leader="10.0.0.1")]  # another name would be recorded as a failover
         first.scope.cancel()
         await sleep(0.005)
         assert segment.holders() == ["n2"]
@@ -223,6 +223,18 @@ async def test_unfit_backup_follows_its_holder_through_offers(tmp_path, interval
         first.scope.cancel()
         await sleep(3)
         assert segment.holders() == ["n2"]
+
+
+@pytest.mark.parametrize("interval", ["100ms", "1400ms"])
+@pytest.mark.parametrize("prefer", [(), ("n1",), ("n2",)], ids=str)
+async def test_group_returns_at_once_right_after_a_drain(tmp_path, interval, prefer) -> None:
+    async with open_segment(tmp_path) as segment:
+        first, second = await start_pair(segment, config_of(id=51, interval=interval, priority=250), prefer=prefer)
+        for old, new in [(first, second), (second, first)] * 2:
+            old.fitness.set(0)
+            assert await segment.watch(0.05) == [[old.name], [new.name]]
+            old.fitness.set(100)
+            await sleep(0.01)
 
 
 async def test_holder_stays_while_all_are_unfit(tmp_path) -> None:

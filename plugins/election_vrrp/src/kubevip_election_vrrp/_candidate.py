@@ -197,8 +197,11 @@ class Candidate:
                 # The first router alone breaks ties: each of two nodes may have the higher address on one interface.
                 wins_tie = port is self.ports[0] and port.site is not None and source.packed > port.site.source.packed
                 is_silenced = advertisement.is_silenced and not self._hears_mismatch()
+                # The holder keeps its name through an edit of `members`, because a new name would mean a failover.
+                holder = self.router.holder
                 heard = PeerAdvertisement(
-                    sender=self._name_of(source),
+                    sender=holder.sender if holder and holder.source == source.packed else self._name_of(source),
+                    source=source.packed,
                     priority=advertisement.priority,
                     interval_seconds=advertisement.interval_seconds,
                     wins_tie=wins_tie,

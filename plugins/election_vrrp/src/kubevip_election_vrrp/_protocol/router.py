@@ -84,6 +84,7 @@ class PeerAdvertisement:
     """
 
     sender: str
+    source: bytes = b""  # the sender's packed address
     priority: int
     interval_seconds: float
     wins_tie: bool = False
@@ -214,6 +215,7 @@ class Router:
             self.state = State.HOLDER
             self.holder = None
             self._advertisements_until_offer = _OFFER_EVERY
+            self._offered_until = -math.inf  # or it would yield to the last advertisement of the previous holder
         self._sent_at = now
         self.due = now + self._interval
         self.valid_until = now + LEASE_INTERVALS * self.interval_at(now)
