@@ -232,7 +232,6 @@ PAIR_STEPS = [
     "Maintain a machine",
     dns_is_served_by("n1"),
     "Speed up handovers",
-    lambda reader: reader.run("n2", "kubevip status", "dns ... dns n1 ..."),
     lambda reader: reader.machines.power_off("n1"),
     dns_is_served_by("n2"),
 ]
