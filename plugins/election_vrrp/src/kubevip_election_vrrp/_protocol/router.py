@@ -11,7 +11,8 @@ The state machine differs from the RFC in the following ways, all of which are c
 - The best backup skips the skew after a goodbye, if it knows that it is the best.
 - An unfit holder keeps holding with a low priority, and periodically offers the group by sending priority 0. So a fit
   backup takes over even without preemption, and the address stays up if all nodes are unfit.
-- A holder that yields to a better one advertises once more, so that the winner announces the addresses again.
+- A holder that yields to a better one advertises once more, so that the winner announces the addresses again. If it
+  was still probing for them, it advertises the priority 1, so that the winner records no split brain.
 - A goodbye may say that the addresses no longer answer. The other node of a pair may then skip its ARP probes.
 """
 
