@@ -27,7 +27,7 @@ RUN = {(page, step) for page, steps in ALL_STEPS.items() for step in steps if is
 
 
 def test_each_fragment_is_run_or_has_a_reason():
-    assert len(FRAGMENTS) == sum((ROOT / page).read_text().count(f"\n{it}") for page in PAGES for it in FRAGMENT)
+    assert len(FRAGMENTS) == sum((ROOT / page).read_text().count(f"\n{FRAGMENT}") for page in PAGES)
     assert {(page, heading) for page, heading, _ in FRAGMENTS} - RUN == NOT_RUN.keys()
 
 

@@ -12,7 +12,7 @@ from tests.checkout import ROOT
 from tests.integration.how_to.machines import into_lab
 from tests.waiting import wait_until
 
-FRAGMENT = ("# kubevip edit\n", "# cluster.yaml\n")
+FRAGMENT = "# kubevip edit\n"
 
 _BLOCK_OR_HEADING = re.compile(r"^```(\w*)\n((?s:.*?))^```$|^#+ (.*)", re.MULTILINE)
 _COMMAND = re.compile(r"^(\w+)[#$] (.*(?:\n> .*)*)\n((?:(?!\w+[#$] ).*\n)*)", re.MULTILINE)

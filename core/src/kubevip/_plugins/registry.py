@@ -134,7 +134,7 @@ class PluginRegistry:
         if why:
             return why
         known = f"there is {', '.join(sorted(self.providers(kind))) or 'none'}"
-        remedy = "install its plugin, and run `kubevip reload --upgrade` to make a running daemon load it"
+        remedy = "if you have installed its plugin since the daemon started, run `kubevip reload --upgrade`"
         if self.left_out:
             known += f"; not loaded: {', '.join(origin.name for origin in self.left_out)}"
             remedy = "add its plugin to --plugins; `kubevip plugins` shows the names"

@@ -22,12 +22,13 @@ from attrs import evolve
 
 from kubevip import save_file
 from kubevip.cli import options_from
-from kubevip.errors import KubevipError
+from kubevip.errors import ConfigError, KubevipError
 from kubevip.status import redact
 from kubevip_cluster._commands.apply import ConflictError, Request, apply, fetch_replaceable, print_now
 from kubevip_cluster._commands.members import list_members
 from kubevip_cluster._commands.proposal import read_file
-from kubevip_cluster._commands.sessions import IncompleteError
+from kubevip_cluster._commands.sessions import UnchangedError
+from kubevip_cluster._versions.version import VersionError
 
 if TYPE_CHECKING:
     import argparse
@@ -43,10 +44,7 @@ _ANSWERS = ("yes", "no", "edit")
 
 
 class AbortedError(KubevipError):
-    """The user or the editor has ended the command."""
-
-    def __init__(self, reason: str = "the edit is cancelled") -> None:
-        super().__init__(f"{reason}; nothing was applied")
+    """The user or the editor has ended the command before it changed anything."""
 
 
 def run(parsed: argparse.Namespace, client: Client) -> None:
@@ -89,14 +87,13 @@ def _offer(options: Options, base: Version, client: Client) -> bool:
         answer = _ask("Apply this change? [y]es, [n]o, [e]dit again: ")
         if answer == "yes":
             anyio.run(apply, list_members(client), request, client)
-    except (ConflictError, IncompleteError):  # another version is in effect, so the copy is no longer based on it
+    except ConflictError:  # no further edit of this copy could be applied
         raise
-    except KubevipError as error:
+    except (ConfigError, UnchangedError, VersionError) as error:
         print(redact(str(error)), file=sys.stderr)
         answer = "no" if _ask("Edit the file again? [Y/n] ", default="yes") == "no" else "edit"
     if answer == "no":
-        print(f"To apply your text later, also with --force: kubevip apply {options.config}")
-        raise AbortedError
+        raise AbortedError("nothing was applied; `kubevip apply FILE` applies that file later, and takes --force")
     return answer == "yes"
 
 
@@ -104,9 +101,13 @@ def _ask(question: str, default: str = "") -> str:
     """Return one of `_ANSWERS`. The end of the input means "no"."""
     while True:
         print(question, end="", flush=True)
-        line = sys.stdin.readline()
+        line = ""
+        try:
+            line = sys.stdin.readline()
+        finally:
+            if not line:  # Ctrl-C and Ctrl-D end no line
+                print()
         if not line:
-            print()
             return "no"
         typed = line.strip().lower() or default
         for answer in _ANSWERS:
@@ -140,7 +141,7 @@ def _run_editor(editor: Sequence[str], copy: Path) -> None:
         for number, handler in handlers.items():
             signal.signal(number, handler)
     if status:
-        raise AbortedError(f"{editor[0]} has ended with status {status}")
+        raise AbortedError(f"{editor[0]} has ended with status {status}, so nothing was applied")
 
 
 def _has_content(file: Path, content: bytes) -> bool:
