@@ -25,7 +25,8 @@ from typing import TYPE_CHECKING, cast
 
 from kubevip.errors import ControlError, NoDaemonError, NotPermittedError
 from kubevip.status import read_status
-from kubevip_keeper._state.place import DEFAULT_CONFIG, has_systemd_unit, instance_name, state_dir_path
+from kubevip_keeper._state.place import DEFAULT_CONFIG as _DEFAULT_CONFIG
+from kubevip_keeper._state.place import has_systemd_unit, instance_name, state_dir_path
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Generator
@@ -111,7 +112,7 @@ class Client:
         if is_default and _is_unconfigured(self.path):
             from kubevip._plugins.registry import how_to_configure  # not at the top: this import is slow
 
-            return f"there is no {DEFAULT_CONFIG} yet; {how_to_configure()}"
+            return f"there is no {_DEFAULT_CONFIG} yet; {how_to_configure()}"
         command = "systemctl start kubevip" if is_default and has_systemd_unit() else "kubevip run"
         return f"start it with `{command}`"
 
@@ -261,7 +262,7 @@ def _is_unconfigured(socket_path: Path) -> bool:
     if os.environ.get("KUBEVIP_CONFIG") or os.environ.get("KUBEVIP_PLUGINS") or os.path.exists(socket_path):
         return False
     try:
-        os.stat(DEFAULT_CONFIG)
+        os.stat(_DEFAULT_CONFIG)
     except OSError as error:
         return isinstance(error, FileNotFoundError)
     return False

@@ -130,7 +130,7 @@ def test_advice_to_start_fits_the_installation(has_unit, tmp_path, monkeypatch, 
     monkeypatch.setattr("kubevip_keeper._state.place.BOOTED_BY_SYSTEMD", str(tmp_path))
     monkeypatch.setattr("kubevip_keeper._state.place.UNIT_DIRECTORIES", (str(tmp_path),))
     monkeypatch.setattr("kubevip.control.state_dir_path", lambda *_: str(tmp_path))
-    monkeypatch.setattr("kubevip.control.DEFAULT_CONFIG", __file__)
+    monkeypatch.setattr("kubevip.control._DEFAULT_CONFIG", __file__)
     if has_unit:
         (tmp_path / "kubevip.service").touch()
     advice = "`systemctl start kubevip`" if has_unit else "`kubevip run`"
@@ -146,7 +146,7 @@ def test_advice_to_start_fits_the_installation(has_unit, tmp_path, monkeypatch, 
 @pytest.mark.parametrize("has_init", [True, False])
 def test_machine_without_a_file_gets_the_first_step(command, has_init, tmp_path, monkeypatch, capsys) -> None:
     monkeypatch.setattr("kubevip.control.state_dir_path", lambda *_: str(tmp_path))
-    monkeypatch.setattr("kubevip.control.DEFAULT_CONFIG", tmp_path / "none")
+    monkeypatch.setattr("kubevip.control._DEFAULT_CONFIG", tmp_path / "none")
     monkeypatch.setattr("kubevip_daemon._config.options.DEFAULT_CONFIG", tmp_path / "none")
     if not has_init:
         monkeypatch.setattr("kubevip._plugins.registry.extra_with", lambda *_: "")
