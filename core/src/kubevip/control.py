@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import glob
 import json
 import math
 import os
@@ -259,8 +260,10 @@ def reachable(path: Path) -> Generator[str]:
 
 def _is_unconfigured(socket_path: Path) -> bool:
     """Return whether a daemon that is started without options would find no configuration."""
-    if os.environ.get("KUBEVIP_CONFIG") or os.environ.get("KUBEVIP_PLUGINS") or os.path.exists(socket_path):
+    if os.environ.get("KUBEVIP_CONFIG") or os.environ.get("KUBEVIP_PLUGINS"):
         return False
+    if os.path.exists(socket_path) or glob.glob("last-good-*.yaml", root_dir=socket_path.parent):
+        return False  # a daemon has run here, perhaps with another file
     try:
         os.stat(_DEFAULT_CONFIG)
     except OSError as error:

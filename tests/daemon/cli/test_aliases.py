@@ -14,6 +14,8 @@ from tests.users import needs_other_users
 from kubevip._plugins.registry import how_to_configure
 from kubevip_daemon._cli import status
 from kubevip_daemon._cli.main import main
+from kubevip_daemon._config.last_good import LastGood
+from kubevip_daemon._config.options import Options
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -157,6 +159,14 @@ def test_machine_without_a_file_gets_the_first_step(command, has_init, tmp_path,
     assert status == (78 if command in ("doctor", "token") else 69)
     assert ("`kubevip init" in error, "`kubevip sample" in error) == (has_init, not has_init)
     assert "start it" not in error
+
+
+def test_daemon_that_has_run_is_only_stopped(tmp_path, monkeypatch, capsys) -> None:
+    monkeypatch.setattr("kubevip.control.state_dir_path", lambda *_: str(tmp_path))
+    monkeypatch.setattr("kubevip.control._DEFAULT_CONFIG", tmp_path / "none")
+    LastGood(Options(config=tmp_path / "other.yaml", state_dir=tmp_path), None).save(b"")
+    assert main(["status", "--state-dir", str(tmp_path)]) == 69
+    assert "kubevip init" not in capsys.readouterr().err
 
 
 @needs_other_users
