@@ -3,6 +3,7 @@
 import socket
 
 import pytest
+from anyio import sleep
 from attrs import evolve
 from tests.plugins.proxy_nft.kernels import KINDS, PORT, VIPS, ask, listener, play, run, say
 from tests.waiting import until
@@ -59,6 +60,25 @@ def test_only_unanswered_connections_leave_a_dead_backend(version, is_bound, fil
             assert say(established)[0] == "a"
             serving.set_backends([b])
             await until(lambda: say(established), "reset")
+
+    play(act)
+
+
+def test_connecting_client_waits_while_no_backend_is_up():
+    async def act(scene, proxy):
+        scene.start("a", 9001)
+        reports = []
+        balanced = listener("tcp", 4, scene.backend("a"), scene.backend("b"), health_check=CHECK)
+        async with proxy.serve(balanced, reports.append):
+            await until(lambda: ask_from_one_port(scene, 4), "a")
+            drop_new_clients(scene.backends["a"])
+            assert ask_from_one_port(scene, 4) == ""
+            scene.stop("a")
+            await until(lambda: reports[-1].is_unusable)
+            await sleep(0.5)  # nothing shows that the connection was spared
+            assert ask_from_one_port(scene, 4) == ""  # a new client is refused
+            scene.start("b", 9001)
+            await until(lambda: ask_from_one_port(scene, 4), "b")
 
     play(act)
 

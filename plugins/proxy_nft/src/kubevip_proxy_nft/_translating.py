@@ -241,7 +241,8 @@ class TranslatingListener(KernelListener):
             lambda backend: not is_udp and self._watch.is_still_named(backend),
             self._listener.drain_seconds,
         )
-        self.drainer.set_down(down - closing)
+        # Without another backend, a client that is still connecting would be refused. It may yet get an answer.
+        self.drainer.set_down(down - closing if targets else set())
 
     def _find_problem(self) -> tuple[str, bool]:
         problem = self._table.problem.value or self._settings.problem(self._balanced) or self._watch.problem
