@@ -9,7 +9,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 from urllib.parse import urlencode
 
-from kubevip.status import list_some
 from kubevip_web._facts.history import count_failovers
 from kubevip_web._facts.overview import DEFAULT_ROWS, MAX_ROWS
 from kubevip_web._facts.words import format_count, format_duration, format_time
@@ -169,8 +168,8 @@ def _problems(problems: Sequence[Problem], node: str) -> Markup:
             "li",
             element("span", "urgent: ", class_="hidden") if it.is_urgent else None,
             element("p", it.what),
-            element("p", _describe_effects(it.effects), class_="remedy") if it.effects else None,
             element("p", _with_commands(it.remedy), class_="remedy") if it.remedy else None,
+            *_list_effects(it.effects),
             element("p", element("small", f"reported by {', '.join(it.nodes)}")) if set(it.nodes) - {node} else None,
             class_="bad" if it.is_urgent else "warn",
         )
@@ -187,8 +186,11 @@ def _problems(problems: Sequence[Problem], node: str) -> Markup:
     )
 
 
-def _describe_effects(effects: Sequence[str]) -> Markup:
-    return element("small", f"Also: {list_some(effects, MAX_EFFECTS, separator='; ')}")
+def _list_effects(effects: Sequence[str]) -> Iterator[Markup]:
+    for effect in effects[:MAX_EFFECTS]:
+        yield element("p", element("small", "also: ", _with_commands(effect)), class_="remedy")
+    if len(effects) > MAX_EFFECTS:
+        yield element("p", element("small", f"and {len(effects) - MAX_EFFECTS:,} more"), class_="remedy")
 
 
 def _graphs(view: Overview) -> Markup:
