@@ -97,7 +97,8 @@ def test_page_of_an_empty_status_is_whole() -> None:
 @pytest.mark.computing
 def test_page_has_a_bound_however_many_rows_there_are() -> None:
     many = range(3000)
-    said = status(vips=[vip(number, None) for number in many], listeners=[listener(n, [backend(**DOWN)]) for n in many])
+    listeners = [listener(number, [backend(f"b{number}:80", **DOWN)]) for number in many]
+    said = status(vips=[vip(number, None) for number in many], listeners=listeners)
     assert len(shown(said)) < 100_000
     markup = shown(said, Filter(max_rows=MAX_ROWS))
     assert len(markup) < 1_000_000
