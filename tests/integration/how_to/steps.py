@@ -164,6 +164,7 @@ STEPS = {
     "docs/how-to/serve/bgp.md": [Site.start_router, "Advertise a virtual IP", "Announce through a routing daemon"],
     "docs/how-to/operate/apply.md": [
         "Apply a change",
+        "Apply a file",
         "Take a node out of service",
         "Move a virtual IP to another node",
         lambda site: site.run("n1", "kubevip status", "dns ... nft ... 2/2"),
