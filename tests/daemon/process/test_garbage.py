@@ -5,10 +5,11 @@ from __future__ import annotations
 import gc
 import sys
 import weakref
+from collections import deque
 from collections.abc import Iterator
 
 import pytest
-from anyio import create_task_group, sleep
+from anyio import create_task_group, move_on_after, sleep
 
 from kubevip_daemon._process.scheduling import garbage as module
 from kubevip_daemon._process.scheduling.garbage import GarbageCollection, resident_bytes
@@ -117,21 +118,35 @@ def anyio_backend(virtual_time):
 
 @pytest.mark.anyio
 @pytest.mark.computing
-async def test_garbage_stays_bounded_without_automatic_collection(monkeypatch) -> None:
+async def test_small_node_collects_where_python_does_not(monkeypatch) -> None:
     monkeypatch.setattr(module, "_IS_INCREMENTAL", True)
     garbage = GarbageCollection(Memory())
     garbage.collect_all()
+    alive = weakref.WeakSet(Node() for _ in range(20_000))
+    assert len(alive) == 20_000
+    with move_on_after(1):
+        await garbage.collect_periodically()
+    assert len(alive) == 0
+
+
+@pytest.mark.anyio
+@pytest.mark.computing
+async def test_garbage_stays_bounded_for_minutes() -> None:
+    garbage = GarbageCollection(Memory())
+    garbage.collect_all()
     alive = weakref.WeakSet()
+    in_use = deque(maxlen=200)  # as open connections, which outlive a collection
     counts = []
     async with create_task_group() as tg:
         tg.start_soon(garbage.collect_periodically)
-        for _ in range(100):
-            alive.update(Node() for _ in range(1000))
+        for _ in range(300):
+            in_use.extend(Node() for _ in range(200))
+            alive.update(in_use)
             counts.append(len(alive))
-            await sleep(0.2)
+            await sleep(1)
         tg.cancel_scope.cancel()
-    assert gc.get_threshold()[0] == 0
-    assert max(counts) < 8000
+    assert max(counts) < 12_000  # of 60,000
+    assert max(counts[-60:]) <= 1.2 * max(counts[:120])
 
 
 def test_resident_memory_is_that_of_this_process() -> None:

@@ -48,11 +48,12 @@ async def test_lease_takes_its_keys_with_it(etcd_server: Member, tmp_path: Path)
         key = f"{prefix(tmp_path)}/a".encode()
         await connection.write([Put(key=key, value=b"n1", lease=grant.lease)])
         assert [(found.key, found.lease) for found in (await connection.list(key)).keys] == [(key, grant.lease)]
-        assert await connection.renew(grant.lease) == grant
-        await connection.revoke(grant.lease)
-        assert (await connection.list(key)).keys == ()
-        with pytest.raises(LeaseNotFoundError, match="has ended"):
-            await connection.renew(grant.lease)
+        async with connection.renewing(grant.lease) as renew:
+            assert await renew() == grant
+            await connection.revoke(grant.lease)
+            assert (await connection.list(key)).keys == ()
+            with pytest.raises(LeaseNotFoundError, match="has ended"):
+                await renew()
         await connection.revoke(grant.lease)  # as good as revoked
         with pytest.raises(LeaseNotFoundError):
             await connection.write([Put(key=key, value=b"n1", lease=grant.lease)])

@@ -33,8 +33,9 @@ _IS_INCREMENTAL = (3, 14, 0) <= sys.version_info < (3, 14, 5)
 _YOUNG = 10_000
 _MIDDLE = 1
 _NEVER = 1_000_000_000  # the threshold of the oldest generation, which only this module collects
-#: When more batches than this have survived, even counting their objects takes too long.
-_MAX_BATCHES = 5
+#: When more batches than this have survived, even counting their objects takes too long. The batches of
+#: `collect_overdue`, which are the only ones of the incremental collector, have a third of the size.
+_MAX_BATCHES = 15 if _IS_INCREMENTAL else 5
 _SETTLE_SECONDS = 60.0
 #: With more items than this, a failover replaces more than one batch of objects in a second.
 _MANY_ITEMS = 250
