@@ -288,9 +288,9 @@ class K8sSourceConfig(ApiOptions):
     drain_when: tuple[NodeState, ...] = ()
     """Makes a node give its addresses to other nodes while its Kubernetes Node is in one of the listed states. A Node
     is `cordoned` after `kubectl cordon` or `kubectl drain`, and when it is marked for deletion. A Node is `excluded`
-    while it has the label `node.kubernetes.io/exclude-from-external-load-balancers`. With any state in the list, a node
-    also gives its addresses away while its Node has no network, or has not been ready since kubevip's start or for
-    30 s. This key cannot be combined with `group` or `mode: configmap`.
+    while it has the label `node.kubernetes.io/exclude-from-external-load-balancers`. With this key, and with `bgp` or
+    `pools`, a node also gives its addresses away while its Node has no network, or has not been ready since kubevip's
+    start or for 30 s. This key cannot be combined with `group` or `mode: configmap`.
     """
     last_resort: bool = True
     """Whether a node that `drainWhen` has drained in the state `excluded` still holds an address when no other node can

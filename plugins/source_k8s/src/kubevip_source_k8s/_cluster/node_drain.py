@@ -8,9 +8,10 @@ orderly failover, the node stops being a candidate, even for addresses that no o
 from __future__ import annotations
 
 import logging
+import math
 from typing import TYPE_CHECKING
 
-from anyio import current_time, move_on_after
+from anyio import current_time, move_on_after, sleep
 
 from kubevip import Latest
 from kubevip_source_k8s._config import NodeState
@@ -66,8 +67,9 @@ class NodeDrain:
         self._on_change = on_change
         self._is_last_resort = is_last_resort
         self._was_listed = False  # whether this Node was ever seen, so that its absence means a deletion
-        self._is_not_ready = Latest(False)  # what the Node's condition says now
-        self._has_grace = False  # whether the Node may still become ready without being drained
+        # From this time on, a Node that is not ready is drained. That is at once if it has never been seen ready,
+        # because its network may never have worked.
+        self._tolerated_until = -math.inf
 
     @property
     def problem(self) -> str:
@@ -91,19 +93,15 @@ class NodeDrain:
         await self.reason.wait_until(lambda reason: self._is_last_resort or not reason.is_severe)
 
     async def follow_readiness(self) -> None:
-        """Drain this node each time its Node has been not ready for `NOT_READY_SECONDS`. Runs until cancelled."""
+        """Drain this node when its Node has been not ready for `NOT_READY_SECONDS`. Runs until cancelled."""
         while True:
-            await self._is_not_ready.wait_until(bool)
-            due = current_time() + NOT_READY_SECONDS
-            while self._is_not_ready.value and current_time() < due:
-                with move_on_after(_POLL_SECONDS):
-                    await self._is_not_ready.wait_until(lambda is_not_ready: not is_not_ready)
-                if self._nodes.own.problem:  # the Node may be ready, and the kubelet needs time after an outage
-                    due = current_time() + NOT_READY_SECONDS
-            if self._is_not_ready.value:
-                self._has_grace = False
-                self.update()
-            await self._is_not_ready.wait_until(lambda is_not_ready: not is_not_ready)
+            await sleep(_POLL_SECONDS)
+            if not self.own.is_not_ready:
+                continue
+            # During an outage the Node may be ready, and afterwards the kubelet needs time to say so.
+            if self._nodes.own.problem and current_time() < self._tolerated_until:
+                self._tolerated_until = current_time() + NOT_READY_SECONDS
+            self.update()
 
     async def run(self) -> None:
         """Each time this node has to give up its addresses, wait `MOVE_SECONDS` and then impose the ban."""
@@ -122,9 +120,10 @@ class NodeDrain:
         if listed is not None and listed != self.own:
             self.own = listed
             self._on_change()
-        self._is_not_ready.set(self.own.is_not_ready)
-        # A Node that is not ready when it is first read gets no grace, because its network may never have worked.
-        self._has_grace |= listed is not None and not listed.is_not_ready
+        if self.own.is_not_ready:
+            self._tolerated_until = min(self._tolerated_until, current_time() + NOT_READY_SECONDS)
+        elif listed is not None:
+            self._tolerated_until = math.inf
         reason = self._find_reason(listed)
         if reason != self.reason.value:
             self._set_reason(reason)
@@ -144,7 +143,7 @@ class NodeDrain:
             return DrainReason.CORDONED
         if own.lacks_network:
             return DrainReason.WITHOUT_NETWORK
-        return DrainReason.NOT_READY if own.is_not_ready and not self._has_grace else DrainReason.NONE
+        return DrainReason.NOT_READY if current_time() >= self._tolerated_until else DrainReason.NONE
 
     def _list_included(self) -> frozenset[str]:
         """Return the nodes that are not excluded from load balancers."""
