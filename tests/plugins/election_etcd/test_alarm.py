@@ -64,15 +64,20 @@ async def test_stopping_holder_hands_over_before_its_lease_ends(member, tmp_path
         assert await nodes.holder() is nodes["n2"]
 
 
-async def test_failback_and_move_wait_for_the_end_of_the_alarm(member, tmp_path):
-    placement = Placement(prefer=("n2",), fail_back_seconds=2.0)
+async def test_failback_and_move_wait_for_the_end_of_the_alarm(member, tmp_path, monkeypatch):
+    placement = Placement(prefer=("n2",), fail_back_seconds=1000.0)
     async with standing(tmp_path, member.url, "n1", "n2", placement=placement) as nodes:
         await wait_for_queue(nodes["n1"], 2)
         set_alarm(member, "ACTIVATE")
         with pytest.raises(ElectionError, match="NOSPACE"):
             await nodes["n2"].election.move("api", "n2")
+        monkeypatch.setattr(alarm, "CHECK_SECONDS", 0.1)
+        nodes["n1"].election._table["api"]._next_since -= 1000  # the delay of the failback has passed
+        nodes["n1"].election._groups.review_groups(["api"])
         await until(lambda: has_warning(nodes["n1"]))
         assert await nodes.watch(0.5) == {"n1"}
+        set_alarm(member, "DEACTIVATE")
+        await until(nodes["n2"].leads)
 
 
 async def test_node_without_a_lease_keeps_its_connection(member, tmp_path, caplog):

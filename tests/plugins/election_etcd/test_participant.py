@@ -15,6 +15,7 @@ from kubevip_election_etcd._election.participant import (
     PREFERENCE_SECONDS,
     REQUEUE_SECONDS,
     UNFIT_MOVE_SECONDS,
+    UNFIT_SUCCESSOR_SECONDS,
     CheckSpace,
     HandOver,
     Join,
@@ -213,26 +214,28 @@ FULL = Space(is_full=True)
 
 
 @pytest.mark.parametrize(
-    ("fitness", "waiting", "hands_over"),
+    ("fitness", "is_drained", "waiting", "after_seconds"),
     [
-        (0, ["n2"], True),
-        (25, ["n2"], True),
-        (25, ["n2 0", "n3"], True),  # n2 cannot go to the end, but hands the group on
-        (0, ["n2 0"], True),  # n2 may have recovered
-        (0, ["n2 00"], False),  # drained
-        (25, ["n2 25"], False),
-        (60, ["n2"], False),
-        (0, [], False),
+        (0, False, ["n2"], 0),
+        (2, True, ["n2"], 0),
+        (0, False, ["n2 0", "n3"], 0),  # n2 cannot go to the end, but hands the group on
+        (0, False, ["n2 0"], UNFIT_SUCCESSOR_SECONDS),
+        (0, True, ["n2 0"], None),
+        (0, False, ["n2 00"], None),  # n2 is drained
+        (25, False, ["n2"], None),
+        (0, False, [], None),
     ],
 )
-def test_holder_goes_by_its_real_fitness_in_a_full_etcd(fitness, waiting, hands_over) -> None:
+def test_holder_goes_by_its_real_fitness_in_a_full_etcd(fitness, is_drained, waiting, after_seconds) -> None:
     store = Store()
     store.join("n1")
     for value in waiting:
         store.join(value.split()[0], value)
-    store.mine.decide(0)
+    store.mine.decide(-100)
     store.mine.fitness = fitness
-    assert isinstance(store.mine.decide(1, FULL), HandOver if hands_over else Stay)
+    store.mine.is_drained = is_drained
+    handovers = (now for now in range(100) if isinstance(store.mine.decide(now, FULL), HandOver))
+    assert next(handovers, None) == after_seconds
 
 
 def test_waiting_node_keeps_its_place_in_a_full_etcd() -> None:

@@ -40,7 +40,7 @@ _DELETE = 1
 _EQUAL = 0
 _CREATE = 1
 
-#: With this metadata, a call fails as soon as its endpoint has no leader. Without it, the call would hang.
+#: With this metadata, a streaming call fails as soon as its endpoint has no leader. Without it, the call would hang.
 _HAS_LEADER = {"hasleader": "true"}
 
 
@@ -99,19 +99,27 @@ class Connection:
         except LeaseNotFoundError:
             pass
 
-    async def renew(self, lease: int) -> Grant:
-        """Renew a lease.
+    @asynccontextmanager
+    async def renewing(self, lease: int) -> AsyncGenerator[Callable[[], Awaitable[Grant]]]:
+        """Yield a function that renews a lease each time it is called.
 
-        Each renewal is a call of its own, although etcd offers a stream. A stream keeps the auth token with which it
-        was opened, and etcd 3.5.28 and later reject a renewal once that token has expired.
-
-        :raises LeaseNotFoundError: the lease has expired or was revoked.
+        The function raises `LeaseNotFoundError` if the lease has expired or was revoked. The block raises
+        `TokenError` once the token with which it began is invalid, in etcd 3.5.28 and later.
         """
         request = messages.LeaseKeepAliveRequest(ID=lease)
-        answer = await self._request("Lease/LeaseKeepAlive", request, messages.LeaseKeepAliveResponse, _HAS_LEADER)
-        if answer.TTL <= 0:
-            raise LeaseNotFoundError(f"{self.endpoint.url}: the lease {lease:x} has ended")
-        return Grant(lease=lease, ttl_seconds=answer.TTL)
+        async with self._stream("Lease/LeaseKeepAlive", messages.LeaseKeepAliveResponse) as stream:
+
+            async def renew() -> Grant:
+                with fail_after(self._timeout_seconds):
+                    await stream.send_message(request)
+                    answer = await stream.recv_message()
+                if answer is None:
+                    raise EtcdError(f"{self.endpoint.url}: it no longer renews leases")
+                if answer.TTL <= 0:
+                    raise LeaseNotFoundError(f"{self.endpoint.url}: the lease {lease:x} has ended")
+                return Grant(lease=lease, ttl_seconds=answer.TTL)
+
+            yield renew
 
     async def list(self, prefix: bytes) -> Listing:
         """Return all keys that begin with `prefix`, using a linearizable read."""
@@ -173,13 +181,13 @@ class Connection:
         request = messages.TxnRequest(failure=[_operation(Put(key=key, value=b"", lease=0))])
         await self._request("KV/Txn", request, messages.TxnResponse)
 
-    async def _request(self, method: str, request: Any, answer_type: Any, metadata: Mapping[str, str] = {}) -> Any:
+    async def _request(self, method: str, request: Any, answer_type: Any) -> Any:
         """Send one request and return the response. If etcd rejects the auth token, log in again and retry once."""
         try:
-            return await self._request_once(method, request, answer_type, {**self._metadata(), **metadata})
+            return await self._request_once(method, request, answer_type, self._metadata())
         except TokenError:
             await self.authenticate()
-            return await self._request_once(method, request, answer_type, {**self._metadata(), **metadata})
+            return await self._request_once(method, request, answer_type, self._metadata())
 
     async def _request_once(self, method: str, request: Any, answer_type: Any, metadata: Mapping[str, str]) -> Any:
         call: UnaryUnaryMethod[Any, Any] = UnaryUnaryMethod(self._channel, _path(method), object, answer_type)

@@ -8,7 +8,6 @@ finds out by asking whether etcd would accept a put.
 from __future__ import annotations
 
 import logging
-import math
 from collections.abc import Callable
 
 from anyio import Event, move_on_after, sleep
@@ -38,7 +37,7 @@ class SpaceAlarm:
         :param key: any key that this node may write. The checks do not change it.
         :param changed: called at the start and the end of the alarm, and after a requested check.
         """
-        self.space = Space(checked_at=-math.inf)
+        self.space = Space()
         self._key = key
         self._changed = changed
         self._is_check_requested = Event()

@@ -13,7 +13,7 @@ from anyio import sleep
 
 from kubevip import Latencies, Lease
 from kubevip_election_etcd._client.connection import Connection
-from kubevip_election_etcd._client.errors import EtcdError, LeaseNotFoundError, NoSpaceError
+from kubevip_election_etcd._client.errors import EtcdError, LeaseNotFoundError, NoSpaceError, TokenError
 from kubevip_election_etcd._client.values import Grant
 from kubevip_election_etcd._driver.alarm import SpaceAlarm
 from kubevip_election_etcd._election.timing import Timing
@@ -51,18 +51,22 @@ class LeaseRenewer:
 
         :raises EtcdError: the endpoint failed to renew the lease in time. Another endpoint may still renew it.
         """
+        logged_in_at = -math.inf
         while True:
             try:
                 if not self.id:
                     await self._acquire(connection)
-                sent_at = clock.now()
-                self._apply_grant(await connection.renew(self.id), sent_at)
+                await self._keep_renewing(connection)
             except LeaseNotFoundError:
                 self.lose()
-                continue
-            except NoSpaceError:  # keep asking at this interval, because etcd closes a connection that has only pings
+            except TokenError:
+                if self.answered_at < logged_in_at:  # a new token has not helped
+                    raise
+                logged_in_at = clock.now()
+                await connection.authenticate()
+            except NoSpaceError:
                 self._alarm.record_refusal()
-            await sleep(self._timing.renew_seconds)
+                await sleep(self._timing.renew_seconds)  # no longer, because etcd closes a connection with only pings
 
     def lose(self) -> None:
         """Record that the lease no longer exists, and that etcd has therefore deleted this node's keys."""
@@ -83,6 +87,13 @@ class LeaseRenewer:
         self.id = grant.lease
         self._changed()
         self._apply_grant(grant, sent_at)
+
+    async def _keep_renewing(self, connection: Connection) -> None:
+        async with connection.renewing(self.id) as renew:
+            while True:
+                sent_at = clock.now()
+                self._apply_grant(await renew(), sent_at)
+                await sleep(self._timing.renew_seconds)
 
     def _apply_grant(self, grant: Grant, sent_at: float) -> None:
         """Extend the local deadline after etcd has granted or renewed the lease."""

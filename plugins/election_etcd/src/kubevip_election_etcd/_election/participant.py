@@ -13,9 +13,9 @@ Rules
    move, that node can serve more of the group, or that node is preferred and has waited for the failback delay.
 4. After a node has requested the deletion of its key, it never holds the group with that key again, because etcd may
    apply the deletion at any time.
-5. While etcd is full, a node can neither publish its fitness nor return to the queue. So no node leaves the queue,
-   except for a holder that stops or cannot serve the whole group. Each node decides by its real
-   fitness. A successor that has become unfit therefore hands the group on, and the last candidate keeps it.
+5. While etcd is full, a node can neither publish its fitness nor return to the queue. So only a holder that stops, is
+   unfit or is drained leaves the queue. Each node decides by its real fitness. A successor that has become unfit
+   therefore hands the group on, and the last candidate keeps it.
 """
 
 from __future__ import annotations
@@ -36,6 +36,10 @@ if TYPE_CHECKING:
 #: needed because nodes with different configurations may never agree on the better candidate.
 UNFIT_MOVE_SECONDS = 10.0
 REQUEUE_SECONDS = 0.5
+
+#: While etcd is full, a node that is listed as unfit may have recovered, like a promoted database replica. An unfit
+#: holder tries such a node after this time. A holder whose service only restarts keeps the group.
+UNFIT_SUCCESSOR_SECONDS = 15.0
 
 #: A node delays joining an empty queue by PREFERENCE_SECONDS for each node that is preferred over it, counting up to
 #: MAX_PREFERRED_NODES nodes.
@@ -82,10 +86,11 @@ class Space:
     """Whether etcd is full. If it is not, `checked_at` is the last time at which that was known to be true."""
 
     is_full: bool = False
-    checked_at: float = math.inf
+    checked_at: float = -math.inf
 
 
-_UNLIMITED = Space()
+#: For a caller whose store cannot become full.
+_UNLIMITED = Space(checked_at=math.inf)
 
 
 class Participant:
@@ -103,6 +108,7 @@ class Participant:
         self.node = node
         self._placement: Placement | None = None  # the group's preferred nodes; None while this node is no candidate
         self._candidate_since = -math.inf
+        self._unfit_since = math.inf
         self._requeued_at = -math.inf  # when this node last moved to the end of the queue
         self._handed_over_at = -math.inf  # when this node last handed the group to a fitter node
         self._next: tuple[bytes, int] | None = None  # key and coverage of the next candidate, since `_next_since`
@@ -158,6 +164,7 @@ class Participant:
 
     def decide(self, now: float, space: Space = _UNLIMITED) -> Decision:
         """Return the next step at time `now`. The same step is returned until the queue reflects its result."""
+        self._unfit_since = math.inf if self.fitness else min(self._unfit_since, now)
         mine = self.mine
         if mine is None:
             self._held_revision = 0
@@ -204,23 +211,25 @@ class Participant:
         if self._handing_over is not None:
             return self._handing_over
         if space.is_full:
-            decision = self._find_reason_to_leave_full_store(mine)
+            decision = self._find_reason_to_leave_full_store(mine, now)
         else:
             decision = self._find_reason_to_move(mine, now, space)
         if isinstance(decision, HandOver):
             self._handing_over = decision
         return decision
 
-    def _find_reason_to_leave_full_store(self, mine: Candidate) -> Decision:
+    def _find_reason_to_leave_full_store(self, mine: Candidate, now: float) -> Decision:
         """Decide whether this node, which holds the group, hands it over although etcd is full (rule 5)."""
-        coverage = min(self.fitness, FitnessScale.SERVES_ALL)
+        # A lesser fault, such as a dead backend, probably affects the other nodes too, but they cannot publish that.
+        if self.fitness and not self.is_drained:
+            return Stay()
         waiting = [other for other in self.queue.behind(mine) if other.node != self.node]
-        if any(other.coverage > coverage for other in waiting):
-            return HandOver(why="cannot hold all its addresses" if coverage else "is unfit")
-        # A node that was unfit at the start of the alarm may have recovered, such as a promoted database replica.
-        if not coverage and not all(other.is_drained for other in waiting):
+        if any(other.coverage > self.fitness for other in waiting):
             return HandOver(why="is unfit")
-        return Stay()
+        if self.is_drained or all(other.is_drained for other in waiting):
+            return Stay()
+        due = self._unfit_since + UNFIT_SUCCESSOR_SECONDS
+        return HandOver(why="is unfit") if now >= due else Stay(until=due)
 
     def _find_reason_to_move(self, mine: Candidate, now: float, space: Space) -> Decision:
         """Decide whether this node, which holds the group, hands it to the next candidate (rule 3)."""
