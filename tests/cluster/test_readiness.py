@@ -47,19 +47,16 @@ def test_restart_of_the_kubelet_moves_nothing(cluster, address):
 
 
 def test_outage_of_the_api_server_moves_nothing(cluster, address):
-    """The holder's kubelet returns last, long after the controller manager has marked its Node."""
+    """The outage is so long that all clients reach their longest backoff, and return at different times."""
     holder = cluster.holder(address)
-    cluster.sh("n1", f"mv {API_SERVER} /root")
-    eventually(lambda: not cluster.sh("n1", "ss -Hltn sport = :6443"), "a stopped API server")
-    pause(60)
-    cluster.sh("n1", f"mv /root/kube-apiserver.yaml {API_SERVER}")
-    eventually(lambda: cluster.sh("n1", "ss -Hltn sport = :6443"), "a running API server")
-    cluster.sh(holder, "systemctl stop kubelet")
-    eventually(lambda: holder not in list_ready(cluster), "a Node that is not ready")
-    pause(5)
-    cluster.sh(holder, "systemctl start kubelet")
-    pause(40)
+    with cluster.watching("http", address) as seen:
+        cluster.sh("n1", f"mv {API_SERVER} /root")
+        eventually(lambda: not cluster.sh("n1", "ss -Hltn sport = :6443"), "a stopped API server")
+        pause(90)
+        cluster.sh("n1", f"mv /root/kube-apiserver.yaml {API_SERVER}")
+        pause(120)
     assert cluster.holders(address) == [holder]
+    assert seen["longest"] <= 2.5
 
 
 def test_address_leaves_a_node_whose_kubelet_stays_down(cluster, address):
@@ -76,7 +73,7 @@ def test_addresses_stay_up_while_no_node_is_ready(cluster, address):
     with cluster.watching("ping", address) as seen:
         for node in cluster.nodes:
             cluster.sh(node, "systemctl stop kubelet")
-        eventually(lambda: list_drained(cluster) == cluster.nodes, "only drained nodes")
+        eventually(lambda: list_drained(cluster) == ["n2", "n3"], "only drained workers")  # n1 is excluded
         pause(5)
     assert len(cluster.holders(address)) == 1
     assert seen["longest"] <= 1.5

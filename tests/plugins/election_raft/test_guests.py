@@ -295,6 +295,20 @@ def test_stale_holder_gives_its_groups_to_a_member_with_the_api(is_cordoned):
     assert group.holders not in ([], [holder])
 
 
+def test_holder_gets_time_to_reconnect_after_an_api_outage():
+    group = grow_to_three()
+    [holder] = group.holders
+    for name in group.members:
+        mark(group, name, is_stale=True)
+    group.advance(5)
+    for name in set(group.members) - {holder}:
+        mark(group, name, is_stale=False)
+    group.advance(60)
+    assert group.holders == [holder]
+    group.advance(35)
+    assert group.holders not in ([], [holder])
+
+
 def test_nothing_moves_when_all_lose_the_api_at_different_times():
     group = grow_to_three()
     [holder] = group.holders

@@ -54,8 +54,11 @@ from kubevip_election_raft._consensus.values.sizes import (
 #: The minimum interval between two moves of the same group to a fitter member.
 UNFIT_MOVE_SECONDS = 10.0
 
-#: A stale holder keeps its groups this long. When the API server fails or returns, all members notice within that time.
+#: A stale holder keeps its groups this long. When the API server fails, all members notice within that time.
 STALE_SECONDS = 15.0
+#: The same after an outage that all members had. Their retries are then up to 30 s apart, and a retry succeeds only
+#: after the node's kube-proxy, which backs off too, has restored its route to the API server.
+AFTER_OUTAGE_SECONDS = 90.0
 
 
 #: Returns the reason why a process is gone, for the operator; "" if the process may still be running.
@@ -191,6 +194,7 @@ class Placer:
     _there_since: dict[tuple[str, str], float] = field(factory=dict[tuple[str, str], float])
     # by member, since when it has been stale while another member was in good condition
     _stale_since: dict[str, float] = field(factory=dict[str, float])
+    _stale_together: set[str] = field(factory=set[str])  # the members that are stale since an outage that all had
     _moved_unfit_at: dict[str, float] = field(factory=dict[str, float])  # by group, its last move to a fitter member
 
     def record_placement(self, placements: Mapping[str, Placement | None]) -> None:
@@ -417,7 +421,8 @@ class Placer:
 
     def _is_alone_stale(self, name: str, now: float) -> bool:
         """Return whether a stale member has been so for long enough while another member was not."""
-        due = self._stale_since[name] + (0.0 if name in self.draining else STALE_SECONDS)
+        seconds = AFTER_OUTAGE_SECONDS if name in self._stale_together else STALE_SECONDS
+        due = self._stale_since[name] + (0.0 if name in self.draining else seconds)
         if now < due:
             self.review_at = min(self.review_at, due)
         return now >= due
@@ -449,7 +454,7 @@ class Placer:
         self._live = live
 
     def _note_live_members(self, live: Mapping[str, LiveMember], now: float) -> None:
-        """Update `_there_since` and `_stale_since`. Each time starts again after any interruption."""
+        """Update `_there_since` and the records of stale members. Each time starts again after any interruption."""
         there = {
             (name, offer.group)
             for name, member in live.items()
@@ -459,8 +464,10 @@ class Placer:
         }
         self._there_since = {key: self._there_since.get(key, now) for key in there}
         has_good_member = any(member.condition is Condition.GOOD and member.offers for member in live.values())
-        stale = [name for name, member in live.items() if member.condition is Condition.STALE and has_good_member]
-        self._stale_since = {name: self._stale_since.get(name, now) for name in stale}
+        stale = {name for name, member in live.items() if member.condition is Condition.STALE}
+        is_outage = len(stale) > 1 and not has_good_member
+        self._stale_together = stale if is_outage else self._stale_together & stale
+        self._stale_since = {name: self._stale_since.get(name, now) for name in stale if has_good_member}
 
 
 def _explain_low_fitness(offer: Offer) -> str:
