@@ -83,16 +83,18 @@ async def test_only_routes_that_change_requests_call_their_listener(dns, tmp_pat
         dns |= {it.address: ["127.0.0.1"] for it in own.values()}
         routes = [
             {"host": "shop.test", "path": "/shop", "backends": [str(shop)]},
-            {"host": "wiki.test", "backends": [str(own["wiki"])], "requestHeaders": {"set": {"X-Site": "wiki"}}},
+            {"host": "wiki.test", "backends": [str(own["wiki"])], "requestHeaders": {"set": {"Host": "wiki.test"}}},
             {"host": "old.test", "backends": [str(own["old"])], "requestHeaders": {"set": {"Host": "shop.test"}}},
             {"path": "/v1", "backends": [str(own["v1"])], "replacePrefix": "/shop"},
+            {"host": "intranet.test", "backends": [str(shop)], **INTERNAL},
         ]
-        async with serving(rig, shop, *own.values(), check=BackendCheck(type="tcp"), routes=routes, maxConnections=50):
+        keys = {"routes": routes, "routeOrder": "written", "maxConnections": 50}
+        async with serving(rig, shop, *own.values(), check=BackendCheck(type="tcp"), **keys):
             await until(lambda: down(rig.reports), [str(own["wiki"])])
             assert (await get(rig, Host="wiki.test"))[0] == 503
             answers = [await get(rig, Host="old.test"), await get(rig, "/v1"), await get(rig)]
             assert [it[:2] for it in answers] == [(200, "shop")] * 3
-            assert [it.backends_up for it in rig.reports[-1].routes] == [1, 0, 1, 1]
+            assert [it.backends_up for it in rig.reports[-1].routes] == [1, 0, 1, 1, 1]
         assert not any(it.shortfall for it in rig.reports)
 
 
@@ -111,6 +113,8 @@ async def test_default_backend_calls_its_listener_with_another_path(has_url, tmp
 
 MARKED = {"when": [{"of": "field", "field": "X-Pass", "is": ["2"]}], "backends": ["a:1"]}
 INTERNAL = {"when": [{"of": "source", "is": ["10.0.0.0/8"]}]}
+WIKI = {"host": "wiki.example.org"}
+SAME_HOST = {"requestHeaders": {"set": {"host": "Wiki.example.org"}}}
 
 
 @pytest.mark.parametrize(
@@ -124,11 +128,35 @@ INTERNAL = {"when": [{"of": "source", "is": ["10.0.0.0/8"]}]}
         (MARKED | {"when": [{"of": "field", "field": "X-Forwarded-For", "contains": ["."]}]}, {}, {}, True),
         (INTERNAL | {"backends": ["a:1"]}, {}, {}, True),
         (INTERNAL | {"answer": {"status": 403}}, {}, {}, False),
+        (MARKED | {"host": "shop.example.org"}, WIKI | {"requestHeaders": {"set": {"X-Pass": "2"}}}, {}, False),
+        (MARKED, WIKI | SAME_HOST, {}, False),
+        (MARKED, WIKI, SAME_HOST, False),
+        (MARKED, SAME_HOST, {}, True),
+        (MARKED | {"when": [{"of": "host", "ends": [":8080"]}]}, WIKI | SAME_HOST, {}, True),
     ],
 )
 def test_route_reroutes_if_it_changes_what_a_route_tests(first, own, shared, expected):
     options = read(routes=[first, {"backends": ["b:1"], **own}], routeOrder="written", **shared)
     assert wire_options(options, 1)["routes"][1]["reroutes"] is expected
+
+
+@pytest.mark.parametrize(
+    ("one", "other", "expected"),
+    [
+        ("wiki.example.org", "shop.example.org", False),
+        ("wiki.example.org", "Wiki.example.org.", True),
+        ("wiki.example.org", "", True),
+        ("old.wiki.example.org", "*.example.org", True),
+        ("example.org", "*.example.org", False),
+        ("*.wiki.example.org", "*.example.org", True),
+        ("*.wiki.example.org", "*.shop.example.org", False),
+    ],
+)
+def test_source_test_counts_only_where_hosts_overlap(one, other, expected):
+    for testing, own in ((one, other), (other, one)):
+        routes = [INTERNAL | {"host": testing, "backends": ["a:1"]}, {"host": own, "backends": ["b:1"]}]
+        wired = wire_options(read(routes=routes, routeOrder="written"), 1)
+        assert [it["reroutes"] for it in (*wired["routes"], wired)] == [True, expected, True]
 
 
 @pytest.mark.netns
@@ -173,5 +201,28 @@ def test_listener_on_all_addresses_follows_a_failover(version):
                 await until(lambda: down(reports), [str(vip)])
                 run("ip", "address", "del", *address)
                 await until(lambda: down(reports), [])
+
+    play(act)
+
+
+@pytest.mark.netns
+@pytest.mark.parametrize(("version", "first"), [(4, "198.18.0.1"), (6, "2001:db8:96::1")])
+def test_addresses_of_kube_proxy_are_no_loops(version, first, tmp_path):
+    addresses = [ip_address(first) + it for it in range(1001)]
+    flags = "nodad" if version == 6 else ""
+    batch = tmp_path / "batch"
+    batch.write_text("".join(f"address add {it} dev kube-ipvs0 {flags}\n" for it in addresses[:-1]))
+
+    async def act(scene, kernel):
+        run("ip", "link", "add", "kube-ipvs0", "up", "type", "bridge")
+        run("ip", "-batch", str(batch))
+        backends = [Backend(address=str(it), port=PORT) for it in addresses]
+        reports = []
+        async with open_proxy(TCP, kernel) as proxy, proxy.serve(listener("tcp", None, *backends), reports.append):
+            assert down(reports) == []
+            run("ip", "address", "add", str(addresses[-1]), "dev", "lo")
+            await until(lambda: down(reports), [str(backends[-1])])
+            run("ip", "address", "add", str(addresses[-1]), "dev", "kube-ipvs0", *flags.split())
+            await until(lambda: down(reports), [])
 
     play(act)

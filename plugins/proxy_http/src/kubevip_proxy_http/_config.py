@@ -273,7 +273,7 @@ def wire_options(options: HttpOptions, workers: int) -> Message:
         "mostHeaderBytes": options.max_header_bytes,
         "cookieAffinity": options.cookie_affinity,
         "routes": routes,
-        "reroutes": rerouting.applies_to_all,
+        "reroutes": rerouting.applies_to_default(),
         "isInWrittenOrder": options.route_order == "written",
         "usesDrained": any(it.cookie_affinity for it in options.routes) or bool(options.cookie_affinity),
         "errorPages": [

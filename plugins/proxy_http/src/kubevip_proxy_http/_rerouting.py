@@ -5,39 +5,70 @@ For all other routes such a backend is a loop, and counts as down.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from typing import TYPE_CHECKING
 
 from kubevip_proxy_http._route_config import RequestHeaders
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Iterator
 
     from kubevip_proxy_http._route_config import Headers, Route
 
-#: The headers that the proxy itself writes into requests.
-_OWN_HEADERS = ("forwarded", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto", "x-request-id")
+#: Stands for a condition on the client's address among the names of headers. No header has this name.
+_SOURCE = ":source"
+#: What differs the second time in every request: the client's address, and the headers that the proxy itself writes.
+_ALWAYS_CHANGED = (_SOURCE, "forwarded", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto", "x-request-id")
 
 
 class Rerouting:
-    """Compares what a load balancer changes in requests with what its `routes` test.
+    """Compares what a load balancer changes in requests with what its `routes` for the same hosts test.
 
     :param headers: the changes to all requests.
     """
 
     def __init__(self, routes: Iterable[Route], headers: Headers) -> None:
-        conditions = [condition for route in routes if route.answer is None for condition in route.when]
-        self._tested = {"host", *(it.field_name.lower() for it in conditions)}
-        tests_the_hop = any(it.of == "source" for it in conditions) or not self._tested.isdisjoint(_OWN_HEADERS)
-        self.applies_to_all = tests_the_hop or self._changes_tested(headers)
-        """Whether every request can take another route the second time."""
+        self._headers = headers
+        # By `host`: what the routes with exactly that `host` test, and what all routes within it test.
+        self._tested_at = defaultdict[str, set[str]](set)
+        self._tested_within = defaultdict[str, set[str]](set)
+        for route in routes:
+            if route.answer is None:
+                tested = {_SOURCE if it.of == "source" else it.field_name.lower() or it.of for it in route.when}
+                host = _normalize(route.host)
+                self._tested_at[host] |= tested
+                for pattern in _find_patterns(host):
+                    self._tested_within[pattern] |= tested
+
+    def applies_to_default(self) -> bool:
+        """Return whether the requests that match no route can take another route the second time."""
+        return self._changes_tested("", self._headers)
 
     def applies_to(self, route: Route) -> bool:
         """Return whether the requests of `route` can take another route the second time."""
-        if self.applies_to_all or route.replace_prefix is not None or route.rewrite_path:
+        if route.replace_prefix is not None or route.rewrite_path:
             return True
-        return route.request_headers is not None and self._changes_tested(route.request_headers)
+        changes = (it for it in (self._headers, route.request_headers) if it is not None)
+        return any(self._changes_tested(_normalize(route.host), it) for it in changes)
 
-    def _changes_tested(self, headers: Headers) -> bool:
+    def _changes_tested(self, host: str, headers: Headers) -> bool:
+        """Return whether a request for `host` gets another host, or differs in something that a route tests."""
+        if any(name.lower() == "host" and _normalize(str(value)) != host for name, value in headers.set.items()):
+            return True
+        tested = self._tested_within[host].union(*(self._tested_at[it] for it in _find_patterns(host)))
         of_client = headers.client_address if isinstance(headers, RequestHeaders) else ()
-        changed = (*headers.set, *headers.remove, *headers.add, *of_client)
-        return any(name.lower() in self._tested for name in changed)
+        changed = (*_ALWAYS_CHANGED, *headers.set, *headers.remove, *headers.add, *of_client)
+        return any(name.lower() in tested for name in changed)
+
+
+def _normalize(host: str) -> str:
+    return host.lower().removesuffix(".")
+
+
+def _find_patterns(host: str) -> Iterator[str]:
+    """Yield each `host` of a route that includes `host`: "a.b.org", "*.b.org", "*.org" and ""."""
+    yield host
+    labels = host.split(".")
+    for start in range(1, len(labels)):
+        yield ".".join(("*", *labels[start:]))
+    yield ""

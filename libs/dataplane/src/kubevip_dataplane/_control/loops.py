@@ -6,10 +6,12 @@ these addresses:
 - The address of any listener of the same load balancer. If a name has an IPv4 and an IPv6 virtual IP, the two listeners
   would otherwise call each other.
 - For a listener on all addresses, an address that this machine has at the moment, which a failover can change.
+  The addresses on `kube-ipvs0` do not count, because IPVS takes their connections before the listener gets them.
 """
 
 from __future__ import annotations
 
+import socket
 from collections import defaultdict
 from contextlib import suppress
 from functools import lru_cache
@@ -20,16 +22,19 @@ from anyio import CapacityLimiter, Event, create_task_group, sleep, to_thread
 
 from kubevip import in_turns
 from kubevip_netfilter.address_changes import AddressChanges
+from kubevip_netfilter.devices import read_devices
 from kubevip_netfilter.local_address import is_local
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Set
 
     from kubevip import Backend, IPAddress, Listener
+    from kubevip_dataplane._control.names import Resolved
 
 #: Changes within this time are handled together. It also lets the kernel update its routes after a new address.
 BATCH_SECONDS = 0.05
 
+_IPVS_INTERFACE = "kube-ipvs0"
 _LOOPBACK: dict[int, IPAddress] = {4: IPv4Address("127.0.0.1"), 6: IPv6Address("::1")}
 
 
@@ -84,7 +89,7 @@ class Loops:
             return set()
         on_port = [it for it in backends if it.port == follower.listener.port]
         candidates = frozenset(it.address for it in on_port)
-        found = self._find_own(follower.listener, candidates)
+        found = self._find_loops(follower.listener, candidates)
         self._followers[owner] = follower._replace(candidates=candidates, found=found)
         return {str(it) for it in on_port if it.address in found}
 
@@ -97,21 +102,21 @@ class Loops:
                 self._wake = Event()
                 async for owner in in_turns(tuple(self._followers)):
                     follower = self._followers.get(owner)
-                    if follower and self._find_own(follower.listener, follower.candidates) != follower.found:
+                    if follower and self._find_loops(follower.listener, follower.candidates) != follower.found:
                         follower.changed()
                 await sleep(BATCH_SECONDS)
 
-    def _find_own(self, listener: Listener, candidates: Iterable[str]) -> frozenset[str]:
+    def _find_loops(self, listener: Listener, candidates: Iterable[str]) -> frozenset[str]:
         address = _address_of(listener)
         if address is not None and not address.is_unspecified:
-            own = self._listening[listener.name]
-            return frozenset(it for it in candidates if _destination_of(it) in own)
+            listening = self._listening[listener.name]
+            return frozenset(it for it in candidates if _destination_of(it) in listening)
         reached = (it for it in candidates if address is None or _destination_of(it).version == address.version)
         return frozenset(it for it in reached if self._has_address(_destination_of(it)))
 
     def _has_address(self, address: IPAddress) -> bool:
         if address not in self._is_local:
-            self._is_local[address] = is_local(address)
+            self._is_local |= _test_addresses([address])
             self._needs_addresses.set()
         return self._is_local[address]
 
@@ -128,8 +133,52 @@ class Loops:
                 await changes.wait()
 
 
+def mark_loops(resolved: Resolved, configured: Iterable[Backend], loops: Set[str], may_loop: Set[str]) -> Resolved:
+    """Return `resolved` with those of the `configured` backends down that lead to one of `loops`.
+
+    :param loops: the result of `Loops.find`.
+    :param may_loop: the configured backends, as "HOST:PORT", that keep such an address.
+    """
+    written = {str(it): it for it in configured}
+    backends: dict[str, Backend] = {}
+    aliases = dict(resolved.aliases)
+    reasons: dict[str, str] = {}
+    for backend in resolved.backends:
+        key = str(backend)
+        if key not in loops:
+            backends[key] = backend
+            continue
+        names = aliases.pop(key, ())
+        users = [it for it in (*names, key) if it in written]
+        if not may_loop.isdisjoint(users):
+            backends[key] = backend
+            aliases[key] = [it for it in names if it in may_loop]
+            users = [it for it in names if it not in may_loop]
+        for user in users:
+            backends[user] = written[user]
+            reasons[user] = f"{key} is this load balancer itself"
+    unknown = {**resolved.unknown, **reasons}
+    return resolved._replace(backends=(*backends.values(),), unknown=unknown, aliases=aliases, loops=frozenset(reasons))
+
+
 def _test_addresses(addresses: Iterable[IPAddress]) -> dict[IPAddress, bool]:
-    return {address: is_local(address) for address in addresses}
+    """Return whether a listener on all addresses gets the connections to each of `addresses`.
+
+    The result may have all addresses of IPVS too, so that the cache spares reading them again for each backend.
+    """
+    found = {address: is_local(address) for address in addresses}
+    if any(found.values()):
+        found |= dict.fromkeys(_read_ipvs_addresses(), False)
+    return found
+
+
+def _read_ipvs_addresses() -> list[IPAddress]:
+    try:
+        index = socket.if_nametoindex(_IPVS_INTERFACE)
+        _, addresses = read_devices()
+    except OSError:  # most machines lack that interface
+        return []
+    return [it.address for it in addresses if it.ifindex == index]
 
 
 def _identity_of(listener: Listener) -> object:

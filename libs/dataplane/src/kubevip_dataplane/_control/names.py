@@ -25,7 +25,7 @@ from kubevip import DrainedBackends
 from kubevip_dataplane._control.saved_addresses import SavedAddresses
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Mapping, Sequence
     from pathlib import Path
 
     from kubevip import Backend
@@ -120,34 +120,22 @@ class Names:
         """Stop resolving names for `owner`."""
         self._followers.pop(owner, None)
 
-    def resolve(self, backends: Sequence[Backend], own: Collection[str] = (), spared: Collection[str] = ()) -> Resolved:
+    def resolve(self, backends: Sequence[Backend]) -> Resolved:
         """Return `backends` with the known addresses of their names.
 
         If several backends resolve to the same address, the backend with the highest weight is used.
-
-        :param own: the addresses, as "ADDRESS:PORT", that are the load balancer itself, and must get no client.
-        :param spared: those of `backends`, as "HOST:PORT", that may use such an address nevertheless.
         """
-        if not own and all(is_literal(backend.address) for backend in backends):
+        if all(is_literal(backend.address) for backend in backends):
             return Resolved(tuple(backends), {}, {})
         found: dict[str, Backend] = {}
         unknown: dict[str, str] = {}
         pending: set[str] = set()
-        loops: set[str] = set()
         aliases: dict[str, list[str]] = {}
         for configured in backends:
             by_address = [
                 evolve(configured, address=it, host=configured.address)
                 for it in self._addresses.get(configured.address, ())
             ]
-            looping = [it for it in by_address or (configured,) if str(it) in own] if own else ()
-            if looping and str(configured) not in spared:
-                loops.add(str(configured))
-                found[str(configured)] = configured
-                unknown[str(configured)] = f"{looping[0]} is this load balancer itself"
-                by_address = [it for it in by_address if it not in looping]
-                if not by_address:
-                    continue
             if self._drained.names:
                 by_address = [evolve(it, weight=0) if str(it) in self._drained.names else it for it in by_address]
             for backend in by_address:
@@ -160,7 +148,7 @@ class Names:
                 key = str(backend)
                 if key not in found or backend.weight > found[key].weight:
                     found[key] = backend
-        return Resolved(tuple(found.values()), unknown, aliases, frozenset(pending), frozenset(loops))
+        return Resolved(tuple(found.values()), unknown, aliases, frozenset(pending))
 
     def find_problem(self, backends: Iterable[Backend]) -> str:
         """Return a message about the first of `backends` whose name no longer exists; "" if there is none."""

@@ -79,7 +79,7 @@ class RouteWatches:
         for backend in listener.backends:
             backends_by_watch.setdefault(owners.get(str(backend), _LISTENER), []).append(backend)
 
-        spared = _find_rerouted(listener, options)
+        may_loop = _find_rerouted(listener, options)
         before = self._watches
         self._watches = {}
         watched_by = {str(backend): index for index, watch in before.items() for backend in watch.written}
@@ -93,7 +93,7 @@ class RouteWatches:
             self._watches[index] = watch
             watch.uses_drained = bool(options.get("usesDrained"))
             watch.set_wired_check(checks[index] if can_check else None)
-            watch.exclude_loops(listener, spared)
+            watch.exclude_loops(listener, may_loop)
             watch.set_backends(backends)
         for watch in before.values():
             watch.leave()
@@ -207,9 +207,9 @@ def _find_rerouted(listener: Listener, options: Message) -> set[str]:
     if "reroutes" not in options:  # this proxy changes no request
         return set()
     routes = options["routes"]
-    spared = {str(it) for it in listener.backends if path_of(it)}
-    spared.update(name for route in routes if route["reroutes"] for name in route["backends"])
+    may_loop = {str(it) for it in listener.backends if path_of(it)}
+    may_loop.update(name for route in routes if route["reroutes"] for name in route["backends"])
     if options["reroutes"] or any(route["reroutes"] and not route["backends"] for route in routes):
         routed = {name for route in routes for name in route["backends"]}
-        spared.update({str(it) for it in listener.backends} - routed)
-    return spared
+        may_loop.update({str(it) for it in listener.backends} - routed)
+    return may_loop

@@ -25,6 +25,7 @@ from hashlib import sha256
 from typing import TYPE_CHECKING
 
 from kubevip_dataplane._backends.differences import encode_update, find_changed
+from kubevip_dataplane._control.loops import mark_loops
 from kubevip_dataplane._control.names import is_literal
 from kubevip_dataplane.options import path_of, wire_check
 
@@ -66,7 +67,7 @@ class BackendWatch:
         self._changed = changed
         self._configured = tuple(backends)
         self._resolved = pool.names.resolve(backends)
-        self._spared: frozenset[str] = frozenset()  # the configured backends that may be the listener itself
+        self._may_loop: frozenset[str] = frozenset()  # the configured backends that may be the listener itself
         self._check = None if check is None else wire_check(check)
         self._fingerprint = _fingerprint_of(self._check)  # results stay valid while this hash stays the same
         self._running: Message | None = None  # the check that the worker has, with the content of its files
@@ -102,12 +103,12 @@ class BackendWatch:
         self._pool.files.forget(self)
         self._stop_checks()
 
-    def exclude_loops(self, listener: Listener, spared: Collection[str] = ()) -> None:
+    def exclude_loops(self, listener: Listener, may_loop: Collection[str] = ()) -> None:
         """Count the backends that are `listener` itself as down. Applies from the next `set_backends`.
 
-        :param spared: the configured backends, as "HOST:PORT", whose requests take another route the second time.
+        :param may_loop: the configured backends, as "HOST:PORT", whose requests take another route the second time.
         """
-        self._spared = frozenset(spared)
+        self._may_loop = frozenset(may_loop)
         self._pool.loops.follow(self, listener, self.names_changed)
 
     def set_backends(self, backends: Sequence[Backend]) -> None:
@@ -282,12 +283,8 @@ class BackendWatch:
         known = resolved.backends
         if resolved.unknown:
             known = tuple(it for it in known if str(it) not in resolved.unknown)
-        own = self._pool.loops.find(self, known)
-        if not own:
-            return resolved
-        # A backend that is written as an address has the same key as a spared name with that address.
-        shared = {key for key in own if not self._spared.isdisjoint(resolved.aliases.get(key, ()))}
-        return self._pool.names.resolve(self._configured, own, self._spared | shared)
+        loops = self._pool.loops.find(self, known)
+        return mark_loops(resolved, self._configured, loops, self._may_loop) if loops else resolved
 
     def _update_checked(self) -> None:
         """Forget the results of backends that are no longer checked, and inherit those of the previous version."""
