@@ -70,7 +70,8 @@ def hears_nothing(at) -> bool:
 
 def test_every_option_applies_beside_an_open_connection() -> None:
     # `direct` restarts the listener, and the switching options close connections on purpose.
-    others = {"direct", "single_backend", "close_backup_connections", "source_address"}
+    # `require_local_socket` changes no rule here; test_own_backends_netns.py edits it.
+    others = {"direct", "single_backend", "close_backup_connections", "source_address", "require_local_socket"}
     assert EDITS.keys() == fields_dict(NftOptions).keys() - others
 
     async def act(at, proxy):

@@ -5,6 +5,7 @@ from contextlib import ExitStack, suppress
 from ipaddress import ip_address
 
 import pytest
+from anyio import sleep
 from attrs import evolve
 from tests.plugins.proxy_nft.kernels import KINDS, PORT, VIPS, listener, play, run, say_soon, who
 from tests.waiting import until
@@ -13,11 +14,26 @@ from kubevip import Backend, BackendCheck
 from kubevip_lab._network import sandbox
 from kubevip_netfilter.sock_diag import list_listening
 from kubevip_proxy_nft import _own_backends
+from kubevip_proxy_nft._config import NftOptions
+from kubevip_proxy_nft._kernel import settings
 from kubevip_proxy_nft._own_backends import NO_SOCKET, LocalSockets, OwnBackends
 
 pytestmark = pytest.mark.netns
 
 CHECK = BackendCheck(type="tcp", interval=0.1, timeout=5, rise=1, fall=1)
+
+#: The content of /proc/net/ip_vs when the module is loaded, and has no service.
+IPVS_HEADER = """IP Virtual Server version 1.2.1 (size=4096)
+Prot LocalAddress:Port Scheduler Flags
+  -> RemoteAddress:Port Forward Weight ActiveConn InActConn
+"""
+
+
+@pytest.fixture
+def ipvs_table(monkeypatch, tmp_path):
+    """A file instead of /proc/net/ip_vs, because many kernels for tests lack IPVS."""
+    monkeypatch.setattr(settings, "_IPVS_TABLE", tmp_path / "ip_vs")
+    return tmp_path / "ip_vs"
 
 
 @pytest.fixture(autouse=True)
@@ -74,7 +90,11 @@ def test_others_serve_until_a_socket_listens(protocol, check, version):
     assert play(act) == []
 
 
-def test_last_backend_stays_and_is_named():
+@pytest.mark.parametrize("ipvs", [None, IPVS_HEADER])
+def test_last_backend_stays_and_is_named(ipvs, ipvs_table):
+    if ipvs:
+        ipvs_table.write_text(ipvs)
+
     async def act(scene, proxy):
         own = publish(scene)
         reports = []
@@ -82,13 +102,43 @@ def test_last_backend_stays_and_is_named():
         async with proxy.serve(listener("tcp", 4, own, spare, health_check=CHECK), reports.append):
             await until(lambda: all_reach(scene, "a", "tcp"))
             scene.stop("a")
-            await until(lambda: str(own) in reports[-1].warning)
+            await until(lambda: str(own) in reports[-1].problem)
             assert [it.is_up for it in reports[-1].backends] == [True, False]
             scene.start("a")
-            await until(lambda: (reasons(reports), reports[-1].warning), ([NO_SOCKET, ""], ""))
-        return any(it.is_unusable or it.problem for it in reports)
+            await until(lambda: (reasons(reports), reports[-1].problem), ([NO_SOCKET, ""], ""))
+        return any(it.is_unusable or it.shortfall or it.is_broken for it in reports)
 
     assert not play(act)
+
+
+def test_last_backend_is_not_named_while_ipvs_may_serve_it(ipvs_table):
+    async def act(scene, proxy):
+        reports = []
+        async with proxy.serve(listener("udp", 4, publish(scene)), reports.append):
+            await until(lambda: bool(reports[-1].problem))
+            ipvs_table.write_text(IPVS_HEADER + "TCP  0A600001:01BB rr \n")
+            await until(lambda: reports[-1].problem, "")
+
+    play(act)
+
+
+def test_option_keeps_the_backend_and_lists_no_sockets(monkeypatch):
+    asked = []
+    monkeypatch.setattr(_own_backends, "list_listening", lambda it: asked.append(it) or list_listening(it))
+
+    async def act(scene, proxy):
+        reports = []
+        default = listener("udp", 4, publish(scene), scene.backend("a"))
+        without_rule = evolve(default, options=NftOptions(require_local_socket=False))
+        async with proxy.serve(without_rule, reports.append) as serving:
+            await sleep(0.3)  # nothing shows that no list was made
+            assert (reasons(reports), asked) == (["", ""], [])
+            assert serving.edit(default)
+            await until(lambda: reasons(reports), [NO_SOCKET, ""])
+            assert serving.edit(without_rule)
+            assert reasons(reports) == ["", ""]
+
+    play(act)
 
 
 def test_backend_without_a_check_is_kept():

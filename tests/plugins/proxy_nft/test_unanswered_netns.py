@@ -24,13 +24,13 @@ def drop_new_clients(host):
         run("nft", "add rule inet t in tcp dport 9000 tcp flags syn drop")
 
 
-def ask_from_one_port(scene, version):
+def ask_from_one_port(scene, version, port=801):
     """Return the name of the backend; "" if none answers."""
     with scene.client.entered():
         client = socket.socket(socket.AF_INET if version == 4 else socket.AF_INET6, KINDS["tcp"])
     with client:
         client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
-        client.bind(("", 801))
+        client.bind(("", port))
         client.settimeout(0.2)
         try:
             client.connect((str(VIPS[version]), PORT))
@@ -60,6 +60,33 @@ def test_only_unanswered_connections_leave_a_dead_backend(version, is_bound, fil
             assert say(established)[0] == "a"
             serving.set_backends([b])
             await until(lambda: say(established), "reset")
+
+    play(act)
+
+
+@pytest.mark.parametrize(("closes", "expected"), [(False, ""), (True, "b")])
+def test_open_connection_leaves_only_with_close_connections(closes, expected):
+    async def act(scene, proxy):
+        for name in "ab":
+            scene.start(name, 9001)
+        backends = (scene.backend("a"), evolve(scene.backend("b"), is_backup=True))
+        balanced = listener("tcp", 4, *backends, health_check=evolve(CHECK, close_connections=closes))
+        async with proxy.serve(balanced, lambda _: None):
+            await until(lambda: ask_from_one_port(scene, 4), "a")
+            with scene.client.entered():
+                client = socket.create_connection((str(VIPS[4]), PORT), 5, ("", 801))
+            with client:
+                assert say(client)[0] == "a"
+                drop_new_clients(scene.backends["a"])
+                with scene.backends["a"].entered():
+                    run("nft", "add rule inet t in tcp dport 9000 drop")
+                client.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 100)
+                with pytest.raises(TimeoutError):  # the client's kernel gives up, and sends no reset
+                    say(client)
+            scene.stop("a")
+            await until(lambda: ask_from_one_port(scene, 4, port=0), "b")
+            await sleep(0.5)  # nothing shows that the connection was kept
+            await until(lambda: ask_from_one_port(scene, 4), expected)
 
     play(act)
 

@@ -103,6 +103,18 @@ async def test_proxies_are_told_of_the_clients_of_a_service(cluster: FakeCluster
             assert (options.client_affinity, options.source_ranges) == (True, (ip_network("10.0.0.0/8"),))
 
 
+@pytest.mark.parametrize(("proxy", "count"), [("", 1), ("nft", 2)])
+async def test_endpoints_of_a_service_need_no_local_socket(cluster: FakeCluster, proxy: str, count: int) -> None:
+    value = service()
+    value["spec"]["ports"].append({"name": "dns", "port": 53, "protocol": "UDP"})
+    cluster.put(SERVICES, value)
+    async with following(cluster, balance=Balance.KUBEVIP, proxy=proxy) as running:
+        await running.until_addresses("192.168.0.80")
+        balancers = [balancer for part in running.now.parts.values() for balancer in part.load_balancers]
+        options = [structure(section, NftOptions) for it in balancers for section in it.options.values()]
+        assert [it.require_local_socket for it in options] == [False] * count
+
+
 def node_with(*addresses: str) -> dict[str, Any]:
     """Return the node n1 as a kubelet reports it."""
     listed = [{"type": "InternalIP", "address": it} for it in addresses]

@@ -53,6 +53,11 @@ class NftOptions(BackendOptions):
     the virtual IP itself, and share a network segment with the nodes. With `direct: true`, `masquerade` has no effect,
     and `balance` must keep its default.
     """
+    require_local_socket: bool = True
+    """If true, a backend on the node itself counts as down while no socket listens there and another backend is up,
+    because the node cannot forward clients to its own published port or NodePort. Set it to false if IPVS serves such
+    a port, which needs no socket. It has no effect with `direct: true`.
+    """
 
     def __attrs_post_init__(self) -> None:
         """Check how the options relate.

@@ -218,7 +218,7 @@ class KernelListener(ABC):
     def _find_warning(self) -> str:
         return self._watch.find_warning()
 
-    def _find_unusable(self) -> dict[str, str]:
+    def _find_excluded(self) -> dict[str, str]:
         """Return why backends are down although they may pass their check, by `str(backend)`."""
         return {}
 
@@ -277,7 +277,7 @@ class KernelListener(ABC):
             unchecked = {str(it) for it in self._backends if watch.address(it) is None} & {*unchecked}
         checked = [it for it in self._backends if str(it) not in unchecked] if unchecked else self._backends
         down = {key: reason for key, reason in watch.down().items() if key not in unchecked}
-        down = self._find_unusable() | down
+        down = self._find_excluded() | down
         versions = self._balanced.versions
         targets, self._down = select(checked, down, watch.address, versions, routes_loopback=self._routes_loopback)
 

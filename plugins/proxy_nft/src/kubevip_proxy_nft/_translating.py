@@ -20,14 +20,14 @@ from kubevip_netfilter.local_address import is_local
 from kubevip_proxy_nft import _conditions
 from kubevip_proxy_nft._buckets import ORDERS
 from kubevip_proxy_nft._draining import Drainer
-from kubevip_proxy_nft._kernel.settings import has_ipvs
+from kubevip_proxy_nft._kernel.settings import has_ipvs_services
 from kubevip_proxy_nft._own_backends import NO_SOCKET, OwnBackends
 from kubevip_proxy_nft._ports import refuse_own_server
 from kubevip_proxy_nft._rules.balanced import Target
 from kubevip_proxy_nft._rules.connections import End
 from kubevip_proxy_nft._rules.table import elements_of, end_of
 from kubevip_proxy_nft._selection import select
-from kubevip_proxy_nft._serving import SETTLE_SECONDS, KernelListener, bare_listener
+from kubevip_proxy_nft._serving import SETTLE_SECONDS, KernelListener, bare_listener, options_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -163,20 +163,21 @@ class TranslatingListener(KernelListener):
     def _watch_own_backends(self) -> None:
         """Have the sockets of those backends watched that are on this node, unless they have `check: false`."""
         self._machine = self._settings.machine
+        known = self._known if options_of(self._listener).require_local_socket else {}
         own = {
             (address, port)
-            for (address, port), backend in self._known.items()
+            for (address, port), backend in known.items()
             if self._machine.device_of(address) or address.is_loopback or address == self._balanced.address
             if backend.is_checked
         }
         self._own.set_backends(own, self._listener.health_check)
 
     def _follow_sockets(self, has_changed: bool) -> None:
-        """Apply a new list of this node's sockets. Only a new list starts a warning, because a server may be back."""
+        """Apply a new list of this node's sockets. Only a new list starts a problem, because a server may be back."""
         if has_changed:
             self._update()
         refusing = ""
-        if self._own.without_socket and self._is_listening and not has_ipvs():
+        if self._own.without_socket and self._is_listening and not has_ipvs_services():
             used = self._own.without_socket & {(it.address, it.port) for it in self._balanced.targets}
             refusing = min((str(self._known[end]) for end in used), default="")
         if refusing != self._refusing:
@@ -188,10 +189,10 @@ class TranslatingListener(KernelListener):
         # After an upgrade, the old rules stay until the sockets are listed, because they may leave a backend out.
         return targets, is_waiting or (self._own.is_pending and bool(targets))
 
-    def _find_unusable(self) -> dict[str, str]:
+    def _find_excluded(self) -> dict[str, str]:
         """Return this node's own backends without a socket, if another backend can take their clients.
 
-        The last backend stays, because IPVS serves a port without a socket. That also keeps the node's fitness.
+        The last backend stays, because IPVS serves a port without a socket.
         """
         without_socket = self._own.without_socket
         if not without_socket:
@@ -199,14 +200,9 @@ class TranslatingListener(KernelListener):
         others = (backend for end, backend in self._known.items() if end not in without_socket)
         watch = self._watch
         versions = self._balanced.versions
-        spare, _ = select(others, watch.down(), watch.address, versions, routes_loopback=self._routes_loopback)
-        served = {it.address.version for it in spare}
+        usable, _ = select(others, watch.down(), watch.address, versions, routes_loopback=self._routes_loopback)
+        served = {it.address.version for it in usable}
         return {str(self._known[end]): NO_SOCKET for end in without_socket if end[0].version in served}
-
-    def _find_warning(self) -> str:
-        if self._refusing and self._own.without_socket:
-            return f"the clients of {self._refusing} are refused: {NO_SOCKET}"
-        return super()._find_warning()
 
     def _apply(self, targets: Sequence[Target]) -> None:
         before = self._versions
@@ -246,8 +242,14 @@ class TranslatingListener(KernelListener):
 
     def _find_problem(self) -> tuple[str, bool]:
         problem = self._table.problem.value or self._settings.problem(self._balanced) or self._watch.problem
-        problem = problem or self._find_blockage()
+        problem = problem or self._find_blockage() or self._find_refusal()
         return problem, bool(problem) and bool(self._settings.find_lack_of_forwarding(self._balanced))
+
+    def _find_refusal(self) -> str:
+        """Return a message if a backend without a socket gets clients, because no other is up; otherwise ""."""
+        if self._refusing and self._own.without_socket:
+            return f"the clients of {self._refusing} are refused: {NO_SOCKET}"
+        return ""
 
     def _find_blockage(self) -> str:
         """Return a message if new connections to remote backends are not being forwarded; otherwise ""."""

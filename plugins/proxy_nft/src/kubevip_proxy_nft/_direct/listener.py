@@ -154,7 +154,7 @@ class DirectListener(KernelListener):
         self._first_checks_deadline = None
         return chosen
 
-    def _find_unusable(self) -> dict[str, str]:
+    def _find_excluded(self) -> dict[str, str]:
         """Return why backends cannot serve with DSR: a probe has failed, or the backend has another port."""
         known = {end: it for end, it in self._known.items() if end[0].version == self._address.version}
         probes = {str(it): (self._address.packed, port, address.packed) for (address, port), it in known.items()}

@@ -7,6 +7,7 @@ is one balanced port, which a `Balanced` describes. A `Finding` is a fact with i
 from __future__ import annotations
 
 import logging
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -33,6 +34,9 @@ POLLS_PER_INTERFACE_READ = 12
 
 _TRACKED = "net.netfilter.nf_conntrack_count"
 _MAX_TRACKED = "net.netfilter.nf_conntrack_max"
+
+_IPVS_TABLE = Path("/proc/net/ip_vs")
+_IPVS_HEADER_LINES = 3  # ip_vs_info_seq_show in net/netfilter/ipvs/ip_vs_ctl.c
 
 
 def read_conditions() -> Conditions:
@@ -125,9 +129,13 @@ class Settings:
             self._changed()
 
 
-def has_ipvs() -> bool:
-    """Return whether the kernel has loaded IPVS, which serves ports without a socket."""
-    return Path("/proc/sys/net/ipv4/vs").exists()
+def has_ipvs_services() -> bool:
+    """Return whether IPVS serves any port, which it does without a socket. Many machines only load its module."""
+    try:
+        with _IPVS_TABLE.open("rb") as table:
+            return any(islice(table, _IPVS_HEADER_LINES, None))
+    except OSError:
+        return False
 
 
 def subnet_interfaces(machine: Machine) -> tuple[str, ...]:

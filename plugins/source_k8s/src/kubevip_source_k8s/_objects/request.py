@@ -66,12 +66,14 @@ def balancers_of(
 
 
 def _options(request: AddressRequest, proxy: str) -> Mapping[str, object]:
-    """Return the proxy's options for sticky sessions, source ranges and masquerading."""
+    """Return the proxy's options for sticky sessions, source ranges, masquerading and local endpoints."""
     data: dict[str, object] = {}
     if request.has_affinity:
         data["clientAffinity"] = True
     if request.sources:
         data["sourceRanges"] = [str(it) for it in request.sources]
+    if proxy == "nft":
+        data["requireLocalSocket"] = False  # Kubernetes decides which endpoints are ready
     if request.only_local and proxy == "nft":
         data["masquerade"] = False  # the Pods are on this node, so their answers pass it
     return {proxy: Section(provider=proxy, data=data)} if data else {}
