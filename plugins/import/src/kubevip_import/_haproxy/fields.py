@@ -117,7 +117,10 @@ class HeaderChanges:
         else:
             self._forget("forwarded")  # a rule removes only the client's header
             self.needs_client_headers = True  # a trusted client's X-Forwarded-For would suppress the header
-            reason = "a load balancer of type http always sends Forwarded, with `for`, `host` and `proto`"
+            reason = (
+                "a load balancer of type http always sends Forwarded, with `for`, `host` and `proto`; "
+                "if another proxy is in front, add it to `trustedProxies`"
+            )
             draft.remark(RemarkKind.CHANGED, line, reason)
 
     def _set_to_client(self, name: str) -> None:
