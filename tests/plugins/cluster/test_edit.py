@@ -8,6 +8,8 @@ import tempfile
 
 import pytest
 from tests.plugins.cluster.loopback import SITE
+from tests.plugins.cluster.test_apply import with_tls
+from tests.plugins.proxy_http.authority import Authority
 
 from kubevip.errors import ControlError, KubevipError
 from kubevip_cluster._commands import edit
@@ -226,3 +228,36 @@ def test_failed_editor_applies_nothing(machines, run_edit, copies, monkeypatch, 
     with pytest.raises(AbortedError):
         run_edit(answers="y\n")
     assert (list_versions(machines), len(copies())) == ([1, 1, 1], kept)
+
+
+def test_text_that_is_saved_beside_the_copy_stays(run_edit, tmp_path):
+    run_edit(lambda copy: copy.with_name("config.yamly").write_text("mine"))
+    assert [it.read_text() for it in tmp_path.glob("tmp/*/config.yamly")] == ["mine"]
+
+
+def test_editors_backup_is_removed_with_the_copy(run_edit, tmp_path):
+    def visit(copy):
+        copy.with_name("config.yaml~").write_text(copy.read_text())
+        append(BALANCER)(copy)
+
+    run_edit(visit, answers="y\n")
+    assert list(tmp_path.glob("tmp/*")) == []
+
+
+def test_absent_member_is_named_before_the_question(machines, run_edit, capsys):
+    machines[2].stop()
+    with pytest.raises(AbortedError):
+        run_edit(append(BALANCER), answers="n\n")
+    assert "n3" in capsys.readouterr().out
+
+
+def test_certificate_may_be_renewed_only_on_this_member(machines, run_edit, tmp_path):
+    authority = Authority(tmp_path)
+    (machines[0].etc / "site.pem").write_bytes(authority.issue("a.example").read_bytes())
+    machines[0].apply(with_tls(machines[0].etc / "site.pem"))
+
+    (machines[0].etc / "site.pem").write_bytes(authority.issue("b.example").read_bytes())
+    run_edit(append("# mine\n"), answers="y\n")
+    (machines[1].etc / "site.pem").write_bytes(authority.issue("c.example").read_bytes())
+    with pytest.raises(UnchangedError):
+        run_edit(must_not_open)

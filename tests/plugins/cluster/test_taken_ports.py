@@ -74,11 +74,20 @@ def test_load_balancers_may_swap_their_ports(machines, capsys):
     assert "taken" not in capsys.readouterr().out
 
 
+def test_port_that_another_balancer_waits_for_is_taken(machines, taken):
+    start(machines, site(free_port()), site(taken, "bindTo: all", "next"))
+    for machine in machines:
+        shown = machine.shown.setdefault(2, {"listeners": []})
+        shown["listeners"].append({"name": "next", "on": f"*:{taken}", "problem": "its port is in use"})
+    with pytest.raises(UnchangedError):
+        machines[0].apply(write_file(site(taken)))
+
+
 def test_new_load_balancer_gets_one_warning(machines, taken, capsys):
     start(machines, site(free_port()))
     failed = {"name": "new", "on": f"{VIP}:{taken}", "problem": f"port {taken} is in use"}
     for machine in machines:
-        machine.shown[3] = {"listeners": [failed], "groups": [{"name": "web", "problem": f"port {taken}"}]}
+        machine.shown[3] = {"listeners": [failed], "groups": [{"name": "web", "problem": failed["problem"]}]}
     with pytest.raises(IncompleteError):
         machines[0].apply(write_file(site(taken, name="new")))
     assert [line.split()[:3] for line in capsys.readouterr().out.splitlines() if str(taken) in line] == [

@@ -34,6 +34,7 @@ from kubevip_cluster._commands.sessions import (
 from kubevip_cluster._config import ROLE_NAME
 from kubevip_cluster._versions import effects
 from kubevip_cluster._versions.changes import list_changes
+from kubevip_cluster._versions.collection import read_again
 from kubevip_cluster._versions.document import Document, decode_text
 from kubevip_cluster._versions.sections import has_other_keys, read_channel
 from kubevip_cluster._versions.store import EDIT_SUFFIX
@@ -112,7 +113,8 @@ async def fetch_replaceable(members: Members, client: Client) -> Version:
         sessions, absent, running, ranks, current = await _lock(members, client, stack)
         _check_all_off(absent, running)
         _check_up_to_date(members.own.name, ranks)
-        trial = Version(number=current.number + 1, text=_EMPTY_FILE)  # the members discard it with their locks
+        files = read_again(current, members.config_file.parent)  # another member may have edited one of them
+        trial = Version(number=current.number + 1, text=_EMPTY_FILE, files=files)  # it is discarded with the locks
         _, errors = await ask_all(sessions, "prepare", {"version": trial.to_json()})
     if errors:
         raise refuse(merge_errors(errors), "`kubevip apply` would refuse any edit")
@@ -163,6 +165,7 @@ async def apply(members: Members, request: Request, client: Client) -> bool:
             return False
         show(_describe_plan(sessions, proposal.version, current, changes))
         if request.is_dry_run:
+            _show_absent(locked, show)
             return True
         can_undo = channel.accepts_apply and not has_other_keys(new, old)
         undo = " To undo it: kubevip apply --previous" if can_undo else ""
@@ -233,7 +236,7 @@ def _list_unedited_groups(old: Document, new: Document) -> set[str]:
 
 def _check_all_off(absent: Mapping[str, str], running: Sequence[str]) -> None:
     if running:
-        remedy = "Check the firewall and `observers.cluster` there, or add --force."
+        remedy = "Check the firewall and `observers.cluster` there, or use `kubevip apply --force`."
         raise refuse([*merge_errors(absent), remedy], f"{list_names(running)} runs, but would not get the version")
 
 
@@ -243,7 +246,8 @@ def _check_up_to_date(own: str, ranks: Mapping[str, Rank]) -> None:
         if rank.number and rank > ranks[own]:
             raise refuse([f"{name} has version {rank.number}, which {own} lacks: wait, or see `kubevip status`"])
         if not rank.number and not ranks[own].number and rank != ranks[own]:
-            raise refuse([f"{name} and {own} started with different files: compare them, and then add --force"])
+            remedy = "compare them, and then use `kubevip apply --force`"
+            raise refuse([f"{name} and {own} started with different files: {remedy}"])
 
 
 async def _fetch_previous(sessions: Mapping[str, Session]) -> Version:
@@ -265,7 +269,7 @@ async def _prepare(
     warnings = merge_lines({name: map(str, items(answer, "warnings")) for name, answer in answers.items()})
     unholdable = effects.find_unholdable(before, answers.values())
     if unholdable and not request.is_forced:
-        remedy = "Check that its interface is up. To take the address down, remove it from the file, or add --force."
+        remedy = "Check that its interface is up. To take the address down, remove it, or use `kubevip apply --force`."
         raise refuse([*warnings[:MAX_LINES], remedy], f"no running member could hold {list_names(unholdable)}")
     if unholdable:
         print(f"With --force, no running member can hold {list_names(unholdable)}.")
@@ -285,7 +289,7 @@ def _check_ports(validations: Validations, request: Request, before: Statuses) -
     shown = [list_some(lines, MAX_LINES, separator="\n")] if lines else []
     blocked = effects.find_blocked(before, validations)
     if blocked and not request.is_forced:
-        remedy = "Stop that program, or choose another port. To apply the change anyway, add --force."
+        remedy = "Stop that program, or choose another port. `kubevip apply --force` applies the change anyway."
         raise refuse([*shown, remedy], f"load balancer {list_names(blocked)} could listen on no running member")
     for warnings in shown:
         request.show(warnings)
@@ -323,23 +327,27 @@ def _describe_plan(sessions: Mapping[str, Session], version: Version, current: V
 
 
 async def _commit(locked: _Locked, version: Version, undo: str, show: Callable[[str], None]) -> None:
-    sessions, absent, running, *_ = locked
+    sessions = locked.sessions
     installed, failures = await ask_all(sessions, "commit", {})
-    args = {"everywhere": not absent and not failures}
+    args = {"everywhere": not locked.absent and not failures}
     reports, errors = await ask_all({name: sessions[name] for name in installed}, "reload", args)
     # A reload's first line says that it has happened. The others are its warnings and interruptions.
     for line in merge_lines({name: text(report, "answer").splitlines()[1:] for name, report in reports.items()}):
         show(line)
     if installed:
         print(f"Applied version {version.number} on {list_names(installed)}.{undo}", flush=True)
-        for name, why in absent.items():
-            result = "keeps its old configuration" if name in running else "gets it when it returns"
-            print(f"{name} {result}: {why}")
+        _show_absent(locked, show)
     # A reload that restarts the observer closes the connection, which is no failure.
     refusals = {name: error for name, error in errors.items() if isinstance(error, RefusedError)}
     if failures or refusals:
         summary = f"version {version.number} may not be in effect on these members yet; see `kubevip status`:"
         raise IncompleteError("\n".join([summary, *merge_errors({**failures, **refusals})]))
+
+
+def _show_absent(locked: _Locked, show: Callable[[str], None]) -> None:
+    for name, why in locked.absent.items():
+        result = "keeps its old configuration" if name in locked.running else "gets it when it returns"
+        show(f"{name} {result}: {why}")
 
 
 def _find_user() -> str:

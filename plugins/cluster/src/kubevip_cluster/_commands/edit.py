@@ -23,7 +23,7 @@ from attrs import evolve
 from kubevip import save_file
 from kubevip.cli import options_from
 from kubevip.errors import ConfigError, KubevipError
-from kubevip.status import redact
+from kubevip.status import list_some, redact
 from kubevip_cluster._commands.apply import ConflictError, Request, apply, fetch_replaceable, print_now
 from kubevip_cluster._commands.members import list_members
 from kubevip_cluster._commands.proposal import read_file
@@ -56,7 +56,8 @@ def run(parsed: argparse.Namespace, client: Client) -> None:
     base = anyio.run(fetch_replaceable, members, client)
 
     original = base.write_text(members.config_file.parent)
-    directory = Path(mkdtemp(prefix="kubevip-edit-"))  # only this user may enter it, because the file may have secrets
+    # Only this user may enter the directory, because the file may have secrets.
+    directory = Path(mkdtemp(prefix=f"kubevip-edit-of-version-{base.number}-"))
     copy = directory / members.config_file.name
     options = options_from({**vars(parsed), "config": copy, "node": members.own.name}, os.environ)
     save_file(copy, original)
@@ -65,16 +66,25 @@ def run(parsed: argparse.Namespace, client: Client) -> None:
         while not is_done:
             _run_editor(editor, copy)
             if _has_content(copy, original):
-                print("The file is unchanged, so nothing was applied.")
+                print("The file is unchanged, so nothing was applied. A graphical editor may need the option --wait.")
                 break
             is_done = _offer(options, base, client)
     except BaseException:
-        if _has_content(copy, original) and list(directory.iterdir()) == [copy]:  # an editor may leave a recovery file
-            shutil.rmtree(directory)
+        if _has_content(copy, original):
+            _remove(copy)
         else:
             print(f"Your text is kept in {copy}", file=sys.stderr)
         raise
-    shutil.rmtree(directory)
+    _remove(copy)
+
+
+def _remove(copy: Path) -> None:
+    """Remove the copy with its directory, unless the editor has saved more than a backup there."""
+    others = {it.name for it in copy.parent.iterdir()} - {copy.name, f"{copy.name}~"}
+    if others:
+        print(f"The editor has also saved {list_some(sorted(others))}, so {copy.parent} is kept.", file=sys.stderr)
+    else:
+        shutil.rmtree(copy.parent)
 
 
 def _offer(options: Options, base: Version, client: Client) -> bool:
@@ -93,7 +103,10 @@ def _offer(options: Options, base: Version, client: Client) -> bool:
         print(redact(str(error)), file=sys.stderr)
         answer = "no" if _ask("Edit the file again? [Y/n] ", default="yes") == "no" else "edit"
     if answer == "no":
-        raise AbortedError("nothing was applied; `kubevip apply FILE` applies that file later, and takes --force")
+        raise AbortedError(
+            f"nothing was applied. `kubevip apply FILE` applies that file later, but undoes any version after "
+            f"{base.number}, so test it with --dry-run"
+        )
     return answer == "yes"
 
 

@@ -100,7 +100,8 @@ def propose(found: Survey, members: Members, current: Document, *, is_forced: bo
         effects = "".join(f"\n    {loss.effect} ({loss.key})" for loss in losses)
         remedy = "Leave these sections out of the file that you apply" if is_set_up else "Keep these keys as they are"
         raise UnchangedError(
-            f"{file} would end, on all members:{effects}\nNothing was changed. {remedy}. If you mean it, add --force."
+            f"{file} would end, on all members:{effects}\n"
+            f"Nothing was changed. {remedy}. If you mean it, use `kubevip apply --force`."
         )
     is_edited = new.root.get("groups").write_flow() != current.root.get("groups").write_flow()
     check_seconds = _find_check_seconds(found) if is_edited else 0.0

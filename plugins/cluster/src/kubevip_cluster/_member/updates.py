@@ -118,7 +118,7 @@ class Updates:
         port = number(args, "new_port")
         if port and port != self._port:  # an edit by hand may have moved the channel there already
             _check_port(int(port))
-        taken = await self.run(partial(list_taken_ports, found))
+        taken = await self.run(partial(list_taken_ports, found, await self._host.status()))
         self._prepared = (version, source_hash, is_forced)
         return {
             "warnings": items(found, "warnings"),
@@ -198,7 +198,8 @@ class Updates:
         if links and not is_forced:
             raise VersionError(
                 f"{list_some(links)} is a symbolic link, which a file would replace\n"
-                f"Give its target the new content first, or add --force, which keeps the link as *{EDIT_SUFFIX}"
+                "Give its target the new content first, or use `kubevip apply --force`, "
+                f"which keeps the link as *{EDIT_SUFFIX}"
             )
         if edited and not is_forced:
             raise VersionError(

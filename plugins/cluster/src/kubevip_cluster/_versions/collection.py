@@ -114,6 +114,15 @@ def _list_paths(section: Node, directory: Path) -> list[Path]:
     return [path for path in paths if path != directory and ".." not in path.parts]
 
 
+def read_again(version: Version, directory: Path) -> Mapping[str, bytes]:
+    """Return the files that `collect` would find now for the text of `version`, as far as they can be read."""
+    files: dict[str, bytes] = {}
+    for name in version.named:
+        with suppress(OSError):
+            files |= _read_all(_find_source(directory / name, directory), name)
+    return files
+
+
 def read_newest(name: str, directory: Path) -> tuple[Path, Mapping[str, bytes]]:
     """Return the newest source of one of a version's `named` entries, and the files there.
 
