@@ -289,4 +289,12 @@ def test_nodes_share_a_dead_backend_in_any_words() -> None:
 
     other = report_of(read_status(lose_backend("n2", "timeout")), History(began_at=NOW).past())
     (problem,) = seen(lose_backend("n1", "refused"), decode_report(encode_report(other))).problems
-    assert (problem.nodes, len(problem.effects)) == (("n1", "n2"), 2)
+    assert (problem.nodes, len(problem.effects)) == (("n1", "n2"), 3)
+    assert "timeout" in problem.effects[-1]
+
+
+def test_report_of_an_earlier_release_adds_no_second_problem() -> None:
+    said = status(**TROUBLES["silent member"])
+    (own,) = seen(said).problems
+    (merged,) = seen(said, Report(node="n3", problems=(own._replace(subject="", nodes=()),))).problems
+    assert merged.nodes == ("n1", "n3")

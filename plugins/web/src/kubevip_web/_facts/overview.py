@@ -184,19 +184,20 @@ def _merge_problems(reports: Sequence[Report], unheld: Sequence[Problem]) -> tup
 
     An address without a holder comes after the problems that may explain it.
     """
-    reported = (it._replace(nodes=(report.node,)) for report in reports for it in report.problems)
+    problems = [*(it._replace(nodes=(report.node,)) for report in reports for it in report.problems), *unheld]
+    subjects = {it.what: it.subject for it in problems if it.subject}  # an earlier release reports none
+    # Only one node may see a cause: a standby does not list the backends for which its listener fails.
+    explained = {effect for it in problems for effect in it.effects if effect != it.what}
     merged: dict[tuple[str, bool], Problem] = {}
-    for problem in (*reported, *unheld):
-        key = (problem.subject or problem.what, problem.is_urgent)
+    for problem in (it for it in problems if it.what not in explained):
+        key = (subjects.get(problem.what, problem.what), problem.is_urgent)
         first = merged.setdefault(key, problem)
+        other_words = () if problem.what == first.what else (f"on {', '.join(problem.nodes)}: {problem.what}",)
         merged[key] = first._replace(
             nodes=tuple(dict.fromkeys(first.nodes + problem.nodes)),
-            effects=tuple(dict.fromkeys(first.effects + problem.effects)),
+            effects=tuple(dict.fromkeys(first.effects + other_words + problem.effects)),
         )
-    # Only one node may see a cause: a standby does not list the backends for which its listener fails.
-    explained = {effect for it in merged.values() for effect in it.effects if effect != it.what}
-    causes = (it for it in merged.values() if it.what not in explained)
-    return tuple(sorted(causes, key=lambda it: not it.is_urgent))
+    return tuple(sorted(merged.values(), key=lambda it: not it.is_urgent))
 
 
 def _merge_failovers(reports: Sequence[Report], seen: Sequence[Failover]) -> tuple[Failover, ...]:

@@ -28,7 +28,7 @@ MAX_REPORT_BYTES = 1 << 24
 #: Each page finds the addresses without a holder itself, from the reports of all nodes.
 _NOT_REPORTED = (ProblemKind.VIP_UNHELD, ProblemKind.SOURCE_UNREAD)
 #: Several nodes report these problems, each with its own reasons and times.
-_SEEN_BY_ALL = (ProblemKind.MEMBER_SILENT, ProblemKind.BACKEND_DOWN)
+_SEEN_BY_ALL = (ProblemKind.MEMBER_SILENT, ProblemKind.BACKEND_DOWN, ProblemKind.LISTENER_FAILED)
 #: The fields of a report whose rows have a line each, and the key of those lines.
 _LINE_KEYS = {"vips": "vip", "listeners": "listener", "problems": "problem", "failovers": "takeover"}
 
