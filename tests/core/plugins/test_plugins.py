@@ -114,7 +114,9 @@ def test_registry_imports_only_what_is_selected() -> None:
         == "announcer 'arp' is installed but not loaded; add it to --plugins"
     )
     assert registry.why_missing(Kind.ANNOUNCER, "address").endswith("not loaded; add arp to --plugins")
-    assert "not loaded: broken, arp); add its plugin to --plugins" in registry.why_missing(Kind.ANNOUNCER, "smoke")
+    assert "not loaded: broken, arp); check the name, or add its plugin to --plugins" in registry.why_missing(
+        Kind.ANNOUNCER, "smoke"
+    )
 
 
 def test_hint_names_only_an_extra_that_has_the_provider() -> None:

@@ -37,6 +37,8 @@ if TYPE_CHECKING:
 
     from kubevip import Host
 
+ADVICE = "check the name, or install its plugin; a running daemon then needs `kubevip reload --upgrade`"
+
 
 @frozen(kw_only=True)
 class Config:
@@ -213,7 +215,7 @@ def test_resolver_leaves_out_items_when_a_provider_is_missing() -> None:
     assert [it.name for it in found.vips] == ["api"]
     assert [it.name for it in found.load_balancers] == ["web"]
     assert told(found) == [
-        "c.yaml:3: no plugin provides the election 'consul' (there is k8s, raft)",
+        "c.yaml:3: no plugin provides the election 'consul' (there is k8s, raft); " + ADVICE,
         "c.yaml:6: election: group 'apps' is left out: it needs election 'consul'",
         "c.yaml:11: group: virtual IP 'app' is left out: it needs group 'apps'",
         "c.yaml:21: bindTo[0]: virtual IP 'app' is left out",
@@ -460,7 +462,7 @@ def test_group_is_left_out_when_its_health_check_is_wrong() -> None:
     found = resolved(Desired(instances=(check,), groups=(CHECKED,), vips=(vip(),)))
     assert told(found) == [
         "c.yaml:5: healthCheck: group 'api' is left out: it needs health check 'api'",
-        "c.yaml:7: no plugin provides the check 'icmp' (there is ping)",
+        "c.yaml:7: no plugin provides the check 'icmp' (there is ping); " + ADVICE,
         "c.yaml:10: group: virtual IP 'api' is left out: it needs group 'api'",
     ]
     assert found.groups == ()

@@ -134,10 +134,10 @@ class PluginRegistry:
         if why:
             return why
         known = f"there is {', '.join(sorted(self.providers(kind))) or 'none'}"
-        remedy = "if you have installed its plugin since the daemon started, run `kubevip reload --upgrade`"
+        remedy = "check the name, or install its plugin; a running daemon then needs `kubevip reload --upgrade`"
         if self.left_out:
             known += f"; not loaded: {', '.join(origin.name for origin in self.left_out)}"
-            remedy = "add its plugin to --plugins; `kubevip plugins` shows the names"
+            remedy = "check the name, or add its plugin to --plugins; `kubevip plugins` shows the names"
         if self.broken:
             known += f"; broken: {', '.join(error.plugin for error in self.broken)}"
         return f"no plugin provides the {kind.value} {name!r} ({known}); {remedy}"
