@@ -18,7 +18,7 @@ from kubevip.testing import FakeAnnouncer, FakeProxy, ManualElection
 pytestmark = pytest.mark.anyio
 
 ANNOUNCER = "vip api: one of its announcers (address, arp) has neither started nor failed within 4 s"
-LISTENER = "vip api: its load balancer apiserver has neither started nor failed within 4 s"
+LISTENER = "vip api: its listener apiserver has neither started nor failed within 4 s"
 BOTH = evolve(API, announcers=("address", "arp"))
 
 

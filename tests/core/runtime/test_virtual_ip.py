@@ -385,7 +385,7 @@ async def test_node_is_less_fit_when_a_listener_cannot_stand_by(ready_rig: Rig) 
         await sleep(1)
         assert (rig.fitness.value.value, rig.fitness.reason) == (
             1,
-            "load balancer port on vip api: 192.0.2.1:6443 is taken",
+            "listener port of vip api: 192.0.2.1:6443 is taken",
         )
         tg.cancel_scope.cancel()
 

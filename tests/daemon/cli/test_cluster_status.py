@@ -115,3 +115,21 @@ def test_port_of_all_members_is_one_cause_with_each_detail():
 def test_drain_is_no_effect_of_a_dead_backend():
     drained = HOLDER._replace(is_drained=True, groups=(GroupRow(name="web", problem="this node is drained"),))
     assert [it.problem.kind for it in list_causes(drained, answers())] == ["backend-down", "group-unfit"]
+
+
+def test_failed_check_is_no_effect_of_a_taken_port():
+    groups = (GroupRow(name="web", problem="listener site: in use"), GroupRow(name="db", problem="health check: down"))
+    status = Status(listeners=(ListenerRow(name="site", on="*:80", problem="in use"),), groups=groups)
+    assert [(it.problem.objects, len(it.effects)) for it in list_causes(status, answers())] == [
+        (("site",), 1),
+        (("db",), 0),
+    ]
+    assert "listener" not in render(status)
+
+
+def test_verdict_counts_machines_and_no_servers_of_etcd():
+    etcd = ElectionRow(name="etcd", members=tuple(MemberRow(name=f"e{it}", state="not in use") for it in range(3)))
+    node = Status(node="n1", elections=(etcd,))
+    assert "members" not in render(node).splitlines()[0]
+    assert "2 of 2 members" in render(node, others=answers(n2=node._replace(node="n2")))
+    assert "3 of 3 members" in render(STANDBY._replace(elections=STANDBY.elections * 2))

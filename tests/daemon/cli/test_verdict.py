@@ -64,7 +64,7 @@ def all_backends_dead():
     def fail(status):
         problem = "all its 2 backends are down"
         (listener,) = status.listeners or (SITE,)  # a standby lists no backends
-        group = GroupRow(name="web", problem=f"load balancer site on vip web: {problem}")
+        group = GroupRow(name="web", problem=f"listener site of vip web: {problem}")
         return status._replace(listeners=(listener._replace(problem=problem),), groups=(group,))
 
     return fail(make_status("n2")), Others({"n1": fail(make_holder(DOWN)), "n3": fail(make_status("n3"))})

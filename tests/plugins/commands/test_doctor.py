@@ -165,7 +165,7 @@ def test_doctor_reports_a_mistyped_backend_once(transcript, tmp_path, monkeypatc
     status = {
         "listeners": [listener, {"name": "other", "on": "*:81", "problem": "its port is in use"}],
         "vips": [{"name": "web", "address": "192.0.2.7", "group": "web", "holder": "n1"}],
-        "groups": [{"name": "web", "problem": "load balancer shop: p"}],
+        "groups": [{"name": "web", "problem": "listener shop: p"}],
     }
     lines = diagnose_status(tmp_path, monkeypatch, status)
     assert count_problems(lines) == 2

@@ -323,7 +323,7 @@ class _Listener(UnitTask[LoadBalancer]):
         self._report_for_all(self._task.name, health if loses_clients else Health())
 
     def _report_for_all(self, name: str, health: Health) -> None:
-        self._shared.group_states.report_for_all(f"load balancer {name}", health)
+        self._shared.group_states.report_for_all(f"listener {name}", health)
 
 
 class _Agent(UnitTask[AgentItem]):

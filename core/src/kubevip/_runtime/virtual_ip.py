@@ -188,7 +188,7 @@ class VirtualIPTask:
             listener = self._bound.find_waiting()
             if listener is None:
                 return None
-            what = f"its load balancer {listener.balancer.name}"
+            what = f"its listener {listener.balancer.name}"
             services = [listener.proxy.content.value]
         else:
             finding = self._evaluate_health()

@@ -1,6 +1,6 @@
 """Finds which problems of a node follow from another problem, so that people read about each cause once.
 
-The rules use only the kinds and objects of the problems, and the rows of the status.
+The rules use the kinds and objects of the problems, and the rows of the status.
 """
 
 from __future__ import annotations
@@ -77,6 +77,7 @@ def _find_causes(
         elif problem.kind == ProblemKind.LISTENER_FAILED and problem.objects:
             failures.setdefault(problem.objects[0], problem)
     vips = {vip.address: vip for vip in status.vips}
+    unfit = {group.name: group.problem for group in status.groups if group.problem}
     for listener in status.listeners:
         cause = failures.get(listener.name) if listener.problem else None
         down = tuple(row.name for row in listener.backends if not row.is_up and row.weight != 0)
@@ -86,14 +87,21 @@ def _find_causes(
                 cause = by_backends[down]
                 causes |= {(kind, listener.name): cause for kind in _LISTENER_KINDS}
         if cause is not None:
-            causes |= dict.fromkeys(_list_effects_on_fitness(listener, vips, status), cause)
+            causes |= dict.fromkeys(_list_effects_on_fitness(listener, vips, unfit), cause)
     return causes
 
 
-def _list_effects_on_fitness(listener: ListenerRow, vips: Mapping[str, VipRow], status: Status) -> Iterator[_Key]:
-    """Yield the problems of the address and the group of a listener that cannot serve."""
+def _list_effects_on_fitness(
+    listener: ListenerRow, vips: Mapping[str, VipRow], unfit: Mapping[str, str]
+) -> Iterator[_Key]:
+    """Yield the problems of the address and the groups of a listener that cannot serve.
+
+    :param unfit: the problem of each group that has one.
+    """
     vip = vips.get(listener.on.rpartition(":")[0].strip("[]"))
     if vip is not None:
         yield ProblemKind.VIP_DEGRADED, vip.name
-    if not status.is_drained:  # a group's problem is the worst one, which is the drain
-        yield ProblemKind.GROUP_UNFIT, "" if vip is None else vip.group  # without a virtual IP, it serves all groups
+    for group in unfit if vip is None else [vip.group]:  # without a virtual IP, it serves all groups
+        # No field says which part has lowered a group's fitness, so only the same text shows that.
+        if listener.problem and listener.problem in unfit.get(group, ""):
+            yield ProblemKind.GROUP_UNFIT, group

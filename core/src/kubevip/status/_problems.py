@@ -7,6 +7,7 @@ wrong. Each `_of_...` function examines one table of the status. A service is on
 from __future__ import annotations
 
 import math
+import re
 from collections import defaultdict
 from enum import StrEnum
 from typing import TYPE_CHECKING
@@ -217,7 +218,8 @@ def _of_listeners(status: Status) -> Iterator[ProblemDetail]:
     """Yield the problems of the listeners, and of their routes and backends."""
     for listener in status.listeners:
         if listener.problem:
-            message = f"load balancer {listener.name} on {listener.on}: {listener.problem}"
+            reason = listener.problem.removeprefix(f"load balancer {listener.name!r} ")  # a proxy may name it too
+            message = f"load balancer {listener.name} on {listener.on}: {reason}"
             yield ProblemDetail(ProblemKind.LISTENER_FAILED, (listener.name,), message, is_urgent=True)
         if listener.warning:
             message = f"load balancer {listener.name} on {listener.on}: {listener.warning}"
@@ -264,7 +266,8 @@ def _of_groups(status: Status) -> Iterator[ProblemDetail]:
         if it.problem and (it.name, it.problem) not in listed:
             by_problem[it.problem].append(it.name)
     for problem, names in by_problem.items():
-        message = f"{_name_some(names, 'group')}: {problem}"
+        reason = re.sub(r"^listener ", "load balancer ", problem)  # the row keeps the word that scripts may expect
+        message = f"{_name_some(names, 'group')}: {reason}"
         remedy = "when the maintenance is over, run `kubevip drain --undo`" if status.is_drained else ""
         yield ProblemDetail(ProblemKind.GROUP_UNFIT, tuple(names), message, "other nodes are preferred", remedy)
     alone = tuple(it.name for it in status.groups if it.has_spare is False)

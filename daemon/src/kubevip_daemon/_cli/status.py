@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
     from pathlib import Path
 
+    from kubevip.status import VipRow
     from kubevip_daemon._cli.cluster_problems import Cause
 
     _StatusOrJson = Status | Mapping[str, object]
@@ -95,7 +96,7 @@ def render(status: _StatusOrJson, *, check: bool = False, others: Others = _NO_O
     merged = merge(status, others)
     causes = list_causes(status, others)
     paragraphs = [
-        [_write_verdict(merged, len(causes), is_alone=not others.statuses), *_write_problems(causes, is_whole=check)],
+        [_write_verdict(status, merged.vips, others, len(causes)), *_write_problems(causes, is_whole=check)],
         *write_service_tables(merged),
         [_describe_node(status), *_write_notes(merged)],
         *write_election_tables(merged),
@@ -108,8 +109,9 @@ def degraded(status: _StatusOrJson) -> list[str]:
     return [it.message for it in problems_of(status) if it.kind != ProblemKind.SOURCE_UNREAD]
 
 
-def _write_verdict(status: Status, problems: int, *, is_alone: bool) -> str:
-    """Return the first line. `is_alone` means that no other member has told its problems."""
+def _write_verdict(status: Status, vips: Sequence[VipRow], others: Others, problems: int) -> str:
+    """Return the first line."""
+    is_alone = not others.statuses
     if problems:
         verdict = f"{problems:,} problem{'s' if problems > 1 else ''}"
     else:
@@ -118,11 +120,19 @@ def _write_verdict(status: Status, problems: int, *, is_alone: bool) -> str:
         verdict += f" on {status.node or '?'} (this node only)"
     counts: list[str] = []
     shared = {it.name for it in status.groups if it.has_many_holders}  # a node does not know their other holders
-    if held := [bool(it.holder) for it in status.vips if it.group not in shared]:
+    if held := [bool(it.holder) for it in vips if it.group not in shared]:
         counts.append(f"{sum(held):,} of {len(held):,} virtual IPs held")
-    if heard := [member.is_heard for election in status.elections for member in election.members]:
+    if heard := _find_reachable(status, others).values():
         counts.append(f"{sum(heard):,} of {len(heard):,} members reachable")
     return f"{verdict}: {', '.join(counts)}" if counts else verdict
+
+
+def _find_reachable(status: Status, others: Others) -> dict[str, bool]:
+    """Return whether each known member is reachable. An election that does not list this node lists servers instead."""
+    if others.statuses or others.errors:
+        return dict.fromkeys([status.node, *others.statuses], True) | dict.fromkeys(others.errors, False)
+    elections = (it for it in status.elections if any(member.name == status.node for member in it.members))
+    return {member.name: member.is_heard for election in elections for member in election.members}
 
 
 def _write_problems(causes: Sequence[Cause], *, is_whole: bool) -> Iterator[str]:

@@ -144,7 +144,7 @@ class AddressReports:
         """Report the health of one of the address's listeners; None means that the listener is gone."""
         if self.is_retired:
             return
-        part = f"load balancer {name} on {self.part}"  # it may be bound to other addresses, too
+        part = f"listener {name} of {self.part}"  # the load balancer may be bound to other addresses, too
         if health is None:
             self._fitness.forget_after_recovery(part)
         else:

@@ -90,7 +90,7 @@ def find_holder(address: IPAddress | None, port: int) -> str:
         return ""
     process = find_processes([found.inode]).get(found.inode)
     if process is None:
-        return f"another process listens on {found} (`ss -ltnp 'sport = :{port}'` names it)"
+        return f"another process listens on {found}"
     if process.pid == "self":
         return f"another load balancer of this kubevip listens on {found}"
     return f"{process.name} (pid {process.pid}) listens on {found}"
