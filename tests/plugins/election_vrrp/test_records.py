@@ -73,13 +73,19 @@ async def test_backup_that_only_probed_is_no_split_brain(tmp_path, interval):
         assert (segment.holders(), len(second.terms), first.records, second.records) == (["n1"], 1, [], [])
 
 
-async def test_firewall_that_drops_vrrp_is_no_split_brain(tmp_path):
+@pytest.mark.parametrize("interval", ["100ms", "1400ms"])
+@pytest.mark.parametrize("probing_seconds", [0.3, 0.85])
+async def test_firewall_that_drops_vrrp_is_no_split_brain(tmp_path, interval, probing_seconds):
     async with open_segment(tmp_path) as segment:
-        first, second = await start_pair(segment)
+        first, second = await start_pair(segment, config_of(id=51, interval=interval, members=MEMBERS))
+        holder = first.election._candidates["web"]
         second.has_all_up = False
         segment.dropped.add(("n1", "n2"))
         await until(lambda: second.holds)
-        await sleep(0.3)
+        await sleep(probing_seconds)
         second.fitness.set(0)  # the holder has answered its probes
-        await sleep(10)
+        for _ in range(100):
+            await sleep(0.1)
+            holder.wake()  # as a packet of another pair does
+        assert holder.router.split_brains == 1
         assert first.records == []

@@ -49,7 +49,8 @@ _FIRST_CLEANUP_ORDER = 1000  # the goodbye runs after all other cleanup actions
 #: The delay before the addresses are announced a second time after a split brain. The loser's last announcement may
 #: still be in flight, and Linux ignores a second change within one second.
 _ANNOUNCE_AGAIN_SECONDS = 1.1
-#: A new holder advertises before it probes. If it then leaves the addresses alone, it says so within this time.
+#: A new holder advertises before it probes. If it then leaves the addresses alone, it offers the group within this
+#: time. Its next advertisement, one interval later, says that it has no addresses.
 _CONFIRM_SPLIT_BRAIN_SECONDS = 1.0
 
 
@@ -172,7 +173,7 @@ class Candidate:
             return
         # The previous holder advertises once more after this node has preempted it.
         if now > self._has_all_up_since + other.interval_seconds:
-            self._unconfirmed.setdefault(other.sender, now + _CONFIRM_SPLIT_BRAIN_SECONDS)
+            self._unconfirmed.setdefault(other.sender, now + _CONFIRM_SPLIT_BRAIN_SECONDS + other.interval_seconds)
 
     def _record_split_brains(self, now: float) -> None:
         """Record each second holder that has not said in time that it has no addresses."""
@@ -227,25 +228,32 @@ class Candidate:
         """Compute the priority to advertise from the configuration, the checks' weights and the node's fitness."""
         config = self.config
         candidacy = self._candidacy
-        prefer = self._candidacy.placement.prefer
-        own = config.member(self._host.node_name)
         fitness = candidacy.fitness.value
         added = candidacy.weights.value
         self._max_added = max(self._max_added, added)
-        weigh_when_fit = partial(weigh, weight=config.weight, added=self._max_added)
-        others = tuple(weigh_when_fit(config.priority_of(it, prefer)) for it in config.members if it is not own)
-        self.router.other_priorities = None if own is None else others
-        if prefer and not config.members:  # the nodes share one file, so an unnamed node has the election's priority
-            self.router.min_fit_priority = weigh_when_fit(config.priority)
-        else:
-            self.router.min_fit_priority = min(self.router.other_priorities or (OWNER,))
-        priority = config.priority_of_node(self._host.node_name, prefer)
+        self._update_other_priorities()
+        priority = config.priority_of_node(self._host.node_name, candidacy.placement.prefer)
         self.effective_priority = weigh(priority, weight=config.weight, passes_checks=fitness > 0, added=added)
         if self.is_cut_off or candidacy.is_drained.value:
             fitness = 0
         elif config.weight and not fitness:  # the weight replaces the checks, but no other failure
             fitness = candidacy.fitness_without_checks.value
         self.router.set_rank(rank_of(self.effective_priority, fitness), now)
+
+    def _update_other_priorities(self) -> None:
+        """Tell the router which priorities the other nodes advertise while they are fit."""
+        config = self.config
+        prefer = self._candidacy.placement.prefer
+        own = config.member(self._host.node_name)
+        weigh_when_fit = partial(weigh, weight=config.weight, added=self._max_added)
+        others = None
+        if own is not None:
+            others = tuple(weigh_when_fit(config.priority_of(it, prefer)) for it in config.members if it is not own)
+        self.router.other_priorities = others
+        if prefer and not config.members:  # the nodes share one file, so an unnamed node has the election's priority
+            self.router.min_fit_priority = weigh_when_fit(config.priority)
+        else:
+            self.router.min_fit_priority = min(others or (OWNER,))
 
     def _name_of(self, source: IPAddress) -> str:
         """Return the name of the member that sends from an address; the address itself if that is not known."""
