@@ -57,6 +57,7 @@ def test_bad_keys_are_refused(keys, message) -> None:
         ({"id": 1, "peers": ["10.0.0.1"]}, (VIP,), Severity.WARNING, "all peers are addresses of this machine"),
         ({"id": 1, "members": [{"name": "lb1"}]}, (VIP,), Severity.WARNING, "not one of the members (lb1)"),
         ({"id": 1, "members": CLOSE, "weight": 2}, (VIP,), Severity.WARNING, "a failed check moves nothing"),
+        ({"id": 1, "members": CLOSE, "priority": 250}, (VIP,), Severity.WARNING, "n2 outranks n1"),
         ({"id": 1, "version": 2, "password": "123456789"}, (VIP,), Severity.WARNING, "first 8 bytes"),
         ({"id": 1, "version": 2, "passwordFile": "/no/file"}, (VIP,), Severity.ERROR, "/no/file cannot be used"),
     ],
@@ -65,6 +66,16 @@ def test_check_finds_what_would_go_wrong(keys, vips, severity, message) -> None:
     first, *_ = VRRP.describe(config_of(**keys), evolve(OUTLOOK, vips=vips)).problems
     assert first.severity is severity
     assert message in first.message
+
+
+@pytest.mark.parametrize(("own", "other"), [({"priority": 50}, {}), ({"priority": 251}, {}), ({"priority": 150},) * 2])
+def test_check_accepts_priorities_whose_order_the_default_keeps(own, other) -> None:
+    config = config_of(id=51, priority=250, members=[{"name": "n1", **own}, {"name": "n2", **other}])
+    assert VRRP.describe(config, OUTLOOK).problems == ()
+
+
+def test_check_says_that_prefer_may_raise_the_priority() -> None:
+    assert VRRP.describe(config_of(id=51, priority=250), OUTLOOK).lines[0].endswith("priority 250 before `prefer`")
 
 
 def test_advert_of_a_dual_stack_group_lists_ipv4() -> None:

@@ -19,6 +19,8 @@ from kubevip_election_vrrp._password import PASSWORD_BYTES, Password
 #: destination even for unicast.
 Checksum = Literal["keepalived", "keepalived-1.3", "rfc9568"]
 
+DEFAULT_PRIORITY = 100
+
 
 @frozen(kw_only=True)
 class MemberConfig:
@@ -43,6 +45,10 @@ class MemberConfig:
     def is_node(self, node_name: str) -> bool:
         """Return whether this member is the node of that name."""
         return self.name.lower() in (node_name.lower(), node_name.lower().partition(".")[0])
+
+    def is_called(self, name: str) -> bool:
+        """Return whether a name in `prefer` means this member. Either of the two names may lack the domain."""
+        return self.is_node(name) or MemberConfig(name=name).is_node(self.name)
 
 
 @frozen(kw_only=True)
@@ -89,9 +95,9 @@ class VrrpConfig:
 
     VRRP has no quorum, so a network partition can cause a split brain, in which two nodes hold the same address.
 
-    A configuration for two machines is `vrrp: {id: 51, members: [{name: lb1, priority: 150}, {name: lb2}]}`. The key
-    `id` is the VRRP router ID, and each group of virtual IPs needs its own ID. For several groups or network segments,
-    list the IDs under `routers` instead.
+    A configuration for two machines is `vrrp: {id: 51, members: [{name: lb1}, {name: lb2}]}`. To choose the holder,
+    name it in the group's `prefer`. The key `id` is the VRRP router ID, and each group of virtual IPs needs its own ID.
+    For several groups or network segments, list the IDs under `routers` instead.
 
     An edit of priorities, weights or the members' names takes effect without downtime, and an edit of `startupDelay`
     takes effect at the next start. Any other edit restarts the election.
@@ -123,7 +129,7 @@ class VrrpConfig:
     than two. The list is optional. With exactly two members, a handover is faster, because the backup knows that no
     third machine competes.
     """
-    priority: int = 100
+    priority: int = DEFAULT_PRIORITY
     """The VRRP priority of every machine that has no priority in `members`, from 1 to 255. A group's `prefer` raises it
     for the machines that it names. A backup with a high priority takes over sooner: it waits for (256 - priority) / 256
     of an interval after the holder has stopped.
@@ -255,12 +261,13 @@ class VrrpConfig:
 
     def priority_of(self, member: MemberConfig | None, prefer: tuple[str, ...] = ()) -> int:
         """Return the priority of a member. If it has none of its own, its position in `prefer` raises the default."""
-        if member is not None and member.priority is not None:
+        if member is None:
+            return self.priority
+        if member.priority is not None:
             return member.priority
-        if member is not None and member.name in prefer:
-            bonus = len(prefer) - prefer.index(member.name)
-            return min(self.priority + bonus, max(self.priority, 254))  # 255 is reserved for the address owner
-        return self.priority
+        position = next((index for index, name in enumerate(prefer) if member.is_called(name)), len(prefer))
+        bonus = len(prefer) - position
+        return min(self.priority + bonus, max(self.priority, 254))  # 255 is reserved for the address owner
 
     def priority_of_node(self, node_name: str, prefer: tuple[str, ...]) -> int:
         """Return the priority of a node. Without `members`, the names in `prefer` stand for them."""

@@ -15,6 +15,7 @@ from anyio import create_task_group, move_on_after
 from kubevip import Description, Finding, Machine, Opening, Place, Problem, Severity
 from kubevip.errors import NotPermittedError
 from kubevip.status import problems_of
+from kubevip_election_vrrp._config import DEFAULT_PRIORITY
 from kubevip_election_vrrp._network.link import Link
 from kubevip_election_vrrp._password import PASSWORD_BYTES
 from kubevip_election_vrrp._port import Network, Port
@@ -35,8 +36,10 @@ _MAX_LISTENING_SECONDS = 12.0
 
 def describe(config: VrrpConfig, outlook: Outlook) -> Description:
     """Describe each router's advertisements, and the problems of the keys."""
-    priority = weigh(config.priority_of(config.member(outlook.node_name)), weight=config.weight)
-    lines = [f"VRRP version {config.version} every {config.interval_seconds:g} s, priority {priority}"]
+    member = config.member(outlook.node_name)
+    priority = weigh(config.priority_of(member), weight=config.weight)
+    note = " before `prefer`" if member is None or member.priority is None else ""
+    lines = [f"VRRP version {config.version} every {config.interval_seconds:g} s, priority {priority}{note}"]
     firewall = list[str]()
     openings = list[Opening]()
     problems = [*_check_groups(config, outlook), *_check_priorities(config, outlook), *_check_password(config, outlook)]
@@ -88,6 +91,15 @@ def _check_priorities(config: VrrpConfig, outlook: Outlook) -> Iterator[Problem]
     warning = config.explain_non_member(outlook.node_name)
     if warning:
         yield _warning(warning, "members")
+    # A priority such as 150 is meant to beat the default, but `init --pair` raises that default.
+    outranked = next((it for it in config.members if DEFAULT_PRIORITY < config.priority_of(it) < config.priority), None)
+    plain = next((it for it in config.members if it.priority is None), None)
+    if outranked and plain:
+        yield _warning(
+            f"{plain.name} outranks {outranked.name}, because it has the election's priority {config.priority}; "
+            "give each member a `priority`, or give none and use the group's `prefer`",
+            "members",
+        )
     if config.weight and len(config.members) > 1:
         best, second, *_ = sorted((config.priority_of(it) for it in config.members), reverse=True)
         unfit = weigh(best, weight=config.weight, passes_checks=False)

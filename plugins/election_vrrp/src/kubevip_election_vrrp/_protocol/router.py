@@ -10,7 +10,8 @@ The state machine differs from the RFC in the following ways, all of which are c
 - Every router begins as a backup, also with priority 255.
 - The best backup skips the skew after a goodbye, if it knows that it is the best.
 - An unfit holder keeps holding with a low priority, and periodically offers the group by sending priority 0. So a fit
-  backup takes over even without preemption, and the address stays up if all nodes are unfit.
+  backup takes over even without preemption, and the address stays up if all nodes are unfit. A backup that
+  becomes fit between two offers accepts the last one.
 - A holder that yields to a better one advertises once more, so that the winner announces the addresses again. If it
   was still probing for them, it advertises the priority 1, so that the winner records no split brain.
 - A goodbye may say that the addresses no longer answer. The other node of a pair may then skip its ARP probes.
@@ -21,7 +22,7 @@ from __future__ import annotations
 import enum
 import math
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from kubevip import FitnessScale
 
@@ -146,6 +147,8 @@ class Router:
         self._sent_at = -math.inf
         self._second_holder_at = -math.inf
         self._offered_until = -math.inf  # until then, this unfit holder yields to any backup that takes over
+        self._declined_offer = _FIRST  # the failover that this backup was unfit for
+        self._may_accept_until = -math.inf  # until then, this backup may still accept that offer
         self._better_since = math.inf  # since when this backup has had a higher priority than the holder
         self._advertisements_until_offer = 0
         self._has_yielded = False  # whether to advertise once more after yielding to a better holder
@@ -205,6 +208,7 @@ class Router:
             self._has_yielded = False
             return NO_ADDRESSES if self.rank.is_fit and not self.has_addresses else self.rank.priority
         self._end_expired_lease(now)
+        self._accept_last_offer(now)
         if now < self.due or self.state is State.FAULT:
             return None
         if self.state is State.BACKUP and not self.may_hold:
@@ -215,6 +219,7 @@ class Router:
         if self.state is State.BACKUP:  # no holder was heard in time
             self.state = State.HOLDER
             self.holder = None
+            self._may_accept_until = -math.inf
             self._advertisements_until_offer = _OFFER_EVERY
             self._offered_until = -math.inf  # or it would yield to the last advertisement of the previous holder
         self._sent_at = now
@@ -231,6 +236,20 @@ class Router:
         if self.state is State.HOLDER and now >= self.valid_until:
             self._listen(now, Failover(kind="returned", why="this node was late", silent_since=self.valid_until))
 
+    def _accept_last_offer(self, now: float) -> None:
+        """Take over from a holder that has offered the group and is still unfit, once this backup has become fit.
+
+        The priority 1 alone does not show that the holder is unfit, because a user may have configured that priority.
+        """
+        holder = self.holder
+        if holder is None or now >= self._may_accept_until:
+            return
+        is_better = self.rank.is_fit and self.rank.priority > NO_ADDRESSES
+        is_holder_paused = holder.interval_seconds > self._interval  # during an upgrade, it could not yield
+        if is_better and self.may_hold and not is_holder_paused:
+            self.failover = self._declined_offer
+            self.due = now
+
     def _hear_as_holder(self, advertisement: PeerAdvertisement, now: float) -> None:
         """Yield to a better router, or to one that has accepted an offer. Otherwise advertise again at once."""
         is_better = (advertisement.priority, advertisement.wins_tie) > (self.rank.priority, False)
@@ -239,10 +258,10 @@ class Router:
             self._follow(advertisement, now)
             return
         self.due = min(self.due, max(now, self._sent_at + _SOONEST_REPLY_SECONDS))
-        if advertisement.priority != GOODBYE and now > self._second_holder_at + 3 * advertisement.interval_seconds:
-            self.split_brains += 1
         if advertisement.priority != GOODBYE:
             self.second_holder = advertisement
+            if now > self._second_holder_at + 3 * advertisement.interval_seconds:
+                self.split_brains += 1
         self._second_holder_at = now
 
     def _hear_goodbye(self, advertisement: PeerAdvertisement, now: float) -> None:
@@ -259,6 +278,8 @@ class Router:
         if not self.rank.is_fit and holder_priority >= self.rank.priority:
             # If that was an offer, the sender is still the holder, and its next advertisement comes first.
             self.due += advertisement.interval_seconds
+            self._declined_offer = evolve(self.failover, silent_since=None, vacant_until=-math.inf)
+            self._may_accept_until = now + _OFFER_EVERY * advertisement.interval_seconds
             return
         self.holder = None
         if self.other_priorities is not None:
@@ -280,6 +301,8 @@ class Router:
 
     def _hear_as_backup(self, advertisement: PeerAdvertisement, now: float) -> None:
         """Restart the timer, unless this node has been better than the holder for long enough to preempt."""
+        if advertisement.priority != NO_ADDRESSES:  # the holder has recovered, or another backup has taken over
+            self._may_accept_until = -math.inf
         is_worse = self.rank.is_fit and advertisement.priority < self.rank.priority
         self._better_since = min(self._better_since, now) if is_worse else math.inf
         if self._fail_back is not None and now >= self._better_since + self._fail_back:  # preempt: let the timer expire
