@@ -39,3 +39,20 @@ def test_reader_accepts_priorities_that_may_differ():
     assert list_warned_keys(group, observers={}) == []
     assert list_warned_keys(group, members=[{"name": "n1", "priority": 251}, {"name": "n2"}]) == []
     assert list_warned_keys(group, weight=-20) == []
+
+
+@pytest.mark.parametrize(
+    ("prefer", "of_checks", "of_election", "keys"),
+    [
+        (["n1"], [3], 0, []),
+        (["n1"], [4], 0, ["prefer"]),
+        (["n1", "n2"], [3], 0, ["prefer"]),
+        (["n1"], [2, -20], 2, ["prefer"]),
+        (["n1"], [-20], -20, []),
+        (["n1"], [], "many", []),  # the election reports that
+        ([], [20], 0, []),
+    ],
+)
+def test_weights_that_cancel_prefer_are_warned_of(prefer, of_checks, of_election, keys):
+    group = {"prefer": prefer, "failBack": "5s", "healthCheck": [WEIGHTED | {"weight": it} for it in of_checks]}
+    assert list_warned_keys(group, weight=of_election) == keys

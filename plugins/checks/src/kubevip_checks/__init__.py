@@ -1,1 +1,1 @@
-"""A kubevip plugin with the health checks tcp, http and process, which fail over when a local service fails."""
+"""A kubevip plugin with the health checks tcp, http, dns and process, which fail over when a local service fails."""

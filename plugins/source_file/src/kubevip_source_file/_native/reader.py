@@ -32,7 +32,13 @@ from kubevip import (
     structure,
 )
 from kubevip.errors import ConfigError
-from kubevip_source_file._native.sections import equal_priorities, spell_sections, unannounced
+from kubevip_source_file._native.sections import (
+    equal_priorities,
+    find_election,
+    has_member_priorities,
+    spell_sections,
+    unannounced,
+)
 from kubevip_source_file._native.shape import (
     HEALTH_CHECK_KEYS,
     KINDS,
@@ -433,9 +439,8 @@ def _list_at(data: Mapping[str, object], key: str) -> list[object]:
 
 def _has_priorities(file: NativeFile, election: str) -> bool:
     """Return whether an election ranks its nodes by priority, which is true if it or a member sets `priority`."""
-    section = file.elections.get(election or next(iter(file.elections), "")) or {}
-    entries = [section, *_list_at(section, "members")]
-    return any(isinstance(entry, Mapping) and "priority" in entry for entry in entries)
+    keys = find_election(file.elections, election)
+    return "priority" in keys or has_member_priorities(keys)
 
 
 def _list_routes(options: Mapping[str, object]) -> list[Mapping[str, object]]:

@@ -16,9 +16,10 @@ from kubevip_source_file._native.shape import KINDS
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from kubevip import Desired, Problem
+    from kubevip import Desired, Group, Problem
 
 SECTIONS = (*KINDS, "cluster", "groups", "virtualIPs", "loadBalancers")
+_MAX_PRIORITY = 254  # of VRRP, after weights
 
 
 def spell_sections(data: Mapping[str, object], places: Places) -> tuple[dict[str, object], Places, list[Problem]]:
@@ -71,6 +72,18 @@ def unannounced(desired: Desired) -> Iterator[Problem]:
             yield vip.places.problem(message, "announce", severity=Severity.WARNING)
 
 
+def find_election(elections: Mapping[str, Mapping[str, object] | None], name: str) -> Mapping[str, object]:
+    """Return the keys of a group's election. A group that names none has the first."""
+    return elections.get(name or next(iter(elections), "")) or {}
+
+
+def has_member_priorities(election: Mapping[str, object]) -> bool:
+    """Return whether a member of an election has a `priority` of its own."""
+    members = election.get("members")
+    entries = cast("Sequence[object]", members) if isinstance(members, list | tuple) else ()
+    return any(isinstance(it, Mapping) and "priority" in it for it in entries)
+
+
 def equal_priorities(desired: Desired) -> Iterator[Problem]:
     """Yield a warning for each key of a group that has no effect, because all nodes share one file and one priority.
 
@@ -81,10 +94,8 @@ def equal_priorities(desired: Desired) -> Iterator[Problem]:
         return
     elections = {it.name: it.section.data for it in desired.instances if it.kind is Kind.ELECTION}
     for group in desired.groups:
-        keys = elections.get(group.election or next(iter(elections), ""), {})
-        members = keys.get("members")
-        entries = cast("Sequence[object]", members) if isinstance(members, list | tuple) else ()
-        if "priority" not in keys or any(isinstance(it, Mapping) and "priority" in it for it in entries):
+        keys = find_election(elections, group.election)
+        if "priority" not in keys or has_member_priorities(keys):
             continue
         has_weights = any(check.weight for check in group.checks)
         fails_back = group.placement.fail_back_seconds is not None
@@ -94,3 +105,21 @@ def equal_priorities(desired: Desired) -> Iterator[Problem]:
         elif fails_back and not (group.placement.prefer or has_weights or keys.get("weight")):
             message = "failBack has no effect, because all nodes have the same priority: name a node in `prefer`"
             yield group.places.problem(message, "failBack", severity=Severity.WARNING)
+        elif _weights_cancel_prefer(group, keys):
+            message = (
+                f"prefer has no effect, because positive weights raise other healthy nodes to the highest priority "
+                f"({_MAX_PRIORITY}) too: use a negative `weight`"
+            )
+            yield group.places.problem(message, "prefer", severity=Severity.WARNING)
+
+
+def _weights_cancel_prefer(group: Group, election: Mapping[str, object]) -> bool:
+    """Return whether the weights raise the second node in the order of `prefer` to the highest priority."""
+    prefer = group.placement.prefer
+    priority = election["priority"]
+    weights = (election.get("weight"), *(check.weight for check in group.checks))
+    added = sum(it for it in weights if isinstance(it, int) and it > 0)
+    if not prefer or not added or not isinstance(priority, int):
+        return False
+    second_priority = priority + len(prefer) - 1
+    return second_priority + added >= _MAX_PRIORITY

@@ -105,7 +105,7 @@ class NativeHealthCheck:
     """
 
     type: str = field(validator=object_name)
-    """The kind of check: `tcp`, `http`, `process`, `exec`, `apiserver`, or a check of another plugin."""
+    """The kind of check: `tcp`, `http`, `dns`, `process`, `exec`, `apiserver`, or a check of another plugin."""
     interval: Duration = field(default=Duration(2.0))
     """How often the node runs the check, from `100ms` to `1h`."""
     timeout: Duration | None = None  # 1 s, or the interval if that is shorter
