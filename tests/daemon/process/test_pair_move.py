@@ -162,6 +162,11 @@ async def test_second_move_waits_for_the_first():
     assert pair.changes == DRAIN_AND_UNDO
 
 
+@pytest.mark.parametrize("prefer", [("n1",), ("N1", "n2"), ("n1.example.org",)])
+async def test_move_says_when_the_group_returns_to_the_preferred_node(prefer):
+    assert "moves it back to n1 in about 30 s" in await Pair().move(prefer=prefer, fail_back_seconds=30.0)
+
+
 @pytest.mark.parametrize(("prefer", "warns"), [(("n1",), True), ((), True), (("n2", "n1"), False)])
 async def test_move_warns_that_fail_back_may_undo_it(prefer, warns):
     assert ("failBack" in await Pair().move(prefer=prefer, fail_back_seconds=30.0)) == warns

@@ -15,6 +15,7 @@ from anyio import create_task_group, current_time, sleep
 from attrs import evolve, frozen
 
 from kubevip import Desired, Group, Host, Kind, Latest, Place, Places, Provider, VirtualIP
+from kubevip._plugins.builtin import SingleElection
 from kubevip._plugins.plugin import built_in, load_plugin
 from kubevip._plugins.registry import PluginRegistry
 from kubevip._runtime.context import Context, Observers
@@ -326,8 +327,9 @@ async def test_refusal_of_an_election_comes_through(rig: Rig) -> None:
             await rig.ask("move", group="api", to="n9")
 
 
-async def test_election_that_cannot_move_says_so(tmp_path: Path) -> None:
-    rig = Rig(tmp_path, ManualElection())
+@pytest.mark.parametrize("election", [ManualElection, SingleElection])
+async def test_election_that_cannot_move_says_so(tmp_path: Path, election: Any) -> None:
+    rig = Rig(tmp_path, election())
     async with rig.running():
         with pytest.raises(ControlError, match="group 'api': election 'raft' cannot move a group"):
             await rig.ask("move", group="api", to="n2")

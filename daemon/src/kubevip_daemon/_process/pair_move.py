@@ -18,7 +18,7 @@ from kubevip.errors import ControlError, KubevipError
 from kubevip.status import list_some, read_status
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping
+    from collections.abc import Awaitable, Callable, Collection, Mapping
 
     from kubevip._contract.desired import Placement
     from kubevip._runtime.context import Observers
@@ -58,7 +58,9 @@ class PairMove:
         """
         async with self._moving:
             members = await self._read_members(group)
-            to = _find_member(to, members)
+            to = spell_member(to, members)
+            if to not in members:
+                raise ControlError(f"there is no member {to!r} (members: {', '.join(sorted(members))})")
             target = members.pop(to)
             (other,) = members.values()
             if _holds(target) and not _leads(other):
@@ -70,12 +72,7 @@ class PairMove:
                 await self._drain_until_held(group, other.node, to)
             finally:
                 await self._undo_drain(other.node)
-        if placement.fail_back_seconds is None or to.lower() in map(str.lower, placement.prefer[:1]):
-            return f"{group} is held by {to}"
-        return (
-            f"{group} is held by {to}\n"
-            f"`failBack` moves it back if {other.node} is preferred; to prevent that, run: kubevip drain {other.node}"
-        )
+        return "\n".join((f"{group} is held by {to}", *_warn_of_fail_back(placement, other.node, to)))
 
     async def _read_members(self, group: str) -> dict[str, Status]:
         """Return the status of both members. Refuse unless they are a pair whose only group is `group`."""
@@ -140,12 +137,23 @@ async def _parse(status: object) -> Status:
     return await in_background(partial(read_status, status))
 
 
-def _find_member(name: str, members: Mapping[str, Status]) -> str:
-    """Return the member that `name` stands for. A host name may have capitals, which its node name lacks."""
-    found = name if name in members else next((it for it in members if it.lower() == name.lower()), None)
-    if found is None:
-        raise ControlError(f"there is no member {name!r} (members: {', '.join(sorted(members))})")
-    return found
+def spell_member(name: str, members: Collection[str]) -> str:
+    """Return the member that `name` stands for, else `name`. A host name may have capitals that its node name lacks."""
+    return name if name in members else next((it for it in members if it.lower() == name.lower()), name)
+
+
+def _warn_of_fail_back(placement: Placement, old: str, new: str) -> list[str]:
+    """Return a line for the user if `failBack` may return the group from the holder `new` to `old`."""
+    seconds = placement.fail_back_seconds
+    preferred = [_shorten(it) for it in placement.prefer[:1]]
+    if seconds is None or _shorten(new) in preferred:
+        return []
+    when = f"to {old} in about {seconds:g} s" if _shorten(old) in preferred else f"if {old} has a higher priority"
+    return [f"`failBack` moves it back {when}; to prevent that, run: kubevip drain {old}"]
+
+
+def _shorten(host_name: str) -> str:
+    return host_name.lower().partition(".")[0]
 
 
 def _find_obstacle(holder: Status, target: Status) -> str:

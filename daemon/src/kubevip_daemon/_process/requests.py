@@ -23,7 +23,7 @@ from kubevip._runtime.resolved import Resolved
 from kubevip.abc import SupportsFitness, SupportsPlacement, SupportsRequests, SupportsStatus
 from kubevip.errors import ControlError, KubevipError
 from kubevip.status import part, rows, text
-from kubevip_daemon._process.pair_move import PairMove
+from kubevip_daemon._process.pair_move import PairMove, spell_member
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -199,13 +199,14 @@ class Requests:
                 f"group {group!r}: election {found.election!r} is not running on {self._store.node}, because it is "
                 "starting or has failed; see kubevip status, or run this command on another node"
             )
-        if not isinstance(election, SupportsPlacement) and isinstance(election, SupportsFitness):
+        follows_drain = isinstance(election, SupportsFitness) and not self._reconciler.is_alone(group)
+        if follows_drain and not isinstance(election, SupportsPlacement):
             groups = (self._sources.wanted.value or Resolved()).groups
             placement = next((it.placement for it in groups if it.name == group), Placement())
             return await self._pair_move.move(group, to, placement)
         if not isinstance(election, SupportsPlacement):
             raise ControlError(f"group {group!r}: election {found.election!r} cannot move a group")
-        to = _spell_member(to, election, self._store.node)
+        to = spell_member(to, _list_members(election, self._store.node))
         if to == self._store.node and self._reconciler.is_drained:
             raise ControlError(
                 f"group {group!r}: {to} is drained and would give it away; first run kubevip drain --undo"
@@ -215,11 +216,9 @@ class Requests:
         return await _confirm_move(group, to, since, self._store, self._reconciler)
 
 
-def _spell_member(name: str, election: object, own: str) -> str:
-    """Return the member that `name` stands for. A host name may have capitals, which its node name lacks."""
+def _list_members(election: object, own: str) -> list[str]:
     status: Mapping[str, object] = election.status() if isinstance(election, SupportsStatus) else {}
-    members = [own, *(text(row, "name") for row in rows(status, "members"))]
-    return name if name in members else next((it for it in members if it.lower() == name.lower()), name)
+    return [own, *(text(row, "name") for row in rows(status, "members"))]
 
 
 async def _list_backends(resolved: Resolved) -> list[Backend]:
