@@ -160,7 +160,7 @@ def _configure_init(parser: argparse.ArgumentParser) -> None:
         "--timing",
         choices=("steady", "relaxed", "default"),
         help="replace a machine that stops responding after 2.9 s, 1.2 s or 0.2 s, and in a pair after 4.3 s, 1.3 s or "
-        "0.4 s; without this option: steady",
+        "0.5 s; without this option: steady",
     )
     parser.add_argument("--port", type=_parse_port, help=f"the port of the observer `cluster`; default: {DEFAULT_PORT}")
     parser.add_argument(
