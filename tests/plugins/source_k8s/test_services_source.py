@@ -103,16 +103,21 @@ async def test_proxies_are_told_of_the_clients_of_a_service(cluster: FakeCluster
             assert (options.client_affinity, options.source_ranges) == (True, (ip_network("10.0.0.0/8"),))
 
 
-@pytest.mark.parametrize(("proxy", "count"), [("", 1), ("nft", 2)])
-async def test_endpoints_of_a_service_need_no_local_socket(cluster: FakeCluster, proxy: str, count: int) -> None:
+@pytest.mark.parametrize(("proxy", "tcp_options"), [("", []), ("nft", [False])])
+async def test_endpoints_of_a_service_need_no_local_socket(cluster: FakeCluster, proxy: str, tcp_options) -> None:
+    """A port for UDP gets no option, because its proxy may be a third party's."""
     value = service()
     value["spec"]["ports"].append({"name": "dns", "port": 53, "protocol": "UDP"})
     cluster.put(SERVICES, value)
+    endpoints = endpoint_slice("web", "10.1.0.1")
+    endpoints["ports"].append({"name": "dns", "port": 53, "protocol": "UDP"})
+    cluster.put(ENDPOINT_SLICES, endpoints)
     async with following(cluster, balance=Balance.KUBEVIP, proxy=proxy) as running:
         await running.until_addresses("192.168.0.80")
-        balancers = [balancer for part in running.now.parts.values() for balancer in part.load_balancers]
-        options = [structure(section, NftOptions) for it in balancers for section in it.options.values()]
-        assert [it.require_local_socket for it in options] == [False] * count
+        await sleep(1)
+        tcp, udp = [balancer for part in running.now.parts.values() for balancer in part.load_balancers]
+        assert [structure(it, NftOptions).require_local_socket for it in tcp.options.values()] == tcp_options
+        assert (udp.options, [it.is_checked for it in (*tcp.backends, *udp.backends)]) == ({}, [True, False])
 
 
 def node_with(*addresses: str) -> dict[str, Any]:

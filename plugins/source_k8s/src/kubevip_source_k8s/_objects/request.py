@@ -10,7 +10,7 @@ from __future__ import annotations
 from ipaddress import IPv4Network, IPv6Network, ip_address
 from typing import TYPE_CHECKING
 
-from attrs import field, frozen
+from attrs import evolve, field, frozen
 
 from kubevip import LoadBalancer, Place, Places, Section, why_unusable
 from kubevip_source_k8s._objects.endpoints import backends_of, draining_backends_of
@@ -50,6 +50,8 @@ def balancers_of(
             if why:
                 problems.append(request.places.problem(why, *request.ports_at))
             protocol = port.protocol.lower()
+            if protocol == "udp":  # has the effect of requireLocalSocket, which another proxy for UDP would refuse
+                backends = tuple(evolve(it, is_checked=False) for it in backends)
             balancers.append(
                 LoadBalancer(
                     name=f"{request.name}:{port.number}/{protocol}{'6' if version == 6 else ''}",
@@ -58,21 +60,21 @@ def balancers_of(
                     port=port.number,
                     bind_to=bind_to,
                     backends=(*backends, *draining_backends_of(endpoints, port, version)),
-                    options=_options(request, proxy or _PROXIES[protocol]),
+                    options=_options(request, proxy or _PROXIES[protocol], protocol),
                     places=request.places,
                 )
             )
     return balancers, problems
 
 
-def _options(request: AddressRequest, proxy: str) -> Mapping[str, object]:
+def _options(request: AddressRequest, proxy: str, protocol: str) -> Mapping[str, object]:
     """Return the proxy's options for sticky sessions, source ranges, masquerading and local endpoints."""
     data: dict[str, object] = {}
     if request.has_affinity:
         data["clientAffinity"] = True
     if request.sources:
         data["sourceRanges"] = [str(it) for it in request.sources]
-    if proxy == "nft":
+    if proxy == "nft" and protocol == "tcp":
         data["requireLocalSocket"] = False  # Kubernetes decides which endpoints are ready
     if request.only_local and proxy == "nft":
         data["masquerade"] = False  # the Pods are on this node, so their answers pass it
