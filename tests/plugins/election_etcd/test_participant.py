@@ -258,3 +258,12 @@ def test_failback_waits_until_etcd_is_known_to_have_space() -> None:
     assert store.mine.decide(6, Space(checked_at=5)) == CheckSpace()
     assert store.mine.decide(7, FULL) == Stay()
     assert store.mine.decide(8, Space(checked_at=8)) == HandOver(why="preferred")
+
+
+def test_unfit_successor_gets_its_own_time_in_a_full_etcd() -> None:
+    store = Store(fitness=0)
+    for node in ("n2", "n1", "n3"):
+        store.join(node, f"{node} 0")
+    store.mine.decide(-100, FULL)
+    store.leave("n2")
+    assert store.mine.decide(0, FULL) == Stay(until=UNFIT_SUCCESSOR_SECONDS)

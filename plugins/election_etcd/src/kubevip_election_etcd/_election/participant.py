@@ -108,7 +108,7 @@ class Participant:
         self.node = node
         self._placement: Placement | None = None  # the group's preferred nodes; None while this node is no candidate
         self._candidate_since = -math.inf
-        self._unfit_since = math.inf
+        self._unfit_since = math.inf  # since when this node has held the group without being fit
         self._requeued_at = -math.inf  # when this node last moved to the end of the queue
         self._handed_over_at = -math.inf  # when this node last handed the group to a fitter node
         self._next: tuple[bytes, int] | None = None  # key and coverage of the next candidate, since `_next_since`
@@ -164,7 +164,6 @@ class Participant:
 
     def decide(self, now: float, space: Space = _UNLIMITED) -> Decision:
         """Return the next step at time `now`. The same step is returned until the queue reflects its result."""
-        self._unfit_since = math.inf if self.fitness else min(self._unfit_since, now)
         mine = self.mine
         if mine is None:
             self._held_revision = 0
@@ -188,6 +187,7 @@ class Participant:
                 return Stay(until=due)
         if self.queue.first == mine:
             self._held_revision = mine.created
+            self._unfit_since = math.inf
             return self._hold(mine, now, space)
         return Stay()
 
@@ -210,6 +210,7 @@ class Participant:
         """Keep the group, or decide to hand it to the next candidate. A handover is final until `let_go`."""
         if self._handing_over is not None:
             return self._handing_over
+        self._unfit_since = math.inf if self.fitness else min(self._unfit_since, now)
         if space.is_full:
             decision = self._find_reason_to_leave_full_store(mine, now)
         else:
