@@ -83,7 +83,7 @@ async def test_only_routes_that_change_requests_call_their_listener(dns, tmp_pat
         dns |= {it.address: ["127.0.0.1"] for it in own.values()}
         routes = [
             {"host": "shop.test", "path": "/shop", "backends": [str(shop)]},
-            {"host": "wiki.test", "backends": [str(own["wiki"])], "requestHeaders": {"set": {"Host": "wiki.test"}}},
+            {"host": "wiki.test", "backends": [str(own["wiki"])], "requestHeaders": {"set": {"Host": "Wiki.test:80"}}},
             {"host": "old.test", "backends": [str(own["old"])], "requestHeaders": {"set": {"Host": "shop.test"}}},
             {"path": "/v1", "backends": [str(own["v1"])], "replacePrefix": "/shop"},
             {"host": "intranet.test", "backends": [str(shop)], **INTERNAL},

@@ -5,6 +5,7 @@ For all other routes such a backend is a loop, and counts as down.
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from typing import TYPE_CHECKING
 
@@ -62,7 +63,8 @@ class Rerouting:
 
 
 def _normalize(host: str) -> str:
-    return host.lower().removesuffix(".")
+    """Return a host as routes compare it: without its port, case and final dot."""
+    return re.sub(r"\.?(:\d+)?$", "", host.lower())
 
 
 def _find_patterns(host: str) -> Iterator[str]:
