@@ -288,6 +288,7 @@ proxies:
     balance: roundRobin
     clientAffinity: true
     masquerade: false
+    requireLocalSocket: false
     sourceRanges: [10.9.0.0/24]
     direct & balance & /loadBalancers.0.backends.0.port: [true, null, 80]
 - {of: proxy nft, at: proxies.nft, start: {/loadBalancers.0.proxy: nft}, edits: {flowtable: true}}

@@ -118,8 +118,8 @@ class HeaderChanges:
             self._forget("forwarded")  # a rule removes only the client's header
             self.needs_client_headers = True  # a trusted client's X-Forwarded-For would suppress the header
             reason = (
-                "a load balancer of type http always sends Forwarded, with `for`, `host` and `proto`; "
-                "if another proxy is in front, add it to `trustedProxies`"
+                "a load balancer of type http sends Forwarded, with `for`, `host` and `proto`; "
+                "if another proxy is in front, add it to `trustedProxies`, and let it send Forwarded"
             )
             draft.remark(RemarkKind.CHANGED, line, reason)
 
