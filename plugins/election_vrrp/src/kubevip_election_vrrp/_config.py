@@ -270,9 +270,8 @@ class VrrpConfig:
         return min(self.priority + bonus, max(self.priority, 254))  # 255 is reserved for the address owner
 
     def priority_of_node(self, node_name: str, prefer: tuple[str, ...]) -> int:
-        """Return the priority of a node. Without `members`, the names in `prefer` stand for them."""
-        members = self.members or tuple(MemberConfig(name=name) for name in prefer)
-        return self.priority_of(next((it for it in members if it.is_node(node_name)), None), prefer)
+        """Return the priority of a node. Without `members`, `prefer` is matched against the node's own name."""
+        return self.priority_of(self.member(node_name) if self.members else MemberConfig(name=node_name), prefer)
 
     def read_password(self) -> Password:
         """Return the password, from the configuration or from its file.
