@@ -10,8 +10,7 @@ The state machine differs from the RFC in the following ways, all of which are c
 - Every router begins as a backup, also with priority 255.
 - The best backup skips the skew after a goodbye, if it knows that it is the best.
 - An unfit holder keeps holding with a low priority, and periodically offers the group by sending priority 0. So a fit
-  backup takes over even without preemption, and the address stays up if all nodes are unfit. A backup that
-  becomes fit between two offers accepts the last one.
+  backup takes over even without preemption, and the address stays up if all nodes are unfit.
 - A holder that yields to a better one advertises once more, so that the winner announces the addresses again. If it
   was still probing for them, it advertises the priority 1, so that the winner records no split brain.
 - A goodbye may say that the addresses no longer answer. The other node of a pair may then skip its ARP probes.
@@ -22,7 +21,7 @@ from __future__ import annotations
 import enum
 import math
 
-from attrs import evolve, frozen
+from attrs import frozen
 
 from kubevip import FitnessScale
 
@@ -139,7 +138,7 @@ class Router:
         self.min_fit_priority = OWNER
         """A holder with a lower priority may have failed a check."""
         self.has_addresses = True
-        """False while a new holder still probes for the addresses."""
+        """False until a new holder has all its addresses up, as while it probes for them."""
         self._version = version
         self._interval = interval_seconds
         self._fail_back = fail_back_seconds
@@ -147,8 +146,6 @@ class Router:
         self._sent_at = -math.inf
         self._second_holder_at = -math.inf
         self._offered_until = -math.inf  # until then, this unfit holder yields to any backup that takes over
-        self._declined_offer = _FIRST  # the failover that this backup was unfit for
-        self._may_accept_until = -math.inf  # until then, this backup may still accept that offer
         self._better_since = math.inf  # since when this backup has had a higher priority than the holder
         self._advertisements_until_offer = 0
         self._has_yielded = False  # whether to advertise once more after yielding to a better holder
@@ -208,7 +205,6 @@ class Router:
             self._has_yielded = False
             return NO_ADDRESSES if self.rank.is_fit and not self.has_addresses else self.rank.priority
         self._end_expired_lease(now)
-        self._accept_last_offer(now)
         if now < self.due or self.state is State.FAULT:
             return None
         if self.state is State.BACKUP and not self.may_hold:
@@ -219,7 +215,6 @@ class Router:
         if self.state is State.BACKUP:  # no holder was heard in time
             self.state = State.HOLDER
             self.holder = None
-            self._may_accept_until = -math.inf
             self._advertisements_until_offer = _OFFER_EVERY
             self._offered_until = -math.inf  # or it would yield to the last advertisement of the previous holder
         self._sent_at = now
@@ -235,20 +230,6 @@ class Router:
     def _end_expired_lease(self, now: float) -> None:
         if self.state is State.HOLDER and now >= self.valid_until:
             self._listen(now, Failover(kind="returned", why="this node was late", silent_since=self.valid_until))
-
-    def _accept_last_offer(self, now: float) -> None:
-        """Take over from a holder that has offered the group and is still unfit, once this backup has become fit.
-
-        The priority 1 alone does not show that the holder is unfit, because a user may have configured that priority.
-        """
-        holder = self.holder
-        if holder is None or now >= self._may_accept_until:
-            return
-        is_better = self.rank.is_fit and self.rank.priority > NO_ADDRESSES
-        is_holder_paused = holder.interval_seconds > self._interval  # during an upgrade, it could not yield
-        if is_better and self.may_hold and not is_holder_paused:
-            self.failover = self._declined_offer
-            self.due = now
 
     def _hear_as_holder(self, advertisement: PeerAdvertisement, now: float) -> None:
         """Yield to a better router, or to one that has accepted an offer. Otherwise advertise again at once."""
@@ -278,8 +259,6 @@ class Router:
         if not self.rank.is_fit and holder_priority >= self.rank.priority:
             # If that was an offer, the sender is still the holder, and its next advertisement comes first.
             self.due += advertisement.interval_seconds
-            self._declined_offer = evolve(self.failover, silent_since=None, vacant_until=-math.inf)
-            self._may_accept_until = now + _OFFER_EVERY * advertisement.interval_seconds
             return
         self.holder = None
         if self.other_priorities is not None:
@@ -301,8 +280,6 @@ class Router:
 
     def _hear_as_backup(self, advertisement: PeerAdvertisement, now: float) -> None:
         """Restart the timer, unless this node has been better than the holder for long enough to preempt."""
-        if advertisement.priority != NO_ADDRESSES:  # the holder has recovered, or another backup has taken over
-            self._may_accept_until = -math.inf
         is_worse = self.rank.is_fit and advertisement.priority < self.rank.priority
         self._better_since = min(self._better_since, now) if is_worse else math.inf
         if self._fail_back is not None and now >= self._better_since + self._fail_back:  # preempt: let the timer expire
