@@ -9,6 +9,7 @@ from kubevip.status import (
     MemberRow,
     MissingRow,
     OutageRow,
+    RouteRow,
     Status,
     VipRow,
     problems_of,
@@ -133,3 +134,11 @@ def test_verdict_counts_machines_and_no_servers_of_etcd():
     assert "members" not in render(node).splitlines()[0]
     assert "2 of 2 members" in render(node, others=answers(n2=node._replace(node="n2")))
     assert "3 of 3 members" in render(STANDBY._replace(elections=STANDBY.elections * 2))
+
+
+def test_route_without_backends_leads_its_problem():
+    (site,) = HOLDER.listeners
+    backends = (*site.backends, BackendRow(name="b2:80", is_up=True))
+    status = HOLDER._replace(listeners=(site._replace(backends=backends, routes=(RouteRow(name="api", backends=1),)),))
+    (cause,) = list_causes(status, answers())
+    assert (cause.problem.kind, cause.problem.is_urgent, len(cause.effects)) == ("route-down", True, 1)

@@ -30,7 +30,9 @@ _LISTENER_KINDS = (ProblemKind.LISTENER_FAILED, ProblemKind.LISTENER_AT_RISK, Pr
 def group_by_cause(problems: Sequence[ProblemDetail], status: Status) -> dict[ProblemDetail, list[ProblemDetail]]:
     """Return each of the `problems` of a node that no other one explains, with the problems that follow from it.
 
-    Use it to show problems to people. A program should read all of `problems_of` instead.
+    If only an effect is urgent, that effect is the key instead.
+
+    Use this function to show problems to people. A program should read all of `problems_of` instead.
     """
     by_backends = _index_by_backends(problems)
     causes = _find_causes(problems, by_backends, status)
@@ -44,7 +46,13 @@ def group_by_cause(problems: Sequence[ProblemDetail], status: Status) -> dict[Pr
     for problem, cause in cause_of.items():
         if cause != problem:
             grouped[cause_of[cause]].append(problem)  # a failed listener may itself follow from its backends
-    return grouped
+    return dict(_lead_with_urgent(cause, effects) for cause, effects in grouped.items())
+
+
+def _lead_with_urgent(cause: ProblemDetail, effects: list[ProblemDetail]) -> tuple[ProblemDetail, list[ProblemDetail]]:
+    """Put an effect first if clients notice only that, such as the route that has lost its last backend."""
+    first, *others = sorted([cause, *effects], key=lambda it: not it.is_urgent)
+    return (cause, effects) if first is cause else (first, others)
 
 
 def _index_by_backends(problems: Sequence[ProblemDetail]) -> Mapping[tuple[str, ...], ProblemDetail]:
