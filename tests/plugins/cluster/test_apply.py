@@ -507,3 +507,12 @@ def test_renewal_on_every_member_is_no_problem(machines):
     machines[0].stop()
     machines[2].compare()
     assert machines[2].problems == []
+
+
+def test_apply_names_each_route_and_balancer_that_is_down(machines, capsys):
+    down = {"is_listening": True, "backends": [{"name": "dead:80"}]}
+    routes = [{"name": "api", "backends": 1}]
+    machines[0].shown[2] = {"listeners": [{"name": "shop", "routes": routes, **down}, {"name": "blog", **down}]}
+    machines[0].apply(SITE)
+    printed = capsys.readouterr().out
+    assert [name in printed for name in ("shop", "api", "blog")] == [True] * 3

@@ -83,6 +83,16 @@ def test_port_that_another_balancer_waits_for_is_taken(machines, taken):
         machines[0].apply(write_file(site(taken)))
 
 
+def test_own_socket_is_free_although_another_address_waits(machines, taken, capsys):
+    start(machines, site(taken, "bindTo: all"))
+    rows = [{"on": f"*:{taken}", "is_listening": True}, {"on": f"{VIP}:{taken}", "problem": "its port is in use"}]
+    for machine in machines:
+        machine.shown[2] = {"listeners": [{"name": "site", **row} for row in rows]}
+    capsys.readouterr()
+    machines[0].apply(write_file(site(taken, "bindTo: all, drain: 5s")))
+    assert str(taken) not in capsys.readouterr().out
+
+
 def test_new_load_balancer_gets_one_warning(machines, taken, capsys):
     start(machines, site(free_port()))
     failed = {"name": "new", "on": f"{VIP}:{taken}", "problem": f"port {taken} is in use"}

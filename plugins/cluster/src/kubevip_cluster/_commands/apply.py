@@ -117,7 +117,7 @@ async def fetch_replaceable(members: Members, client: Client) -> Version:
         trial = Version(number=current.number + 1, text=_EMPTY_FILE, files=files)  # it is discarded with the locks
         _, errors = await ask_all(sessions, "prepare", {"version": trial.to_json()})
     if errors:
-        raise refuse(merge_errors(errors), "`kubevip apply` would refuse any edit")
+        raise refuse(merge_errors(errors), "`kubevip apply` would refuse this configuration")
     return current
 
 

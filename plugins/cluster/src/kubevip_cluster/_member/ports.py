@@ -7,7 +7,7 @@ from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
 from kubevip.status import number, read_status, rows, text
-from kubevip_cluster._versions.effects import TakenPort
+from kubevip_cluster._versions.effects import TakenPort, write_endpoint
 from kubevip_dataplane.ports import Endpoint, find_programs
 
 if TYPE_CHECKING:
@@ -18,9 +18,11 @@ def list_taken_ports(validation: Message, status: Message) -> list[TakenPort]:
     """Return the taken ports among the new sockets in the daemon's answer to `validate`. Blocks."""
     wanted = _read_sockets(validation, "sockets")
     running = _read_sockets(validation, "running_sockets")
-    waiting = {it.name for it in read_status(status).listeners if it.problem and not it.is_listening}
+    waiting = {it.on for it in read_status(status).listeners if it.problem and not it.is_listening}
     # These are skipped because kubevip itself listens there, and two load balancers may swap their ports.
-    own = {endpoint for name, endpoints in running.items() if name not in waiting for endpoint in endpoints}
+    own = {
+        endpoint for endpoints in running.values() for endpoint in endpoints if write_endpoint(*endpoint) not in waiting
+    }
     programs = find_programs({endpoint for endpoints in wanted.values() for endpoint in endpoints} - own, own)
     taken: list[TakenPort] = []
     for balancer, endpoints in wanted.items():

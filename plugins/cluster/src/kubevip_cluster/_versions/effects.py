@@ -19,6 +19,9 @@ if TYPE_CHECKING:
     Validations = Mapping[str, Mapping[str, object]]
     TakenPorts = Mapping[str, Sequence["TakenPort"]]
 
+#: Only these problems say which routes and load balancers a dead backend affects.
+_ALWAYS_SHOWN = (ProblemKind.BACKEND_DOWN, ProblemKind.ROUTE_DOWN)
+
 
 class TakenPort(NamedTuple):
     """A port that a load balancer needs in a new version, and that another program has taken on a member."""
@@ -31,9 +34,14 @@ class TakenPort(NamedTuple):
 
     @property
     def endpoint(self) -> str:
-        """The address and the port, as the status shows them."""
-        host = f"[{self.address}]" if ":" in self.address else self.address
-        return f"{host or '*'}:{self.port}"
+        """The address with the port."""
+        return write_endpoint(self.address, self.port)
+
+
+def write_endpoint(address: object, port: int) -> str:
+    """Write an address and a port as the status does. A missing address stands for all addresses."""
+    host = f"[{address}]" if ":" in str(address) else address
+    return f"{host or '*'}:{port}"
 
 
 def read_taken_ports(validation: Mapping[str, object]) -> list[TakenPort]:
@@ -140,7 +148,9 @@ def list_new_problems(before: Statuses, after: Statuses, taken: TakenPorts) -> M
     for name, status in after.items():
         new = [it for it in problems_of(status) if (name, it.kind, it.objects) not in known]
         warned = {(ProblemKind.LISTENER_FAILED.value, (it.balancer,)) for it in taken.get(name, ())}
-        messages[name] = [it.message for it in group_by_cause(new, status) if (it.kind, it.objects) not in warned]
+        causes = group_by_cause(new, status)
+        shown = (it for it in new if it in causes or it.kind in _ALWAYS_SHOWN)
+        messages[name] = [it.message for it in shown if (it.kind, it.objects) not in warned]
     return messages
 
 
