@@ -241,7 +241,7 @@ def test_taken_port_is_refused() -> None:
                     told.append(str(error).partition(": ")[0])
         return told
 
-    start = f"cannot {{}} *:{PORT}/"
+    start = f"load balancer 'dns' cannot {{}} *:{PORT}/"
     assert play(act) == [start.format("listen on") + "tcp", start.format("have") + "udp"]
 
 

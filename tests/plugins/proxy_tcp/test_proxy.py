@@ -85,7 +85,7 @@ async def test_proxy_names_the_process_that_has_its_port(proxy: Proxy) -> None:
                 pass
     place = f"{listener.address}:{listener.port}"
     assert str(caught.value) == (
-        f"cannot listen on {place}/tcp: another load balancer of this kubevip listens on {place}; "
+        f"load balancer 'test' cannot listen on {place}/tcp: another load balancer of this kubevip listens on {place}; "
         "stop it or choose another port"
     )
 

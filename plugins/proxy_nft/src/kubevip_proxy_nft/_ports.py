@@ -35,7 +35,7 @@ def refuse_own_server(listener: Listener) -> None:
     address = str(listener.address).partition("%")[0]
     if _is_taken(address, listener.port) and not _is_taken(_UNUSED[listener.address.version], listener.port):
         raise ProxyError(
-            f"cannot listen on {endpoint}/tcp: another process has the port on this "
+            f"load balancer {listener.name!r} cannot listen on {endpoint}/tcp: another process has the port on this "
             "address; stop it or choose another port"
         )
 
@@ -73,4 +73,4 @@ def reserve_datagrams(listener: Listener) -> None:
         elif error.errno in (errno.EACCES, errno.EPERM):
             reason = "not permitted; a port below 1024 needs root or CAP_NET_BIND_SERVICE"
         endpoint = show_place(None, listener.port)
-        raise ProxyError(f"cannot have {endpoint}/udp: {reason}") from error
+        raise ProxyError(f"load balancer {listener.name!r} cannot have {endpoint}/udp: {reason}") from error

@@ -187,7 +187,7 @@ def _allow_resets_after_address_removal(opened: socket.socket, family: socket.Ad
 async def _explain(listener: Listener, error: OSError) -> str:
     """Return the message for a failure to bind or listen, with a remedy where one is known."""
     endpoint = show_place(listener.address, listener.port)
-    start = f"cannot listen on {endpoint}/tcp: "
+    start = f"load balancer {listener.name!r} cannot listen on {endpoint}/tcp: "
     if error.errno == errno.EADDRINUSE:
         holder = await to_thread.run_sync(find_holder, listener.address, listener.port, limiter=CapacityLimiter(1))
         return start + f"{holder or 'another process has the port'}; stop it or choose another port"

@@ -85,7 +85,9 @@ class StandbyListener:
         except OSError as error:
             stop_listening(self._sockets)
             endpoint = show_place(listener.address, listener.port)
-            raise ProxyError(f"cannot listen on {endpoint}/tcp: {(error.strerror or '').lower()}") from error
+            raise ProxyError(
+                f"load balancer {listener.name!r} cannot listen on {endpoint}/tcp: {(error.strerror or '').lower()}"
+            ) from error
         self._served = ServedListener(self._pool, self._setup, self._sockets, self._report, is_bound=True)
         self._served.set_drain(self._drain_seconds)
 
