@@ -30,7 +30,7 @@ def line_of(**fields) -> str:
         ({"vips": (THERE,), "problems": ("line 3: wrong",)}, "standby for n2; problem: line 3: wrong"),
         (
             {"problems": ("line 3: wrong",), "listeners": (ListenerRow(name="web", on="*:80", problem="taken"),)},
-            "holds no address; 2 problems, first: listener web on *:80: taken",
+            "holds no address; 2 problems, first: load balancer web on *:80: taken",
         ),
     ],
 )
