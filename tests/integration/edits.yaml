@@ -280,7 +280,7 @@ proxies:
   at: loadBalancers.0.nft
   latent: true
   start: {<<: *checked, /loadBalancers.0.proxy: nft}
-  edits: *switching
+  edits: {<<: *switching, requireLocalSocket: false}
 - of: proxy nft options
   at: loadBalancers.0.nft
   start: {/loadBalancers.0.proxy: nft}
@@ -288,7 +288,6 @@ proxies:
     balance: roundRobin
     clientAffinity: true
     masquerade: false
-    requireLocalSocket: false
     sourceRanges: [10.9.0.0/24]
     direct & balance & /loadBalancers.0.backends.0.port: [true, null, 80]
 - {of: proxy nft, at: proxies.nft, start: {/loadBalancers.0.proxy: nft}, edits: {flowtable: true}}
