@@ -1,8 +1,8 @@
 """Tracks etcd's alarm NOSPACE, which etcd raises when its database has reached the quota.
 
 During the alarm, etcd refuses puts and new leases. It still deletes keys and renews leases, so the nodes that are
-already candidates can still fail over. Newer versions of etcd list their alarms only to the root user, so this module
-finds out by asking whether etcd would accept a put.
+already candidates can still fail over. etcd raises the alarm only when it refuses a write, so its list of alarms can be
+empty although it is full. This module therefore asks whether etcd would accept a put.
 """
 
 from __future__ import annotations
