@@ -1,4 +1,4 @@
-"""What `kubevip status` prints on the standby n2 of three members, with the rows that their daemons report."""
+"""The text of `kubevip status` on the standby n2 of three members, made from rows like those of their daemons."""
 
 import pytest
 

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 #: Stands for a condition on the client's address among the names of headers. No header has this name.
 _SOURCE = ":source"
-#: What differs the second time in every request: the client's address, and the headers that the proxy itself writes.
+#: Every request that returns to the proxy has another source address, and the headers that the proxy has written.
 _ALWAYS_CHANGED = (_SOURCE, "forwarded", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto", "x-request-id")
 
 
