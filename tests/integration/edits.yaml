@@ -45,6 +45,7 @@ shared:
   tls.clientCaFile: $ca
   tls.clientCertificate: optional
   tls.minVersion: "1.3"
+  tls.automaticCertificates: true
   backendTls.serverName: backend.example
   backendTls.ciphers: DEFAULT
   backendTls.certFile: $other
@@ -183,6 +184,7 @@ proxies:
     tls.clientCaFile: $ca
     tls.clientCertificate: optional
     tls.minVersion: "1.3"
+    tls.automaticCertificates: true
     tls.ciphers: ECDHE+AESGCM
     tls.alpn: [h2, http/1.1]
     tls.certificateDirectory: $folder
@@ -210,6 +212,7 @@ proxies:
     routes.0.redirectToHttps & redirectToHttps: [false, true]
     redirectToHttps: false
     httpsPort: 8443
+    acmeChallenges: true
     requestHeaders.set: {X-Site: shop}
     requestHeaders.remove: [X-Debug]
     responseHeaders.set: {X-Frame-Options: DENY}

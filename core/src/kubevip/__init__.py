@@ -62,6 +62,7 @@ if TYPE_CHECKING:
     from kubevip._contract.places import Severity as Severity
     from kubevip._contract.roles import CaFile as CaFile
     from kubevip._contract.roles import CertificateSource as CertificateSource
+    from kubevip._contract.roles import CertifiedName as CertifiedName
     from kubevip._contract.roles import ClientCertificateFile as ClientCertificateFile
     from kubevip._contract.roles import CommandLine as CommandLine
     from kubevip._contract.roles import GroupName as GroupName
@@ -71,6 +72,7 @@ if TYPE_CHECKING:
     from kubevip._contract.roles import Secret as Secret
     from kubevip._contract.roles import ServedName as ServedName
     from kubevip._contract.roles import ServerCertificateFile as ServerCertificateFile
+    from kubevip._contract.roles import UsesAutomaticCertificates as UsesAutomaticCertificates
     from kubevip._contract.roles import VirtualAddress as VirtualAddress
     from kubevip._contract.scalars import Duration as Duration
     from kubevip._contract.scalars import IPAddress as IPAddress
@@ -117,7 +119,7 @@ _HOMES = {
         "kubevip._contract.backend_check": "BackendCheck CheckStep",
         "kubevip._contract.roles": (
             "CaFile CertificateSource ClientCertificateFile CommandLine GroupName MemberName NodeName OutputFile"
-            " Secret ServedName ServerCertificateFile VirtualAddress"
+            " CertifiedName Secret ServedName ServerCertificateFile UsesAutomaticCertificates VirtualAddress"
         ),
         "kubevip._contract.scalars": "Duration IPAddress Port",
         "kubevip._contract.desired": (

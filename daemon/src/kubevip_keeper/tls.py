@@ -31,6 +31,9 @@ CA_BUNDLES = (
     "/etc/ssl/cert.pem",
 )
 
+#: The entry of the state directory whose files `*.pem` are the automatic certificates, each with its private key.
+AUTOMATIC_DIRECTORY = "certificates"
+
 
 def make_tls_context(
     *,

@@ -33,6 +33,8 @@ class Role(enum.Enum):
     CA_FILE = enum.auto()
     SERVER_CERTIFICATE = enum.auto()
     CLIENT_CERTIFICATE = enum.auto()
+    AUTOMATIC_CERTIFICATES = enum.auto()
+    CERTIFIED_NAME = enum.auto()
 
 
 Secret = Annotated[str, Role.SECRET]
@@ -92,6 +94,18 @@ ClientCertificateFile = Annotated[Path, Role.CLIENT_CERTIFICATE]
 """The type for a configuration key that names a PEM file with a client's certificate chain.
 
 The core warns about problems with the certificates, such as a certificate that expires soon.
+"""
+
+CertifiedName = Annotated[str, Role.CERTIFIED_NAME]
+"""The type for a configuration key that holds a host name for which the plugin gets an automatic certificate.
+
+Store each certificate, with its chain and its private key, in a file `certificates/*.pem` of `Host.state_dir`.
+"""
+
+UsesAutomaticCertificates = Annotated[bool, Role.AUTOMATIC_CERTIFICATES]
+"""The type for a configuration key that makes a listener serve the automatic certificates (see `CertifiedName`).
+
+The core warns if no plugin gets any, and reviews them like those of a `ServerCertificateFile`.
 """
 
 

@@ -105,10 +105,13 @@ def _explain_unknown_keys(
     """Yield the path and a helpful message for each unknown key of the mapping `given`."""
     known = [key_of(field) for field in attrs.fields(error.cl) if field.init]
     has_secret = any(Role.SECRET in roles_in(field.type) for field in attrs.fields(error.cl))
+    advice: Mapping[str, str] = getattr(error.cl, "advice_for_unknown_keys", {})  # keys that people expect it to have
     for key in sorted(map(str, error.extra_fields)):
         start = key.partition(":")[0]
         if start in known:
             yield (*path, start), f'a space is missing after "{start}:"'
+        elif key in advice:
+            yield (*path, key), f"unknown key; {advice[key]}"
         elif has_secret and given.get(key) is None:  # `{password abc}`, or the end of `{password: ab,c}`
             yield path, 'an unknown key has no value; write "key: value", and quote a value that has a comma'
         else:

@@ -281,7 +281,8 @@ def _of_certificates(status: Status) -> Iterator[ProblemDetail]:
     consequence = "peers refuse a certificate that is not valid"
     remedy = "replace the file; kubevip notices that within seconds"
     for it in bad[:MAX_PROBLEMS_PER_SERVICE]:
-        yield ProblemDetail(ProblemKind.CERTIFICATE, (it.file,), f"{it.file}: {it.problem}", consequence, remedy)
+        problem = ProblemDetail(ProblemKind.CERTIFICATE, (it.file,), f"{it.file}: {it.problem}", consequence)
+        yield problem if it.expires_at is None else problem._replace(remedy=remedy)  # None: there is no file
     others = tuple(it.file for it in bad[MAX_PROBLEMS_PER_SERVICE:])
     if others:
         message = f"{len(others):,} more certificates have problems; `kubevip check` lists them"

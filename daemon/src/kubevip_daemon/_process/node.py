@@ -209,7 +209,7 @@ class _Node:
             released=self._lower_priority,
         )
         self._core = core
-        self._certificates = CertificateWatch(core.sources.wanted)
+        self._certificates = CertificateWatch(core.sources.wanted, options.state_dir)
         self._started = Event()
         self._stopping = Event()
         self._upgrades = Upgrades(core.reconciler, core.context, link, self._stopping, self._real_time.pause)

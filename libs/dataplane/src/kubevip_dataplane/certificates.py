@@ -12,7 +12,7 @@ import ssl
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
-from kubevip_dataplane.pem import DIRECTORY, key_of, opened
+from kubevip_dataplane.pem import AUTOMATIC, DIRECTORY, key_of, opened, pair_up
 from kubevip_keeper.tls import make_tls_context
 from kubevip_keeper.x509 import read_certificates
 
@@ -81,8 +81,8 @@ class Certificates:
         known = {} if before is None else before._contexts
         ca_bundle = None if self._ca_file is None else tuple(contents.get(key_of([self._ca_file]), ()))
         pairs = [tuple(texts) for files in wire["certificates"] if (texts := contents.get(key_of(files)))]
-        in_directory = contents.get(key_of((DIRECTORY, wire["folder"] or "")), [])
-        pairs += [tuple(in_directory[start : start + 2]) for start in range(0, len(in_directory), 2)]
+        pairs += pair_up(contents.get(key_of((DIRECTORY, wire["folder"] or "")), []))
+        pairs += pair_up(contents.get(key_of(AUTOMATIC), []))  # `contents` has them only if this listener uses them
         identities = [read_identity(texts[0]) for texts in pairs] if ca_bundle != () else []
 
         settings = (self._requires_client_certificate, self._min_version, self._ciphers, self._alpn)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Literal
 
 from kubevip import BackendCheck, Description, Opening, Severity
 from kubevip_dataplane.options import BackendOptions, WorkerTls, path_of
-from kubevip_dataplane.pem import list_directory, read_pem, read_text
+from kubevip_dataplane.pem import AUTOMATIC, list_directory, read_pem, read_text
 from kubevip_keeper.tls import list_ciphers
 
 if TYPE_CHECKING:
@@ -126,6 +126,8 @@ def find_broken_files(
 ) -> Iterator[Problem]:
     """Read the files that the keys in `section` name, and yield a problem for each that TLS cannot use."""
     for path, files in named:
+        if files == AUTOMATIC:  # they need not exist yet
+            continue
         try:
             read_pem(files)
         except OSError as error:

@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 
 from attrs import field, frozen
 
-from kubevip import CaFile, ClientCertificateFile, Duration, IPAddress, ServerCertificateFile
+from kubevip import CaFile, ClientCertificateFile, Duration, IPAddress, ServerCertificateFile, UsesAutomaticCertificates
 from kubevip_keeper.tls import list_ciphers
 
 if TYPE_CHECKING:
@@ -259,11 +259,18 @@ class Certificate:
 
 @frozen(kw_only=True)
 class FrontTls:
-    """These settings make the load balancer terminate TLS for its clients."""
+    """These settings make the load balancer terminate TLS for its clients.
 
-    certificates: tuple[Certificate, ...]
-    """The server certificates, at least one. A client gets the certificate that contains the server name that it asks
-    for (SNI). If none contains that name, the client gets the first certificate.
+    Set `automaticCertificates`, `certificates` or both.
+    """
+
+    certificates: tuple[Certificate, ...] = ()
+    """The server certificates. A client gets the certificate that contains the server name that it asks for (SNI). If
+    none contains that name, the client gets the first certificate.
+    """
+    automatic_certificates: UsesAutomaticCertificates = False
+    """If true, the load balancer also serves the certificates that the agent `acme` gets. They come after all other
+    certificates. The port opens even while there is no certificate yet.
     """
     client_ca_file: CaFile | None = None
     """A PEM file with the CAs that may sign client certificates. This key turns on client certificates (mutual TLS). By
@@ -279,17 +286,17 @@ class FrontTls:
     """The oldest TLS version that clients may use."""
 
     def __attrs_post_init__(self) -> None:
-        if not self.certificates:
-            raise ValueError("certificates is empty: list at least one")
+        if not self.certificates and not self.automatic_certificates:
+            raise ValueError("certificates is empty: list at least one, or set `automaticCertificates: true`")
 
 
 @frozen(kw_only=True)
 class WorkerTls(FrontTls):
     """These settings make the load balancer terminate TLS for its clients.
 
-    Set `certificates`, `certificateDirectory` or both. One server name may have both an RSA and an ECDSA certificate,
-    and the ciphers that the client offers then decide between them. `kubevip check` warns about a certificate that no
-    client can get.
+    Set at least one of `automaticCertificates`, `certificates` and `certificateDirectory`. One server name may have
+    both an RSA and an ECDSA certificate, and the ciphers that the client offers then decide between them.
+    `kubevip check` warns about a certificate that no client can get.
     """
 
     certificates: tuple[Certificate, ...] = ()
@@ -369,11 +376,13 @@ class BackendTls:
 
 def find_pem_files(front: FrontTls | None, back: BackendTls) -> Iterator[tuple[tuple[str | int, ...], PemFiles]]:
     """Yield the files that `tls` and `backendTls` name, each with its path in the configuration."""
-    from kubevip_dataplane.pem import DIRECTORY  # imported late, to keep the start of every command fast
+    from kubevip_dataplane.pem import AUTOMATIC, DIRECTORY  # late, to keep the start of every command fast
 
     if front is not None:
         for index, certificate in enumerate(front.certificates):
             yield ("tls", "certificates", index), certificate.files
+        if front.automatic_certificates:
+            yield ("tls", "automaticCertificates"), AUTOMATIC
         if front.client_ca_file is not None:
             yield ("tls", "clientCaFile"), (str(front.client_ca_file),)
         if isinstance(front, WorkerTls) and front.certificate_folder is not None:

@@ -13,7 +13,7 @@ from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING
 
 from kubevip_keeper.memory import open_memory
-from kubevip_keeper.tls import make_tls_context
+from kubevip_keeper.tls import AUTOMATIC_DIRECTORY, make_tls_context
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Mapping, Sequence
@@ -28,6 +28,13 @@ PemFiles = tuple[str, ...]
 #: its key. PLAIN marks a file that is not PEM.
 DIRECTORY = "folder:"
 PLAIN = "plain:"
+
+#: Stands for the automatic certificates in the state directory. Its texts are like those of a DIRECTORY, but there may
+#: be none.
+AUTOMATIC: PemFiles = ("automatic certificates",)
+
+#: The file in the state directory that has the answer to the current HTTP-01 challenge, while there is one.
+CHALLENGE_FILE = f"{AUTOMATIC_DIRECTORY}/acme/challenge"
 
 #: The texts of usable files, by `key_of`.
 Contents = dict[str, list[str]]
@@ -70,7 +77,10 @@ def read_pem(files: Sequence[str]) -> list[str]:
     :raises OSError: naming the file that cannot be used.
     """
     if files[0] == DIRECTORY:
-        return _read_directory(files[1])
+        texts = read_directory(files[1])
+        if not texts:
+            raise PemError("it has no file *.pem or *.crt", files[1])
+        return texts
     if files[0] == PLAIN:
         return [read_text(files[1])]
 
@@ -113,7 +123,7 @@ def list_directory(directory: str) -> list[PemFiles]:
     return found
 
 
-def _read_directory(directory: str) -> list[str]:
+def read_directory(directory: str) -> list[str]:
     """Return the texts of all certificates and keys in `directory`. An error still carries the valid texts."""
     texts: list[str] = []
     failure = None
@@ -122,11 +132,15 @@ def _read_directory(directory: str) -> list[str]:
             texts += read_pem(files)
         except OSError as error:
             failure = failure or PemError(str(error.strerror), error.filename or files[0])
-    if failure is None and texts:
+    if failure is None:
         return texts
-    failure = failure or PemError("it has no file *.pem or *.crt", directory)
     failure.usable = texts or None
     raise failure
+
+
+def pair_up(texts: Sequence[str]) -> list[tuple[str, ...]]:
+    """Return each certificate of a directory together with its key."""
+    return [tuple(texts[start : start + 2]) for start in range(0, len(texts), 2)]
 
 
 @contextmanager

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from ipaddress import IPv4Network, IPv6Network, ip_network
 from pathlib import Path
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, ClassVar, Literal
 
 from attrs import asdict, field, frozen
 
@@ -42,6 +42,8 @@ __all__ = ["AccessLog", "BackendTls", "Certificate", "FrontTls", "Headers", "Htt
 
 #: The statuses of the errors that the proxy answers by itself.
 _OWN_ERRORS = (400, 403, 404, 408, 414, 431, 501, 502, 503, 504, 505)
+
+_USE_ENVOY = 'only `proxy: envoy` has HTTP/2 and compression; put it in front, as in the guide "Serve HTTP/2"'
 
 
 @frozen(kw_only=True)
@@ -104,6 +106,8 @@ class AccessLog:
 @frozen(kw_only=True)
 class HttpOptions(RelayOptions):
     """These options apply to one load balancer that uses the proxy `http`."""
+
+    advice_for_unknown_keys: ClassVar[dict[str, str]] = {"http2": _USE_ENVOY, "compression": _USE_ENVOY}
 
     tries: int = tries_field()
     """How many backends the proxy tries for one request, from 1 to 16. The proxy tries each backend at most once. If
@@ -183,6 +187,11 @@ class HttpOptions(RelayOptions):
     """
     https_port: int = 443
     """The port in the URLs to which `redirectToHttps` redirects."""
+    acme_challenges: bool = False
+    """If true, the proxy answers the CA's HTTP-01 challenges for the agent `acme`. Set this key on port 80. Neither
+    routes nor `redirectToHttps` or `sourceRanges` apply to the request of such a challenge. Other requests below
+    `/.well-known/acme-challenge/` are served as usual.
+    """
     request_headers: RequestHeaders = field(factory=RequestHeaders)
     """Changes to the headers of every request. The changes are applied after the proxy has added its own headers, such
     as `X-Forwarded-For`. Values are plain text, without variables. You can set `Host`, but not add or remove it. You
@@ -254,8 +263,9 @@ class HttpOptions(RelayOptions):
                 yield ("errorPages", index, "file"), (PLAIN, str(page.file))
 
 
-def wire_options(options: HttpOptions, workers: int) -> Message:
+def wire_options(options: HttpOptions, workers: int, challenge_file: str = "") -> Message:
     """Return the options for each of `workers` processes; they share the connections evenly."""
+    answers_itself = options.redirect_to_https or options.acme_challenges or any(it.answer for it in options.routes)
     names = name_routes([(route.name, route.host + route.path) for route in options.routes])
     rerouting = Rerouting(options.routes, options.request_headers)
     routes = [
@@ -287,7 +297,8 @@ def wire_options(options: HttpOptions, workers: int) -> Message:
         ],
         "requestSourceRanges": [str(network) for network in options.source_ranges],
         "redirectToHttps": options.redirect_to_https,
-        "needsBackends": not options.redirect_to_https and not any(route.answer for route in options.routes),
+        "needsBackends": not answers_itself,
+        "challengeFile": challenge_file if options.acme_challenges else "",
         "httpsPort": options.https_port,
         "requestHeaders": _wire_headers(options.request_headers),
         "responseHeaders": _wire_headers(options.response_headers),

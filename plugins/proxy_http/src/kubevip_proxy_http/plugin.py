@@ -9,6 +9,7 @@ configuration and this machine. Imports are late, because every command loads th
 from __future__ import annotations
 
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import TYPE_CHECKING
 
 from attrs import evolve
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
 @asynccontextmanager
 async def open_http(config: HttpConfig, host: Host) -> AsyncGenerator[Proxy]:
     """Start the workers; they end when the block is left."""
+    from kubevip_dataplane.pem import CHALLENGE_FILE
     from kubevip_dataplane.pool import WorkerProxy, open_pool, usable_cpus
 
     count = usable_cpus() if config.workers == "auto" else config.workers
@@ -37,7 +39,8 @@ async def open_http(config: HttpConfig, host: Host) -> AsyncGenerator[Proxy]:
         state_dir=host.state_dir,
         drained=host.drained_backends,
     ) as pool:
-        yield WorkerProxy(pool, HttpOptions(), wire_options, takes_edits=True)
+        encode = partial(wire_options, challenge_file=str(host.state_dir / CHALLENGE_FILE))
+        yield WorkerProxy(pool, HttpOptions(), encode, takes_edits=True)
 
 
 def describe_http(config: HttpConfig, outlook: Outlook) -> Description:

@@ -93,7 +93,7 @@ class Route:
 class TcpTls(WorkerTls):
     """These settings make the load balancer terminate TLS for its clients.
 
-    Set `certificates`, `certificateDirectory` or both.
+    Set at least one of `automaticCertificates`, `certificates` and `certificateDirectory`.
     """
 
     alpn: tuple[str, ...] = ()

@@ -20,10 +20,12 @@ from kubevip._contract.roles import CertificateSource, Role
 from kubevip._structuring.roles import find_marked
 from kubevip.status import CertificateRow, list_some
 from kubevip_daemon._config.review.sections import list_sections
+from kubevip_keeper.tls import AUTOMATIC_DIRECTORY
 from kubevip_keeper.x509 import read_certificates
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
+    from pathlib import Path as FilePath
 
     from kubevip._contract.places import Path, Place, Places
     from kubevip._runtime.resolved import Resolved
@@ -56,23 +58,45 @@ def examine_certificates(resolved: Resolved) -> dict[CertificateRow, Place]:
     """Return the state of each certificate file, with the first place that uses it. Blocks."""
     now = time.time()  # noqa: TID251 -- certificates have wall-clock times
     found: dict[tuple[str, str], tuple[CertificateRow, Place]] = {}
+    marked = (it for instance in resolved.instances for it in find_marked(instance.config))
+    certified = [it.value.lower() for it in marked if it.role is Role.CERTIFIED_NAME]
     for section, places in list_sections(resolved):
-        for row, place in _examine_section(section, places, now):
+        for row, place in _examine_section(section, places, certified, now):
             known_row, _ = found.setdefault((row.file, row.use), (row, place))
             if row.problem and not known_row.problem:
                 found[row.file, row.use] = row, place
     return dict(found.values())
 
 
-def _examine_section(section: object, places: Places, now: float) -> Iterator[tuple[CertificateRow, Place]]:
-    """Yield the state and the place of each certificate file that one section of the configuration names."""
+def list_automatic_certificates(state_dir: FilePath) -> Iterator[CertificateRow]:
+    """Yield the expiry of each automatic certificate. The plugin that renews them reports their problems. Blocks."""
+    for file in sorted((state_dir / AUTOMATIC_DIRECTORY).glob("*.pem")):
+        chain = _read(CertificateSource(file=file, use="server"))
+        if chain:
+            yield CertificateRow(str(file), "server", find_expiring(chain, "server").not_after)
+
+
+def _examine_section(
+    section: object, places: Places, certified: Sequence[str], now: float
+) -> Iterator[tuple[CertificateRow, Place]]:
+    """Yield the state and the place of each certificate file that one section of the configuration names.
+
+    :param certified: the names that get automatic certificates.
+    """
     found = [(source, path, _read(source)) for source, path in _find_sources(section)]
     read = [(source, path, chain) for source, path, chain in found if chain]
     names = [name for source, _, chain in read if source.use == "server" for name in chain[0].names]
-    hosts = dict.fromkeys(it.value for it in find_marked(section) if it.role is Role.SERVED_NAME)
+    marked = list(find_marked(section))
+    automatic_key = next((it.path for it in marked if it.role is Role.AUTOMATIC_CERTIFICATES and it.value), None)
+    if automatic_key is not None:
+        names += certified
+    hosts = dict.fromkeys(it.value for it in marked if it.role is Role.SERVED_NAME)
     uncovered = [host for host in hosts if host and names and not is_covered(host, names)]
     if any(source.use == "server" and not chain for source, _, chain in found):
         uncovered = []  # a file that cannot be read may be the one for these hosts
+    if automatic_key is not None and (uncovered or not certified):
+        yield _describe_missing_names(uncovered), places.at(*automatic_key)
+        uncovered = []
     for source, path, chain in read:
         expiring = find_expiring(chain, source.use)
         problem = describe_dates(expiring, now) or describe_misuse(chain, source.use)
@@ -80,6 +104,15 @@ def _examine_section(section: object, places: Places, now: float) -> Iterator[tu
             problem = problem or f"no certificate is valid for the host {list_some(uncovered)}; add one"
             uncovered = []
         yield CertificateRow(str(source.file), source.use, expiring.not_after, problem), places.at(*path)
+
+
+def _describe_missing_names(hosts: Sequence[str]) -> CertificateRow:
+    """Return a row, without a file and an expiry, for hosts that get no automatic certificate; none: no host does."""
+    if hosts:
+        problem = f"no agent gets one for the host {list_some(hosts)}; add it to the `names` of the agent"
+    else:
+        problem = "no agent gets any; add one under `agents`, and list your sites in its `names`"
+    return CertificateRow("automatic certificates", "server", None, problem)
 
 
 def _find_sources(section: object) -> Iterator[tuple[CertificateSource, Path]]:

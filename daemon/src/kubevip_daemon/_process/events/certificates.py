@@ -14,9 +14,11 @@ from anyio import CapacityLimiter, sleep
 
 from kubevip._contract.toolbox.background import in_background
 from kubevip.status import list_some
-from kubevip_daemon._config.review.certificates import examine_certificates
+from kubevip_daemon._config.review.certificates import examine_certificates, list_automatic_certificates
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from kubevip._contract.toolbox.latest import Latest
     from kubevip._runtime.resolved import Resolved
     from kubevip.status import CertificateRow
@@ -33,9 +35,10 @@ MAX_PAUSE_SECONDS = 300.0
 class CertificateWatch:
     """Has the current state of the certificates in `rows`, while `run` runs."""
 
-    def __init__(self, wanted: Latest[Resolved | None]) -> None:
+    def __init__(self, wanted: Latest[Resolved | None], state_dir: Path) -> None:
         self.rows: tuple[CertificateRow, ...] = ()
         self._wanted = wanted
+        self._state_dir = state_dir
         self._thread = CapacityLimiter(1)
 
     async def run(self) -> None:
@@ -44,7 +47,7 @@ class CertificateWatch:
             work_seconds = 0.0
             resolved = self._wanted.value
             if resolved is not None:
-                rows, work_seconds = await in_background(partial(_examine, resolved), self._thread)
+                rows, work_seconds = await in_background(partial(_examine, resolved, self._state_dir), self._thread)
                 known = set(self.rows)
                 new = [f"{it.file}: {it.problem}" for it in rows if it.problem and it not in known]
                 if new:
@@ -53,8 +56,8 @@ class CertificateWatch:
             await sleep(min(max(POLL_SECONDS, work_seconds / MAX_SHARE), MAX_PAUSE_SECONDS))
 
 
-def _examine(resolved: Resolved) -> tuple[tuple[CertificateRow, ...], float]:
+def _examine(resolved: Resolved, state_dir: Path) -> tuple[tuple[CertificateRow, ...], float]:
     """Return the rows, and the CPU time that they took."""
     began = time.thread_time()
-    rows = tuple(examine_certificates(resolved))
+    rows = (*examine_certificates(resolved), *list_automatic_certificates(state_dir))
     return rows, time.thread_time() - began

@@ -16,10 +16,21 @@ from typing import TYPE_CHECKING, NamedTuple
 from anyio import CapacityLimiter, Event, move_on_after
 
 from kubevip import in_background
-from kubevip_dataplane.pem import DIRECTORY, PLAIN, PemError, key_of, list_directory, read_pem
+from kubevip_dataplane.pem import (
+    AUTOMATIC,
+    DIRECTORY,
+    PLAIN,
+    PemError,
+    key_of,
+    list_directory,
+    read_directory,
+    read_pem,
+)
+from kubevip_keeper.tls import AUTOMATIC_DIRECTORY
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
+    from pathlib import Path
 
     from kubevip_dataplane.pem import Contents, PemFiles
 
@@ -41,9 +52,11 @@ class Files:
     """Caches the content of files, and keeps it up to date while any listener follows them.
 
     :param inherited: the content that the previous version of kubevip had. It is used for files that are invalid now.
+    :param state_dir: has the automatic certificates.
     """
 
-    def __init__(self, inherited: Contents | None = None) -> None:
+    def __init__(self, inherited: Contents | None = None, state_dir: Path | None = None) -> None:
+        self._automatic_directory = "" if state_dir is None else str(state_dir / AUTOMATIC_DIRECTORY)
         self._inherited = inherited or {}
         # By owner: its files, and its callback.
         self._followers: dict[object, tuple[frozenset[PemFiles], Callable[[], None]]] = {}
@@ -109,18 +122,30 @@ class Files:
     def _read(self, files: PemFiles) -> _Snapshot:
         """Read `files`. Return the previous snapshot object if they have not changed. Blocks."""
         known = self._snapshots.get(files) or _Snapshot(None, self._inherited.pop(key_of(files), None))
+        is_automatic = files == AUTOMATIC
+        if is_automatic:
+            files = (DIRECTORY, self._automatic_directory)
         stamp = _stamps(files)  # taken first, so that the next poll sees a change during the read
         if stamp == known.stamp and not known.problem:  # retry after an error, which may be temporary
             return known
         try:
-            return _Snapshot(stamp, read_pem(files))
+            return _Snapshot(stamp, _read_automatic(files[1]) if is_automatic else read_pem(files))
         except OSError as error:
-            texts = known.texts or (error.usable if isinstance(error, PemError) else None)
+            usable = error.usable if isinstance(error, PemError) else None
+            texts = known.texts or usable
             kept = ": its old content stays in use" if texts else ""
+            if is_automatic:  # one bad file must not hold up the renewals of all others
+                texts = usable or known.texts or []
+                kept = ""
             problem = f"{error.filename or files[-1]} cannot be used ({error.strerror}){kept}"
             if problem == known.problem and stamp == known.stamp:
                 return known
             return _Snapshot(stamp, texts, problem)
+
+
+def _read_automatic(directory: str) -> list[str]:
+    """Return the texts of the automatic certificates. Until the first one exists, the directory may be missing."""
+    return read_directory(directory) if os.path.isdir(directory) else []
 
 
 def _stamps(files: PemFiles) -> list[tuple[int, ...]]:

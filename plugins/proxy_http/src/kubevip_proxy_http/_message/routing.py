@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from kubevip_proxy_http._message.messages import Request
 
 _HTTPS_PORT = 443
+_CHALLENGE_PATH = b"/.well-known/acme-challenge/"  # RFC 8555 8.3
 
 #: The maximum number of hosts whose routes are cached. A limit is needed because clients choose the host.
 MAX_HOSTS = 4096
@@ -194,6 +195,7 @@ class Routes:
     :param admits: returns whether a client's address may send requests at all; None: all may.
     :param redirects: whether requests that take no route are sent to HTTPS, on `https_port`.
     :param is_in_order: the routes are tried in the given order instead.
+    :param read_challenge: returns the answer to the current HTTP-01 challenge, or nothing; None: ignore challenges.
     """
 
     def __init__(
@@ -204,7 +206,9 @@ class Routes:
         redirects: bool = False,
         https_port: int = _HTTPS_PORT,
         is_in_order: bool = False,
+        read_challenge: Callable[[], bytes] | None = None,
     ) -> None:
+        self._read_challenge = read_challenge
         self._routes = [*routes] if is_in_order else sorted(routes, key=_precedence)
         self.default = Route(Matcher("", "/"), redirects=redirects)
         """The route of the requests that take no other."""
@@ -221,6 +225,10 @@ class Routes:
 
         :raises Refused: when the client is not admitted, or servers would disagree about the route.
         """
+        if self._read_challenge is not None and request.target.startswith(_CHALLENGE_PATH):
+            answer = self._read_challenge()  # "TOKEN.THUMBPRINT"
+            if answer and request.target == _CHALLENGE_PATH + answer.partition(b".")[0]:
+                return self.default, request.target, Refused(200, "", page=(b"text/plain", answer))
         if self._admits is not None and not self._admits(forwarding.source):
             raise _forbidden()
         try:

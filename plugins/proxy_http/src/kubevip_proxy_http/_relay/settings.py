@@ -8,11 +8,11 @@ timeouts, header changes and sticky sessions for those requests.
 from __future__ import annotations
 
 import re
-from functools import lru_cache
+from functools import lru_cache, partial
 from hashlib import blake2b
 from typing import TYPE_CHECKING
 
-from kubevip_dataplane.pem import PLAIN, key_of
+from kubevip_dataplane.pem import PLAIN, key_of, read_text
 from kubevip_dataplane.worker import Settings, SourceRanges
 from kubevip_proxy_http._message.conditions import Condition, Matcher
 from kubevip_proxy_http._message.fields import FieldEdits
@@ -224,11 +224,28 @@ def _make_routes(wire: Message, routes: Sequence[Route]) -> Routes | None:
     """Return the router of a listener; None if every request may simply go to any backend."""
     admits = _make_address_test(wire["requestSourceRanges"])
     redirects = wire["redirectToHttps"]
-    if not routes and admits is None and not redirects:
+    challenge_file = wire["challengeFile"]
+    if not routes and admits is None and not redirects and not challenge_file:
         return None
     return Routes(
-        routes, admits=admits, redirects=redirects, https_port=wire["httpsPort"], is_in_order=wire["isInWrittenOrder"]
+        routes,
+        admits=admits,
+        redirects=redirects,
+        https_port=wire["httpsPort"],
+        is_in_order=wire["isInWrittenOrder"],
+        read_challenge=partial(_read_challenge, challenge_file) if challenge_file else None,
     )
+
+
+def _read_challenge(file: str) -> bytes:
+    """Return the answer to the current HTTP-01 challenge; empty if there is none.
+
+    The worker reads the file for each such request, so that the agent need not wait until all workers have the answer.
+    """
+    try:
+        return read_text(file).encode("latin-1")
+    except OSError:
+        return b""
 
 
 def _read_pages(pages: Sequence[Message], contents: Contents) -> Iterator[tuple[int, tuple[bytes, bytes]]]:

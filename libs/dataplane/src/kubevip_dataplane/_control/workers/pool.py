@@ -229,7 +229,7 @@ class WorkerPool:
 
     :param command: arguments of the interpreter that start a worker.
     :param before: the state that the previous version of kubevip passed on in an upgrade.
-    :param state_dir: keeps the addresses of names for the next process.
+    :param state_dir: keeps the addresses of names for the next process, and has the automatic certificates.
     :param drained: the backends that an operator has drained.
     """
 
@@ -252,7 +252,7 @@ class WorkerPool:
         self.problem_log = ProblemLog()
         inherited: Message = {} if before is None else dict(before.state)
         self.reserved_ports = ReservedPorts()
-        self.files = Files(inherited.get("pem"))
+        self.files = Files(inherited.get("pem"), state_dir)
         self.workers = tuple(Worker(self, index) for index in range(count))
         self.hosted: dict[str, HostedListener] = {}
         """The served listeners by id, in the order in which they came."""
