@@ -13,6 +13,7 @@ from tests.waiting import wait_until
 VIP = "10.77.0.75"
 TUTORIAL = "docs/tutorial/first-cluster.md"
 HTTP = "docs/how-to/serve/http.md"
+HTTP2 = "docs/how-to/serve/http2.md"
 TWO_SERVERS = "docs/how-to/serve/two-servers.md"
 DNS_VIP = "10.77.0.53"
 
@@ -140,7 +141,9 @@ STEPS = {
         "Route by path",
         client_gets(f"{_SHOP}/api/users", "API /users"),
         client_gets(f"{_SHOP}/admin -I", "HTTP/1.1 403 ..."),
-        "gRPC, HTTP/2 and HTTP/3 with Envoy",
+    ],
+    HTTP2: [
+        "Load balance gRPC",
         client_gets(f"curl -sS --http2-prior-knowledge http://{VIP}:9000/", "HTTP/2.0"),
     ],
     "docs/how-to/serve/databases.md": [
