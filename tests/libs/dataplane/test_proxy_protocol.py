@@ -30,7 +30,13 @@ def test_header_is_read_as_it_was_written(source: tuple[str, int], target: tuple
 
 
 @pytest.mark.parametrize(
-    "header", [b"PROXY UNKNOWN\r\n", b"PROXY UNKNOWN x y\r\n", b"\r\n\r\n\0\r\nQUIT\n\x20\x00\x00\x03abc"]
+    "header",
+    [
+        b"PROXY UNKNOWN\r\n",
+        b"PROXY UNKNOWN x y\r\n",
+        b"PROXY UNKNOWN".ljust(105) + b"\r\n",
+        b"\r\n\r\n\0\r\nQUIT\n\x20\x00\x00\x03abc",
+    ],
 )
 def test_header_without_an_address_is_skipped(header: bytes) -> None:
     assert decode_header(header + b"x") == Origin(header)
@@ -47,6 +53,7 @@ def test_header_without_an_address_is_skipped(header: bytes) -> None:
         b"PROXY TCP4 192.0.2.7 192.0.2.1 70000 443\r\n",
         b"PROXY TCP4 192.0.2.7 1.2 40000 443\r\n",
         b"PROXY " + b"x" * 110,
+        b"PROXY UNKNOWN".ljust(106) + b"\r\n",
         b"\r\n\r\n\0\r\nQUIT\n\x31\x11\x00\x0c" + bytes(12),
         b"\r\n\r\n\0\r\nQUIT\n\x21\x11\x00\x04" + bytes(4),
         b"\r\n\r\n\0\r\nQUIT\n\x21\x11\xff\xff",

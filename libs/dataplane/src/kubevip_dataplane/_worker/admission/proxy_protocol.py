@@ -74,7 +74,7 @@ def decode_header(data: bytes) -> Origin | None:
     """
     if data.startswith(_SIGNATURE[: len(data)]):
         return _decode_binary(data)
-    line = _line(data)
+    line = _line(data, 0, _MAX_LINE_BYTES)
     if line is None:
         if b"\n" in data or len(data) >= _MAX_LINE_BYTES or not data.startswith(b"PROXY "[: len(data)]):
             raise ValueError("no PROXY header")
