@@ -56,6 +56,7 @@ def test_careless_response_is_normalized(make_bench, sent, passed, step):
         b"Content-Length: 2\n 2",
         b"Content-Length: 2\nTransfer-Encoding : chunked",
         b"A: b\rContent-Length: 2",
+        b"Host: a\rContent-Length: 2",
         b" Content-Length: 2",
         b"no colon",
     ],

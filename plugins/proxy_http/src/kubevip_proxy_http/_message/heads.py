@@ -124,6 +124,8 @@ class ResponseReader:
         try:
             response = _read_response(head)
         except Refused:
+            if _bare_carriage_return(head):  # it may hide a header in a line that `normalize_head` drops
+                raise
             response = _read_response(normalize_head(head))
             response.size = len(head)
             response.is_normalized = True
