@@ -257,10 +257,15 @@ def test_agent_loads_pyroute2_only_for_a_lease():
     assert subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout == "False\n"
 
 
-def test_client_survives_every_damaged_answer():
+def make_answer():
     frame = bytearray(build_request(Request(kind=Kind.DISCOVER, identity=IDENTITY), 7, bytes(6)))
     frame[42], frame[58:62] = 2, IPv4Address(FIRST).packed
     frame[282:] = bytes([53, 1, 5, 54, 4, 192, 168, 0, 1, 51, 4, 255, 255, 255, 255, 255])
+    return frame
+
+
+def test_client_survives_every_damaged_answer():
+    frame = make_answer()
     answer = read_reply(bytes(frame))
     assert (peek_xid(bytes(frame)), str(answer.address), answer.lease_seconds) == (7, FIRST, 2**32 - 1)
     changed = [frame[:at] + bytes([byte]) + frame[at + 1 :] for at in range(282, len(frame)) for byte in (0, 1, 3, 61)]
