@@ -316,6 +316,7 @@ envoy:
     maxHeaderBytes: 100000
     reuseConnections: false
     trustedProxies: [10.9.0.0/24]
+    compression: true
     http3: true
 - of: proxy envoy options
   at: loadBalancers.0.envoy

@@ -211,12 +211,16 @@ class Lab:
     router: Bird
     hosts: dict
     context: ssl.SSLContext
+    automatic_certificate: Path
 
     def reload(self, config):
         """Give the node `config`, and return the answer of `kubevip reload`."""
         self.node.file.with_suffix(".new").write_text(json.dumps(config, indent=1))
         self.node.file.with_suffix(".new").replace(self.node.file)
         if self.node.daemon.pid is None:
+            self.node.state.mkdir(0o700, exist_ok=True)
+            (self.node.state / "certificates").mkdir(0o700, exist_ok=True)
+            shutil.copy(self.automatic_certificate, self.node.state / "certificates")
             self.node.daemon.start()
             self.node.wait_for(self.node.status)
         return self.node.request("reload", wait=True)
@@ -260,7 +264,7 @@ def open_lab(folder, authority):
         node = Node(hosts["n1"], folder, ",".join(it.name for it in installed()))
         allow_reading(node)
         stack.callback(node.stop)
-        yield Lab(node, router, hosts, client)
+        yield Lab(node, router, hosts, client, authority.issue("automatic.example"))
 
 
 def has_changed(node, before):

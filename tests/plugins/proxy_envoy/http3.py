@@ -26,9 +26,9 @@ class Client(QuicConnectionProtocol):
         for one in self._http.handle_event(event):
             self._events.put_nowait(one)
 
-    async def get(self, host: str) -> tuple[int, bytes]:
-        """Return the status and the body of "/"."""
-        fields = {b":method": b"GET", b":scheme": b"https", b":authority": host.encode(), b":path": b"/"}
+    async def get(self, host: str, path: str) -> tuple[int, bytes]:
+        """Return the status and the body."""
+        fields = {b":method": b"GET", b":scheme": b"https", b":authority": host.encode(), b":path": path.encode()}
         self._http.send_headers(self._quic.get_next_available_stream_id(), [*fields.items()], end_stream=True)
         self.transmit()
         status, body = 0, b""
@@ -42,10 +42,10 @@ class Client(QuicConnectionProtocol):
                 return status, body
 
 
-async def get(port: int, host: str, authority: Path) -> tuple[int, bytes]:
-    """Return the status and the body of https://HOST/, asked at that port of this machine."""
+async def get(port: int, host: str, authority: Path, path: str = "/") -> tuple[int, bytes]:
+    """Return the status and the body of https://HOST/PATH, asked at that port of this machine."""
     known = QuicConfiguration(alpn_protocols=H3_ALPN, server_name=host)
     known.load_verify_locations(cafile=str(authority))
     async with connect("127.0.0.1", port, configuration=known, create_protocol=Client) as client:
         assert isinstance(client, Client)
-        return await client.get(host)
+        return await client.get(host, path)

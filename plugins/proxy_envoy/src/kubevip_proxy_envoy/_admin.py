@@ -70,7 +70,8 @@ class Admin:
     def refusals(self) -> Mapping[str, str]:
         """Return why listeners and clusters were refused, by name."""
         found: dict[str, str] = {}
-        for kind, key in (("dynamic_listeners", "listener"), ("dynamic_active_clusters", "cluster")):
+        listeners = "dynamic_listeners&mask=name,error_state.details"  # without their certificates, which may be many
+        for kind, key in ((listeners, "listener"), ("dynamic_active_clusters", "cluster")):
             for config in self._get(f"/config_dump?resource={kind}").get("configs", ()):
                 details = config.get("error_state", {}).get("details")
                 if details:

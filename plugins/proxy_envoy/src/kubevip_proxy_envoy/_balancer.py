@@ -9,11 +9,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from anyio import Event
+from anyio import Event, current_time
 from attrs import evolve
 
 from kubevip import Backend, BackendCheck, Duration, ListenerHealth
+from kubevip_dataplane.pem import AUTOMATIC, key_of
 from kubevip_dataplane.pool import BackendWatch, HealthReporter
+from kubevip_proxy_envoy._automatic import AutomaticCertificates
 from kubevip_proxy_envoy._backends import BackendConnections, ResponseCounts
 from kubevip_proxy_envoy._settings import Settings, files_of
 
@@ -27,6 +29,8 @@ if TYPE_CHECKING:
 
 #: The check for a load balancer without `healthCheck`. As in `proxy: http`, a backend must accept connections.
 DEFAULT_CHECK = BackendCheck(type="tcp", timeout=Duration(1.8), rise=1, fall=1)
+
+_POSTPONED = "the automatic certificates have changed very often: Envoy gets the last change later, to save memory"
 
 
 class Balancer:
@@ -53,6 +57,7 @@ class Balancer:
         self._watch = BackendWatch(pool, listener.backends, None, self._update)
         self.connections = BackendConnections()
         self.responses = ResponseCounts()
+        self._automatic = AutomaticCertificates()
         self._changed = changed
         self._health = HealthReporter(listener.name, report)
         self.front: Serving | None = None
@@ -121,13 +126,19 @@ class Balancer:
             return  # Envoy goes on with the backends that it has, until the new names have addresses
         gone = self.connections.replace(known, self._watch.is_still_named, self._listener.drain_seconds)
         self.responses.replace(known, gone)
+        contents = self._pool.files.contents(needed)
+        if AUTOMATIC in needed:
+            self._automatic.offer(contents.get(key_of(AUTOMATIC), []), current_time())
+        else:
+            self._automatic = AutomaticCertificates()
         settings = Settings(
             address=self._listener.address,
             port=self._listener.port,
             options=self._options,
             check=self._check,
             backends=known,
-            contents=self._pool.files.contents(needed),
+            contents=contents,
+            automatic=self._automatic.texts,
         ).without_broken_certificates()
         if settings is None:
             self.is_ready.set()
@@ -159,6 +170,8 @@ class Balancer:
             self.connections.finish_now({*down} - {*self._down})
         self._down = frozenset(down)
         self._problem = problem
+        if self._automatic.is_due(current_time()):
+            self._update()
         self._report_health()
 
     def set_front_health(self, health: ListenerHealth) -> None:
@@ -177,6 +190,9 @@ class Balancer:
         unusable = self._pool.files.find_unusable(files)
         failed = down.keys() - self._watch.loops
         is_all_down = self._check is not DEFAULT_CHECK and bool(used) and used <= failed and not self._watch.unchecked()
+        warning = self._pool.files.find_problem(files) or self._watch.find_warning()
+        if not warning and self._automatic.is_postponed:
+            warning = _POSTPONED
         self._health.tell(
             self._watch.backends,
             down,
@@ -184,7 +200,7 @@ class Balancer:
             connections=front.connections,
             accepted=front.accepted,
             problem=unusable or self._problem or (front.problem if is_front_problem else ""),
-            warning="" if unusable else self._pool.files.find_problem(files) or self._watch.find_warning(),
+            warning="" if unusable else warning,
             is_broken=front.is_broken,
             requests=self.responses.read(),
         )

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from ipaddress import IPv4Network, IPv6Network
 from pathlib import Path
-from typing import Literal
+from typing import ClassVar, Literal
 
 from attrs import field, frozen
 
@@ -45,6 +45,10 @@ class EnvoyConfig:
 class EnvoyOptions:
     """These options apply to one load balancer that has `proxy: envoy`."""
 
+    advice_for_unknown_keys: ClassVar[dict[str, str]] = {
+        "routes": 'only `proxy: http` has routes; put it behind Envoy, as in the guide "Serve HTTP/2"'
+    }
+
     http2: bool = False
     """If true, Envoy uses HTTP/2 towards the backends, which gRPC backends need. This key does not affect clients,
     which choose their HTTP version themselves.
@@ -52,6 +56,11 @@ class EnvoyOptions:
     http3: bool = False
     """If true, clients may also use HTTP/3, on the UDP port with the same number. Responses advertise HTTP/3 in the
     header `alt-svc`. This key needs `tls`.
+    """
+    compression: bool = False
+    """If true, Envoy compresses text, such as HTML, CSS, JavaScript and JSON, for clients that accept Brotli or gzip.
+    It leaves ranges, gRPC, server-sent events and compressed responses unchanged. The `ETag` of a response that Envoy
+    has compressed becomes weak. This key needs Envoy 1.38 or later.
     """
     connect_timeout: Duration = field(default=Duration(1.0))
     """How long a backend may take to accept a connection before Envoy tries the next backend."""

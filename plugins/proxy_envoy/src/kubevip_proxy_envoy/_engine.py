@@ -18,6 +18,7 @@ from kubevip import Backoff
 from kubevip.errors import ProxyError
 from kubevip_dataplane.pool import WorkerProcess, show_status
 from kubevip_proxy_envoy._admin import Admin
+from kubevip_proxy_envoy._automatic import DRAIN_SECONDS
 from kubevip_proxy_envoy._files import Files
 from kubevip_proxy_envoy._requests import RequestLog
 from kubevip_proxy_envoy._resources.bootstrap import bootstrap
@@ -45,9 +46,9 @@ MAX_PAUSE_SECONDS = 30.0
 #: log.
 _ARGUMENTS = ("--disable-hot-restart", "--log-level", "error", "--file-flush-interval-msec", "500")
 
-#: After an edit of `tls` or `trustedProxies`, Envoy drains the older connections. It closes each after a response, with
+#: After a change of a listener, Envoy drains the older connections. It closes each after a response, with
 #: a probability that grows from 0 to 1 over this time, and then closes the rest. Its default is ten minutes.
-_DRAIN = ("--drain-time-s", "86400")
+_DRAIN = ("--drain-time-s", str(DRAIN_SECONDS))
 
 
 class Engine:

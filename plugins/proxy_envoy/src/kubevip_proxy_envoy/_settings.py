@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, NamedTuple
 from attrs import evolve, frozen
 
 from kubevip_dataplane.options import find_pem_files
-from kubevip_dataplane.pem import key_of
+from kubevip_dataplane.pem import AUTOMATIC, key_of, pair_up
 from kubevip_proxy_envoy._resources.clusters import cluster
-from kubevip_proxy_envoy._resources.listeners import listener, quic_listener
+from kubevip_proxy_envoy._resources.listeners import listener, quic_listener, tls_context
 from kubevip_proxy_envoy._resources.routes import routes
 
 if TYPE_CHECKING:
@@ -45,13 +45,14 @@ class Settings:
     check: BackendCheck
     backends: Sequence[Backend]
     contents: Contents  # the text of the certificate, key and CA files
+    automatic: Sequence[str]  # each automatic certificate, followed by its key
 
     def without_broken_certificates(self) -> Settings | None:
-        """Return a copy without unreadable certificates. Return None if none is left, or another file is missing."""
+        """Return a copy without unreadable certificates, or None if the load balancer cannot serve without a file."""
         options = self.options
         if options.tls is not None:
             usable = tuple(it for it in options.tls.certificates if key_of(it.files) in self.contents)
-            if not usable:
+            if not usable and not options.tls.automatic_certificates:
                 return None
             options = evolve(options, tls=evolve(options.tls, certificates=usable))
         is_complete = all(key_of(files) in self.contents for files in files_of(options, self.check))
@@ -59,7 +60,11 @@ class Settings:
 
     def listener_names(self, name: str) -> tuple[str, ...]:
         """Return the names of the listeners in Envoy: one for the workers, and one for HTTP/3."""
-        return (name, f"{name}-http3") if self.options.http3 else (name,)
+        return (name, f"{name}-http3") if self.options.http3 and self._has_certificate else (name,)
+
+    @property
+    def _has_certificate(self) -> bool:
+        return self.options.tls is not None and bool(self.options.tls.certificates or self.automatic)
 
     def resources(self, name: str, ca_bundle: str, log: Path) -> Resources:
         """Return the resources of the load balancer `name`.
@@ -71,14 +76,16 @@ class Settings:
         files = {
             Path(file): text.encode()
             for pem_files in files_of(options, self.check)
+            if pem_files != AUTOMATIC
             for file, text in zip(pem_files, self.contents[key_of(pem_files)], strict=True)
         }
-        listeners = [listener(name, options, files, log)]
-        if options.http3:
+        tls = None
+        if options.tls is not None and self._has_certificate:
+            tls = tls_context(options.tls, files, pair_up(self.automatic))
+        listeners = [listener(name, options, tls, log)]
+        if options.http3 and tls is not None:
             endpoint = str(self.address or ("" if has_ipv6() else "0.0.0.0"))
-            listeners.append(
-                quic_listener(self.listener_names(name)[1], name, endpoint, self.port, options, files, log)
-            )
+            listeners.append(quic_listener(self.listener_names(name)[1], name, endpoint, self.port, options, tls, log))
         backends_cluster = cluster(name, self.backends, options, self.check, files, ca_bundle)
         return Resources(listeners, routes(name, self.port, options), backends_cluster)
 

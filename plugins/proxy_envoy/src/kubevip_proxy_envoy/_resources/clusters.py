@@ -9,7 +9,7 @@ from __future__ import annotations
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
-from kubevip_proxy_envoy._resources.names import MAX_HEADERS, Resource, extension, inline, span, typed
+from kubevip_proxy_envoy._resources.names import MAX_HEADERS, Resource, extension, inline, span, tls_certificate, typed
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -215,7 +215,7 @@ def _transport(
         common["validation_context"] = validation
     if tls.cert_file is not None:
         key = files[tls.key_file or tls.cert_file]
-        common["tls_certificates"] = [{"certificate_chain": inline(files[tls.cert_file]), "private_key": inline(key)}]
+        common["tls_certificates"] = [tls_certificate(files[tls.cert_file], key)]
     sni = {"sni": name} if name and not _is_address(name) else {}
     # Envoy would resume the session of one site for another, and the backend would then present no certificate.
     sessions = {"max_session_keys": 0} if tls.server_name_from_host else {}

@@ -10,7 +10,8 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Any
 
-from kubevip_proxy_envoy._resources.names import MAX_HEADERS, Resource, extension, inline, typed
+from kubevip_proxy_envoy._resources.compression import compressors
+from kubevip_proxy_envoy._resources.names import MAX_HEADERS, Resource, extension, inline, tls_certificate, typed
 from kubevip_proxy_envoy._resources.routes import OWN_CONNECTIONS, find_routes, mark_requests
 
 if TYPE_CHECKING:
@@ -27,10 +28,10 @@ _UPGRADES = ("websocket", "SPDY/3.1")
 _LOG_LINE = "%UPSTREAM_HOST% %RESPONSE_CODE% %RESPONSE_DURATION% %DURATION%"
 
 
-def listener(name: str, options: EnvoyOptions, files: Mapping[Path, bytes], log: Path) -> Resource:
+def listener(name: str, options: EnvoyOptions, tls: Resource | None, log: Path) -> Resource:
     """Return the listener `name`, whose requests go to the cluster of the same name. Envoy chooses its port.
 
-    :param files: the content of the files that `options.tls` names.
+    :param tls: the result of `tls_context`. If `options` has `tls` but this is None, Envoy closes every connection.
     :param log: gets a line for each response; the file with the routes is beside it.
     """
 
@@ -45,11 +46,8 @@ def listener(name: str, options: EnvoyOptions, files: Mapping[Path, bytes], log:
         }
         manager = _connection_manager(name, options, log, is_trusted, codec_type="AUTO", http_protocol_options=version)
         resource: Resource = {"filters": [manager]}
-        if options.tls is not None:
-            resource["transport_socket"] = {
-                "name": "tls",
-                "typed_config": _context(options.tls, files, "h2", "http/1.1"),
-            }
+        if tls is not None:
+            resource["transport_socket"] = {"name": "tls", "typed_config": _with_alpn(tls, "h2", "http/1.1")}
         return resource
 
     chains = [chain(is_trusted=False)]
@@ -57,6 +55,8 @@ def listener(name: str, options: EnvoyOptions, files: Mapping[Path, bytes], log:
         networks = dict.fromkeys(options.trusted_proxies)
         ranges = [{"address_prefix": str(it.network_address), "prefix_len": it.prefixlen} for it in networks]
         chains.append({**chain(is_trusted=True), "filter_chain_match": {"source_prefix_ranges": ranges}})
+    if options.tls is not None and tls is None:
+        chains = [{"filters": []}]  # Envoy refuses a TLS context without a certificate
     return typed(
         "config.listener.v3.Listener",
         name=name,
@@ -67,19 +67,18 @@ def listener(name: str, options: EnvoyOptions, files: Mapping[Path, bytes], log:
 
 
 def quic_listener(
-    name: str, cluster: str, address: str, port: int, options: EnvoyOptions, files: Mapping[Path, bytes], log: Path
+    name: str, cluster: str, address: str, port: int, options: EnvoyOptions, tls: Resource, log: Path
 ) -> Resource:
     """Return the listener `name` for HTTP/3, whose requests go to `cluster`.
 
     An empty `address` means every address of both families.
     The listener is bound before its address is on this machine; until then no packet reaches it.
     """
-    assert options.tls is not None  # `EnvoyOptions` checks that
     endpoint = {"protocol": "UDP", "address": address or "::", "port_value": port, "ipv4_compat": not address}
     encryption = extension(
         "quic",
         "transport_sockets.quic.v3.QuicDownstreamTransport",
-        downstream_tls_context=_context(options.tls, files, "h3"),
+        downstream_tls_context=_with_alpn(tls, "h3"),
     )
     manager = _connection_manager(cluster, options, log, False, codec_type="HTTP3", http3_protocol_options={})
     return typed(
@@ -110,6 +109,7 @@ def _match_all_but(words: Sequence[str]) -> list[Resource]:
 def _connection_manager(name: str, options: EnvoyOptions, log: Path, is_trusted: bool, **fields: Any) -> Resource:
     """Return the filter that parses HTTP, routes the requests to the cluster `name`, and logs the responses."""
     line = {"text_format_source": {"inline_string": f"{name} {_LOG_LINE}\n"}}
+    compression = compressors() if options.compression else []
     return extension(
         "http",
         "filters.network.http_connection_manager.v3.HttpConnectionManager",
@@ -123,7 +123,7 @@ def _connection_manager(name: str, options: EnvoyOptions, log: Path, is_trusted:
         upgrade_configs=[{"upgrade_type": protocol} for protocol in _UPGRADES],
         early_header_mutation_extensions=[mark_requests(name, is_trusted=is_trusted)],
         rds=find_routes(log.parent),
-        http_filters=[_own_connections(), extension("router", "filters.http.router.v3.Router")],
+        http_filters=[_own_connections(), *compression, extension("router", "filters.http.router.v3.Router")],
         access_log=[extension("log", "access_loggers.file.v3.FileAccessLog", path=str(log), log_format=line)],
         **fields,
     )
@@ -142,18 +142,15 @@ def _own_connections() -> Resource:
     return {**resource, "disabled": True}
 
 
-def _context(tls: FrontTls, files: Mapping[Path, bytes], *protocols: str) -> Resource:
-    """Return the TLS settings for clients that speak one of `protocols`."""
-    common: Resource = {
-        "alpn_protocols": protocols,
-        "tls_certificates": [
-            {
-                "certificate_chain": inline(files[certificate.cert_file]),
-                "private_key": inline(files[certificate.key_file or certificate.cert_file]),
-            }
-            for certificate in tls.certificates
-        ],
-    }
+def tls_context(tls: FrontTls, files: Mapping[Path, bytes], automatic: Sequence[Sequence[str]]) -> Resource:
+    """Return the TLS settings for clients. Of two certificates for the same name, Envoy serves the first.
+
+    :param files: the content of the files that `tls` names.
+    :param automatic: each automatic certificate with its key.
+    """
+    certificates = [tls_certificate(files[it.cert_file], files[it.key_file or it.cert_file]) for it in tls.certificates]
+    certificates += [tls_certificate(chain.encode(), key.encode()) for chain, key in automatic]
+    common: Resource = {"tls_certificates": certificates}
     if tls.least_version == "1.3":
         common["tls_params"] = {"tls_minimum_protocol_version": "TLSv1_3"}
     if tls.client_ca_file is not None:
@@ -163,3 +160,8 @@ def _context(tls: FrontTls, files: Mapping[Path, bytes], *protocols: str) -> Res
         common_tls_context=common,
         require_client_certificate=tls.client_ca_file is not None and tls.client_certificate == "required",
     )
+
+
+def _with_alpn(tls: Resource, *protocols: str) -> Resource:
+    """Return a copy of the TLS settings for clients that speak one of `protocols`."""
+    return {**tls, "common_tls_context": {**tls["common_tls_context"], "alpn_protocols": protocols}}

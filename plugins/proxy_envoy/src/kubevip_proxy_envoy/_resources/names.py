@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 #: Any: a JSON value; Envoy itself knows the shape.
@@ -9,6 +10,8 @@ Resource = dict[str, Any]
 
 #: The maximum number of headers in a message. Envoy's default of 100 is lower than the limit of `proxy: http`.
 MAX_HEADERS = 1024
+
+_PRIVATE_KEY = re.compile(r"-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*PRIVATE KEY-----|\Z)", re.DOTALL)
 
 
 def typed(kind: str, **fields: Any) -> Resource:
@@ -27,5 +30,13 @@ def span(seconds: float) -> str:
 
 
 def inline(pem: bytes) -> Resource:
-    """Return an Envoy data source that embeds the content of a PEM file."""
-    return {"inline_string": pem.decode("ascii", "replace")}
+    """Return an Envoy data source that embeds a PEM file without its private keys.
+
+    Envoy's admin API and its errors hide only the field `private_key`, so no other field may contain a key.
+    """
+    return {"inline_string": _PRIVATE_KEY.sub("", pem.decode("ascii", "replace"))}
+
+
+def tls_certificate(chain: bytes, key: bytes) -> Resource:
+    """Return a certificate with its private key. Both arguments may be the content of the same PEM file."""
+    return {"certificate_chain": inline(chain), "private_key": {"inline_string": key.decode("ascii", "replace")}}
