@@ -26,7 +26,7 @@ from tests.waiting import until
 
 from kubevip import Backend, BackendCheck, Duration, Listener, ListenerHealth
 from kubevip.errors import ProxyError
-from kubevip.testing import free_port, make_host
+from kubevip.testing import free_port, make_host, make_tenure
 from kubevip_dataplane.options import BackendTls, Certificate, FrontTls
 from kubevip_proxy_envoy._admin import Admin
 from kubevip_proxy_envoy._config import EnvoyConfig, EnvoyOptions
@@ -202,6 +202,20 @@ async def test_envoy_is_started_again_when_it_is_killed(tmp_path: Path) -> None:
         await until(lambda: any("Envoy exited (SIGKILL)" in report.problem for report in reports))
         await answered_by(port, b"a")
         assert reports[-1].problem == ""
+
+
+@pytest.mark.process
+async def test_new_holder_reports_its_failed_backends_again(tmp_path: Path) -> None:
+    """The core forgets the last report when a tenure begins."""
+    reports = list[ListenerHealth]()
+    dead = (Backend(address="127.0.0.1", port=free_port()),)
+    listener = Listener(name="x", protocol="http", address=None, port=free_port(), backends=dead, health_check=CHECK)
+    async with ENVOY.open(EnvoyConfig(), make_host(tmp_path)) as proxy, proxy.stand_by(listener, reports.append) as it:
+        await until(lambda: reports[-1].is_unusable)
+        reports.clear()
+        it.listen(make_tenure(seconds=3600))
+        it.relay()
+        assert reports[-1].is_unusable
 
 
 async def test_missing_program_is_named(tmp_path: Path) -> None:

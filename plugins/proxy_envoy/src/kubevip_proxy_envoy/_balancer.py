@@ -179,6 +179,10 @@ class Balancer:
         self._front_health = health
         self._report_health()
 
+    def repeat_health(self) -> None:
+        """Send the last health report again."""
+        self._health.repeat()
+
     def _report_health(self) -> None:
         front = self._front_health
         # If the workers only fail to reach Envoy, then Envoy's own problem is the better explanation.

@@ -131,6 +131,7 @@ class _Standby(_Serving):
     def relay(self) -> None:
         """Pass the listener to the workers."""
         self._standby.relay()
+        self._balancer.repeat_health()  # the core forgets the last report when a tenure begins
 
     async def close(self) -> None:
         """Stop listening, reset the connections or let them drain."""
