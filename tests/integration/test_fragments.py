@@ -7,7 +7,7 @@ import pytest
 import yaml
 from tests.checkout import ROOT
 from tests.integration.how_to.guide import FRAGMENT, merge, read_block, read_sections
-from tests.integration.how_to.steps import NOT_RUN, PAIR_STEPS, STEPS, TWO_SERVERS, VIP
+from tests.integration.how_to.steps import ENVOY_IN_FRONT, HTTP2, NOT_RUN, PAIR_STEPS, STEPS, TWO_SERVERS, VIP
 from tests.plugins.election_raft.certificates import make_keys
 from tests.plugins.proxy_http.authority import Authority
 
@@ -22,7 +22,7 @@ FRAGMENTS = [
     for _, block in blocks
     if block.startswith(FRAGMENT)
 ]
-ALL_STEPS = {**STEPS, TWO_SERVERS: PAIR_STEPS}
+ALL_STEPS = {**STEPS, TWO_SERVERS: PAIR_STEPS, HTTP2: [ENVOY_IN_FRONT, *STEPS[HTTP2]]}
 RUN = {(page, step) for page, steps in ALL_STEPS.items() for step in steps if isinstance(step, str)}
 
 
@@ -54,7 +54,7 @@ def test_fragments_are_valid_one_after_another(tmp_path, monkeypatch):
     for page, heading, fragment in FRAGMENTS:
         if "/extend/" in page:  # its provider is not installed
             continue
-        if page == TWO_SERVERS:  # it has a cluster of its own
+        if page == TWO_SERVERS or heading == ENVOY_IN_FRONT:  # it has a cluster of its own
             continue
         merged = merge(merged, yaml.safe_load(fragment))
         text = re.sub(r"/etc/\S+\.pem", str(certificate), yaml.safe_dump(merged))

@@ -28,13 +28,15 @@ http {
 _WEB_SERVERS = """
 server { listen 10.77.0.81:8080; listen 10.77.0.82:8080; return 200 "Welcome to the shop"; }
 server { listen 10.77.0.83:8080; return 200 "Welcome to the blog"; }
+server { listen 10.77.0.83:9001; return 200 "$http_host $http_x_forwarded_proto $http_x_forwarded_for"; }
 server { listen 10.77.0.83:9000; return 200 "API $uri"; }
+server { listen 9002; default_type text/html; return 200 "<title>$host at $server_addr</title>LONG_TEXT"; }
 server { listen 10.77.0.81:9000 http2; listen 10.77.0.82:9000 http2; return 200 $server_protocol; }
 ssl_certificate any.example.org.pem; ssl_certificate_key any.example.org.pem;
 server { listen 10.77.0.80:443 ssl; listen 10.77.0.82:443 ssl; return 200 $server_addr; }
 server { listen 10.77.0.81:443 ssl; return 200 "Welcome to Git"; }
 server { listen 10.77.0.89:443 ssl; access_log chat.log; return 200; }
-"""
+""".replace("LONG_TEXT", "Welcome! " * 300)
 
 
 class Site(Reader):

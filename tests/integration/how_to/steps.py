@@ -240,6 +240,9 @@ PAIR_STEPS = [
     dns_is_served_by("n2"),
 ]
 
+#: This section replaces the load balancer `sites`, so test_http2_guide.py runs it on a cluster of its own.
+ENVOY_IN_FRONT = "Put Envoy in front of your sites"
+
 #: The sections that have a fragment but are not among the steps, with the reason.
 NOT_RUN = {
     (HTTP, "Get certificates with certbot"): "certbot needs a CA on the internet",

@@ -96,11 +96,11 @@ class Browser:
 
 
 @contextmanager
-def open_browser(folder: Path) -> Generator[Browser]:
+def open_browser(folder: Path, *more_options: str) -> Generator[Browser]:
     """Start Chromium with an empty profile in `folder`, and end it."""
     assert PROGRAM is not None
     options = (*OPTIONS, *(("--no-sandbox",) if os.geteuid() == 0 else ()), f"--user-data-dir={folder}")
-    with subprocess.Popen([PROGRAM, *options, "about:blank"], stderr=subprocess.DEVNULL) as process:
+    with subprocess.Popen([PROGRAM, *options, *more_options, "about:blank"], stderr=subprocess.DEVNULL) as process:
         try:
             with connect(_tab(folder), max_size=None, proxy=None) as connection:
                 browser = Browser(connection)
