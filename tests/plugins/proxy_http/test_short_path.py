@@ -167,3 +167,21 @@ def test_head_that_needs_two_reads_takes_the_short_path(reader_class, monkeypatc
     assert reader.read(data[:4096]) is None
     monkeypatch.delattr(reader_class, "read_strictly")
     assert data[reader.read(data).size :].startswith(b"hello")
+
+
+@pytest.mark.parametrize(
+    ("reader_class", "head"),
+    [
+        (RequestReader, b"GET / HTTP/1.1\r\nHost: a"),
+        (RequestReader, b"GET / HTTP/1.0"),
+        (ResponseReader, b"HTTP/1.1 200 OK\r\nA: b"),
+    ],
+)
+def test_limit_of_a_head_is_the_same_in_any_pieces(reader_class, head):
+    data = head + b"\r\n\r\n"
+    for cut in range(1, len(data)):
+        reader = reader_class(len(head))
+        assert reader.read(data[:cut]) is None
+        assert reader.read(data).size == len(data)
+    with pytest.raises(Refused):
+        reader_class(len(head) - 1).read(data)

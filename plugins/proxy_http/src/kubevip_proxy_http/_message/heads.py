@@ -164,10 +164,12 @@ def _remove_framing(response: Response) -> None:
 
 def _check_size(data: bytes, end: int, max_bytes: int) -> None:
     """Refuse a head that is too long, however much of it has come."""
-    if len(data) > max_bytes and data.find(b"\n", 0, max_bytes + 2) < 0:
+    size = len(data) - 3 if end < 0 else end  # the last bytes may be a part of `_END`, which does not count
+    if size <= max_bytes:
+        return
+    if data.find(b"\n", 0, max_bytes + 2) < 0:
         raise Refused(414, f"a request line of more than {max_bytes} bytes")
-    if (len(data) if end < 0 else end) > max_bytes:
-        raise Refused(431, f"a header of more than {max_bytes} bytes")
+    raise Refused(431, f"a header of more than {max_bytes} bytes")
 
 
 def _check_beginning(data: bytes, start: int) -> None:
