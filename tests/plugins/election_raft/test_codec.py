@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import json
 import os
+import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -358,6 +360,15 @@ def test_nothing_beyond_the_largest_frame_is_kept() -> None:
 def test_refusal_says_what_is_wrong(body: bytes, complaint: str) -> None:
     with pytest.raises(FrameError, match=complaint):
         decode(body)
+
+
+def test_decoder_raises_only_frame_errors_for_deep_nesting() -> None:
+    """Items are compared with each other, which needs more stack than the JSON parser does."""
+    item = {"group": "g", "process": None, "why": "", "x": "nested"}
+    body = append_of(["Place", {"placed": [item, item]}]).removesuffix(b"}") + b',"r":1}'
+    for depth in range(sys.getrecursionlimit() - 200, sys.getrecursionlimit()):
+        with suppress(FrameError):
+            assert decode(body.replace(b'"nested"', b"[" * depth + b"]" * depth)) == decode(body)
 
 
 def test_promise_longer_than_the_limit_is_no_message() -> None:

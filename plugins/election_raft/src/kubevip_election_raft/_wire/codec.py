@@ -215,6 +215,8 @@ class Decoder:
                 changes = read_changes(frame.message, fields["d"]) if "d" in fields else {}
         except ShapeError as error:
             raise FrameError(*error.args) from None
+        except RecursionError:  # comparing or printing a value may need more stack than parsing it did
+            raise FrameError("a value is nested too deeply") from None
         frame = self._last[type(frame.message)] = _complete(frame, changes, round_)
         return frame
 
