@@ -1,7 +1,9 @@
 """The frames of one connection between raft members. In the input, each line is the JSON of one frame."""
 
 import re
+import sys
 from contextlib import suppress
+from zlib import crc32
 
 from hypothesis import HealthCheck, given, settings
 from tests.fuzz.cases import MAX_INPUT_BYTES, Case, collect_bytes, make_seed
@@ -33,20 +35,26 @@ def _list_conversations() -> list[bytes]:
     ]
 
 
+#: Stands for nested lists, because mutations never balance hundreds of brackets.
+_NESTED = b"\1"
+
 _CLAIM = messages.Claim(group="g", grant=entries.Grant(term=1, index=1))
 _RELEASE = test_codec.written([messages.Release(claims=(_CLAIM,) * 9)])[4:]
 _BODIES = [it for it in _list_conversations() if len(it) < MAX_INPUT_BYTES // 2]
+_BODIES.append(test_codec.written([messages.Release(claims=(_CLAIM,) * 2)], version=1)[4:])
 _BODIES += [_RELEASE + b"\n" + it for it in collect_bytes(test_codec)]
-SEEDS = [*map(make_seed, _BODIES), make_seed(test_codec.written([codec.Ping()] * 2), options=1)]
+SEEDS = [make_seed(it, options) for it in _BODIES for options in (0b0100, 0b1000)]
+SEEDS.append(make_seed(test_codec.written([codec.Ping()] * 2), options=1))
 
 # JSON gives no feedback until it is valid. Of two equal keys the last one applies, so these words replace a value.
 _KEYS = sorted(set(re.findall(rb'"[a-z_]+":', b"".join(_BODIES))))
 _VALUES = rb'null true -1 1e999 0.5 9007199254740993 "\ud800" [] {} [[]] ["a"]'.split()
+_VALUES.append(_NESTED)
 WORDS = [b"," + key + value for key in _KEYS for value in _VALUES] + [b'{"start":0,"end":0,"items":[]}', b"\n"]
 
 
 def check(case: Case) -> None:
-    bodies = case.data.split(b"\n")
+    bodies = [_add_nesting(it, case) for it in case.data.split(b"\n")]
     stream = case.data if case.has(0) else b"".join(len(it).to_bytes(4) + it for it in bodies)
     limit = codec.LARGEST_GREETING_BYTES if case.has(1) else codec.LARGEST_FRAME_BYTES
     frames = _read([stream], limit)
@@ -56,6 +64,15 @@ def check(case: Case) -> None:
         last = frames[-1]  # a member stores what it has received, and passes it on
         envelope = Envelope(cluster=last.cluster, sender=last.sender, epoch=last.epoch)
         assert Decoder().feed(envelope.enclose(last.message)) == [last]
+
+
+def _add_nesting(body: bytes, case: Case) -> bytes:
+    """Put deeply nested lists into `body`: instead of `_NESTED`, or as an unknown field of the inner objects."""
+    # A depth that the JSON parser just accepts may be too much for later code. Each mutation tries another one.
+    depth = sys.getrecursionlimit() - crc32(body) % 64
+    if case.has(3):
+        body = body[:1] + body[1:].replace(b'{"', b'{"x":%b,"' % _NESTED)
+    return body.replace(_NESTED, b"[" * depth + b"]" * depth, 16)
 
 
 def _read(pieces: list[bytes], limit: int) -> list[Frame] | None:
