@@ -22,7 +22,7 @@ IN_ORDER := --no-print-directory --jobs=1 --keep-going
 STAGES := test-computing test-packaging test-realtime test-timed
 
 .DEFAULT_GOAL := help
-.PHONY: help apiserver armhf setup demo test test-ci test-long test-all $(STAGES) transcripts lint check-style check-imports cluster test-cluster test-machines wheels deb packages image load-image deploy check-readme check-release release reference charts site simulate judge constraints clean
+.PHONY: help apiserver armhf setup demo test test-ci test-long test-all $(STAGES) transcripts lint check-style check-imports cluster test-cluster test-machines wheels deb packages image load-image deploy check-readme check-release release reference charts site simulate model fuzz judge constraints clean
 
 help:            ## Show what there is to make
 	@sed -n 's/^\([a-z%-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 20
@@ -102,7 +102,7 @@ TYPED = $(shell find $(SOURCE) -name __pycache__ -prune -o -print) pyproject.tom
 build/checked/mypy: $(TYPED)
 	@mkdir -p $(@D) && touch $@.begun
 	$(BIN)/mypy $(filter %/src,$(SOURCE))
-	$(BIN)/mypy --scripts-are-modules $(wildcard benchmarks/*.py) tools/check_readme.py tools/check_release.py tools/readability.py tools/reference.py tools/charts.py tools/install tools/manifests.py tools/project.py tools/distributions.py tools/components.py tools/packages.py tools/machines/agent.py # apart: benchmarks/http.py would hide the module http
+	$(BIN)/mypy --scripts-are-modules $(wildcard benchmarks/*.py) tools/check_model.py tools/check_readme.py tools/check_release.py tools/readability.py tools/reference.py tools/charts.py tools/install tools/manifests.py tools/project.py tools/distributions.py tools/components.py tools/packages.py tools/machines/agent.py # apart: benchmarks/http.py would hide the module http
 	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin $(CORE)
 	@mv $@.begun $@
 
@@ -176,6 +176,12 @@ simulate: setup  ## Run SEEDS seeded schedules of the raft simulator on all CPUs
 	$(call SIMULATE,guests,1)
 	$(call SIMULATE,epochs,4)
 	$(call SIMULATE,pairs,20)
+
+model: setup     ## Check the model of raft's promise rule with Spin, and that it fails without each of its rules
+	@$(BIN)/python tools/check_model.py
+
+fuzz:            ## Fuzz each parser that reads the network for ten minutes; tests/fuzz/README.md describes ARGS
+	@tools/fuzz $(ARGS)
 
 judge: setup     ## As root: let HAProxy and keepalived judge the import of SEEDS seeded files each; takes hours
 	$(BIN)/python -m tests.judges haproxy --seeds $(or $(SEEDS),2000) --first $(or $(FIRST),0)

@@ -35,6 +35,8 @@ CHECKS = {
     "machines": "make test-machines ARGS='--deselect tests/machines/test_round_trip.py'",
     "cluster": "make test-cluster",
     **{f"simulate-{part}": f"make simulate PART={part} PARTS=10" for part in range(1, 11)},
+    "model": "make model",
+    "fuzz": "make fuzz",
 }
 
 #: A check does not inherit these variables, because they would make it test less, or test another build.

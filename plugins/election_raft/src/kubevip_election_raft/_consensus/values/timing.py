@@ -14,7 +14,7 @@ from attrs import evolve, frozen
 #: The longest promise that a member may request. It bounds how long a restarted voter has to wait.
 LONGEST_PROMISE_SECONDS = 60.0
 
-#: A voter's clock may run up to 8.3 % fast and a holder's 8.3 % slow (what adjtimex may slew): 1.083 / 0.917 < 1.2.
+#: A voter's clock may run up to 8.3 % fast and a holder's 8.3 % slow (chrony's default limit): 1.083 / 0.917 < 1.2.
 CLOCK_RATIO = 1.2
 
 #: A promise lasts at least this many heartbeats, so that one lost heartbeat does not end the lease.
