@@ -33,7 +33,7 @@ COPY constraints.txt ./
 # An old pip finds no extras of a wheel that a constraint names.
 RUN /opt/kubevip/bin/python -m pip install --quiet --constraint constraints.txt pip
 COPY --from=wheels /opt/dist /opt/dist
-RUN /opt/kubevip/bin/python -m pip install --quiet --no-compile --constraint /opt/dist/constraints.txt 'kubevip[raft,keys,arp,bgp,cloud,aws,tcp,http,nft,k8s,apiserver,cloud-provider,dhcp,etcd,vrrp,import,starboard,manager,firewall,checks,exec,webhook,metrics,web,cluster]'
+RUN /opt/kubevip/bin/python -m pip install --quiet --no-compile --constraint /opt/dist/constraints.txt 'kubevip[raft,keys,arp,bgp,cloud,aws,tcp,http,nft,k8s,apiserver,cloud-provider,dhcp,etcd,vrrp,import,starboard,manager,firewall,checks,exec,webhook,acme,metrics,web,cluster]'
 RUN /opt/kubevip/bin/python -m pip uninstall --quiet --yes pip
 # Of the package kubernetes only the reader of kubeconfigs is used; its asynchronous client is 68 MB.
 RUN rm -r /opt/kubevip/lib/python3*/site-packages/kubernetes/aio

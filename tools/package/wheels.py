@@ -12,7 +12,7 @@ from package.runtime import SITE, Runtime
 #: `listen` because scapy is under the GPL.
 EXTRAS = (
     "cluster,raft,keys,vrrp,etcd,arp,bgp,cloud,dhcp,tcp,http,nft,"
-    "apiserver,import,firewall,checks,exec,webhook,metrics,web"
+    "apiserver,import,firewall,checks,exec,webhook,acme,metrics,web"
 )
 
 _MACHINES = {"amd64": "x86_64", "arm64": "aarch64", "armhf": "armv7l"}

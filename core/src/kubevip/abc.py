@@ -382,7 +382,8 @@ class SupportsRequests(Protocol):
     name of each virtual IP to True (another node answers for the address) or False.
 
     The core logs each request of a client, with the client's user and the arguments. It does not log the verbs "list",
-    "look" and "report", because they change nothing.
+    "look" and "report", because they change nothing. Nor does it log "exchange", by which the agents of the members
+    copy their state, which may be secret (see `SupportsPeers`).
     """
 
     async def request(self, verb: str, args: Mapping[str, object]) -> object:
@@ -537,6 +538,7 @@ class SupportsPeers(Protocol):
         - "status": the result of `Host.status`.
         - "history": the records of `Host.history`, as JSON.
         - "report": the answer of the observer `args["observer"]` to that verb.
+        - "exchange": the answer of the agent `args["agent"]` to that verb and to `args`, which hold at most 64 KiB.
         - "drain": the answer of the member's control socket to that verb.
 
         :raises KubevipError: when `node` is not a member.

@@ -194,11 +194,8 @@ class AgentTask:
         """Run the agent until cancelled; an agent with a group runs only while this node leads that group."""
         work = partial(self._slot.while_filled, self._work)
         body = work if self._campaign is None else partial(self._campaign.while_leading, lambda tenure: work())
-        try:
-            await supervise(f"agent {self._agent.name}", body, failed=self._failed, rng=self._rng)
-        finally:
-            self._store.services.pop(("agent", self._agent.name), None)
-            self._store.touch()
+        # The row of the status stays while the agent is open, which outlasts this task. `ServiceTask` removes it.
+        await supervise(f"agent {self._agent.name}", body, failed=self._failed, rng=self._rng)
 
     async def _work(self, agent: Agent) -> None:
         self._report(Health())
@@ -209,7 +206,9 @@ class AgentTask:
 
     def _report(self, health: Health) -> None:
         state = {Level.GOOD: "running", Level.DEGRADED: "degraded", Level.FAILED: "failed"}[health.level]
+        opened = self._store.services.get(("agent", self._agent.name))  # `ServiceTask` has written the provider
+        provider = self._agent.name if opened is None else opened.provider
         self._store.services["agent", self._agent.name] = ServiceStatus(
-            kind="agent", name=self._agent.name, provider=self._agent.name, state=state, problem=health.reason
+            kind="agent", name=self._agent.name, provider=provider, state=state, problem=health.reason
         )
         self._store.touch()

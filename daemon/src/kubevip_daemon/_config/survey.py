@@ -245,7 +245,8 @@ class ChangeValidator:
         names = {name for it in answers for name in it.description.cannot_hold}
         names |= {vip.name for it in answers if it.description.holds_nothing for vip in it.outlook.vips}
         cannot_hold = tuple(str(vip.address) for vip in resolved.vips if vip.name in names)
-        sockets = tuple(socket for it in answers for socket in list_sockets(it.outlook, it.description))
+        proxies = (it for it in answers if it.instance.kind is Kind.PROXY)
+        sockets = tuple(socket for it in proxies for socket in list_sockets(it.outlook, it.description))
         return Prediction(tuple(problems), cannot_hold, sockets)
 
 
@@ -344,7 +345,7 @@ def _collect_descriptions(
             ask(Kind.ANNOUNCER, announcer.name)
     ask_proxies([it for it in resolved.load_balancers if not it.bind_to], resolved.vips)
     for agent in resolved.agents:
-        ask(Kind.AGENT, agent.name)
+        ask(Kind.AGENT, agent.name, evolve(base, vips=resolved.vips, load_balancers=resolved.load_balancers))
     for observer in resolved.of_kind(Kind.OBSERVER):
         ask(Kind.OBSERVER, observer.name)
     return answers

@@ -53,8 +53,8 @@ APPLY_SECONDS = 5.0
 #: The pause before each poll. The first pause leaves the CPU to the failover.
 POLL_SECONDS = 0.05
 
-#: The requests that `peers` passes to the other members. They change nothing, so they are not logged.
-_READ_BY_PEERS = ("status", "history", "report")
+#: The requests that `peers` passes to the other members. None is a command of a user, so they are not logged.
+_VERBS_FOR_PEERS = ("status", "history", "report", "exchange")
 
 
 class Requests:
@@ -134,8 +134,8 @@ class Requests:
 
     async def _ask_peers(self, verb: str, args: Mapping[str, object]) -> object:
         """Return the "answer" or the "error" of each other member, by name; nothing if no observer can ask them."""
-        if verb not in _READ_BY_PEERS:
-            raise ControlError(f"expected one of {', '.join(_READ_BY_PEERS)}, got {verb!r}")
+        if verb not in _VERBS_FOR_PEERS:
+            raise ControlError(f"expected one of {', '.join(_VERBS_FOR_PEERS)}, got {verb!r}")
         answers = await self._observers.ask_peers(verb, args)
         return {
             name: {"error": str(it)} if isinstance(it, KubevipError) else {"answer": it} for name, it in answers.items()

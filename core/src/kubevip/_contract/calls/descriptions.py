@@ -35,9 +35,9 @@ class Outlook:
     machine: Machine
     allow_insecure: bool = False
     vips: tuple[VirtualIP, ...] = ()
-    """The virtual IPs for which the provider should describe its actions."""
+    """The virtual IPs for which the provider should describe its actions. An agent gets all of them."""
     load_balancers: tuple[LoadBalancer, ...] = ()
-    """The load balancers for which the provider should describe its actions."""
+    """The load balancers for which the provider should describe its actions. An agent gets all of them."""
     devices: Mapping[str, str] = field(factory=dict[str, str])
     """Maps the name of each virtual IP to the interface that the address would use on this machine, if there is one."""
     state_dir: FilePath | None = None

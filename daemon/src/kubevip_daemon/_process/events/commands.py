@@ -29,8 +29,8 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.command")
 
-#: The verbs that change nothing, of the core and of plugins.
-_READING_VERBS = frozenset(("status", "groups", "process", "validate", "peers", "list", "report", LOOK))
+#: The verbs that change nothing, of the core and of plugins, and "exchange", whose arguments may be secret.
+_UNLOGGED_VERBS = frozenset(("status", "groups", "process", "validate", "peers", "list", "report", "exchange", LOOK))
 
 MAX_LENGTH = 300
 
@@ -44,7 +44,7 @@ class CommandLog:
 
     async def answer(self, request: Request) -> object:
         """Log the request before it is carried out, because an upgrade never returns; log its failure, too."""
-        if request.verb in _READING_VERBS:
+        if request.verb in _UNLOGGED_VERBS:
             return await self.carry_out(request)
         command = describe(request)
         self._log(request, f"{request.user} ran `{command}`")

@@ -40,6 +40,7 @@ _SYSTEMD_RUN = (
     *(f"--property={it}" for it in ("KillMode=process", "DefaultDependencies=no", "LogLevelMax=warning")),
     *(sys.executable, "-I", "-m", "kubevip_observing.commands._outside"),
 )
+_CAP_DAC_OVERRIDE = 1 << 1
 _CAP_NET_RAW = 1 << 13
 #: Error messages which suggest that a command lacks a privilege.
 _DENIALS = tuple(map(os.strerror, (errno.EACCES, errno.EPERM, errno.EROFS)))
@@ -75,6 +76,11 @@ def make_environment(host: Host | Outlook, configured: Mapping[str, str], **fact
 def is_under_systemd() -> bool:
     """Return whether this process is a systemd service that may start other units (sd_booted(3))."""
     return "INVOCATION_ID" in os.environ and os.geteuid() == 0 and os.path.isdir("/run/systemd/system")
+
+
+def without_privileges(words: Sequence[str]) -> list[str]:
+    """Return a command line for one of kubevip's own programs, which can use files but cannot change the network."""
+    return [*_LAUNCHER, str(_CAP_DAC_OVERRIDE), words[0], *words]
 
 
 async def run_command(

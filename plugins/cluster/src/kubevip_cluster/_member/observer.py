@@ -177,6 +177,8 @@ class Member:
                 return {"answer": await to_thread.run_sync(lambda: list(map(row_to_json, records)))}
             case "report":
                 return await self._daemon.request("report", {}, ("observer", text(args, "observer")))
+            case "exchange":
+                return await self._daemon.request("exchange", args, ("agent", text(args, "agent")))
             case "drain":
                 flags = {flag: args.get(flag) is True for flag in ("undo", "persist")}
                 return await self._daemon.request("drain", {**flags, "wait": True, "via": caller.name})

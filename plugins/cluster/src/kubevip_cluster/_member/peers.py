@@ -45,7 +45,7 @@ PAUSE_FACTOR = 100
 #: A search for the members asks at this many virtual IPs.
 MAX_VIRTUAL_IPS = 4
 #: An idle member keeps sending these requests, so they reuse their connections.
-REGULAR_VERBS = ("removals", "rank", "changed_files")
+REGULAR_VERBS = ("removals", "rank", "changed_files", "exchange")
 
 
 class Peers:

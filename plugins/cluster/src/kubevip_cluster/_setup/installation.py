@@ -20,6 +20,7 @@ from kubevip_cluster._channel.tls import CA_FILE, CERTIFICATE_FILE
 from kubevip_cluster._config import ROLE_NAME
 from kubevip_cluster._versions.store import STATE_NAME, Store
 from kubevip_cluster._versions.version import COPIES
+from kubevip_keeper.tls import AUTOMATIC_DIRECTORY
 from kubevip_keeper.x509 import read_certificates
 
 if TYPE_CHECKING:
@@ -32,7 +33,7 @@ PKI_NAME = "pki"
 CA_KEY_NAME = "cluster.key"
 
 #: The entries of the state directory that tie a machine to one cluster.
-_CLUSTER_STATE = ("raft", STATE_NAME, "last-good-*.yaml", "drained", "drained-backends.json")
+_CLUSTER_STATE = ("raft", STATE_NAME, "last-good-*.yaml", "drained", "drained-backends.json", AUTOMATIC_DIRECTORY)
 
 
 class SetupError(KubevipError):

@@ -1,0 +1,1 @@
+"""Automatic certificates by ACME (RFC 8555), for all members of a cluster."""

@@ -1,0 +1,191 @@
+"""The agent `acme`. It is open on every node, where it stores and exchanges records. It runs only on the holder.
+
+The holder orders one certificate at a time, so there is one challenge to answer, and one order for a failover to lose.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING
+
+from anyio import create_task_group, current_time, move_on_after, sleep
+
+from kubevip.errors import ControlError, KubevipError
+from kubevip.status import printable, text
+from kubevip_acme import _problems as problems
+from kubevip_acme import _records as records
+from kubevip_acme._ca import Ca, CaError
+from kubevip_acme._members import Members
+from kubevip_acme._store import Store
+from kubevip_keeper.x509 import read_certificates
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Callable, Mapping
+
+    from kubevip import Health, Host
+    from kubevip_acme._config import AcmeConfig
+    from kubevip_acme._records import Record
+
+logger = logging.getLogger("kubevip.acme")
+
+#: A new holder waits this long. Its address and port 80 have to be up, and members that start with it may have newer
+#: records.
+START_SECONDS = 10.0
+#: The longest sleep, because the wall clock may jump.
+MAX_SLEEP_SECONDS = 60.0
+#: How often the holder asks the CA for renewal windows. `Retry-After` can lengthen that (RFC 9773 4.3.2).
+MIN_WINDOW_SECONDS = 6 * 3600.0
+MAX_WINDOW_SECONDS = 24 * 3600.0
+
+
+@asynccontextmanager
+async def open_agent(config: AcmeConfig, host: Host) -> AsyncGenerator[AcmeAgent]:
+    """Keep this node's certificates up to date while the context is open."""
+    clock = time.time  # noqa: TID251 -- certificates have wall-clock times
+    store = Store(host.state_dir, config, clock)
+    try:
+        await store.load()
+    except OSError as error:
+        raise KubevipError(f"cannot read the certificates: {error.filename}: {error.strerror}") from None
+    host.on_reconfigure(store.reconfigure)
+    members = Members(host, store)
+    async with create_task_group() as tasks:
+        tasks.start_soon(store.run)
+        tasks.start_soon(members.run)
+        yield AcmeAgent(host, store, members, Ca(host), clock)
+        tasks.cancel_scope.cancel()
+
+
+class AcmeAgent:
+    """Orders the certificates that are due. `clock` returns the seconds since 1970."""
+
+    def __init__(self, host: Host, store: Store, members: Members, ca: Ca, clock: Callable[[], float]) -> None:
+        self._host = host
+        self._store = store
+        self._members = members
+        self._ca = ca
+        self._clock = clock
+        self._advised_times: dict[str, float] = {}  # by `Record.pem`; only those that are earlier than usual
+
+    async def run(self, report: Callable[[Health], None]) -> None:
+        """Order and renew, until this node loses the group."""
+        await sleep(START_SECONDS)
+        ask_windows_at = current_time()
+        while True:
+            changes = self._store.changes.value
+            if self._find_next()[1] <= 0:
+                await self._members.exchange()  # another node may have ordered it
+            name, seconds_left = self._find_next()
+            if seconds_left <= 0:
+                await self._order(name)
+            elif current_time() >= ask_windows_at:
+                ask_windows_at = current_time() + await self._ask_windows()
+            else:
+                with move_on_after(min(seconds_left, MAX_SLEEP_SECONDS)):
+                    await self._store.changes.wait_until(lambda count: count != changes)  # noqa: B023
+
+    def status(self) -> Mapping[str, object]:
+        """Return the problems of the certificates."""
+        config = self._store.config
+        found = list(problems.find_problems(config, self._store.records, self._clock()))
+        if self._store.disk_error:
+            found.append(problems.describe_disk_error(self._store.disk_error))
+        if self._members.are_unknown and config.group is not None and not self._host.is_alone(config.group):
+            found.append(problems.describe_unknown_members())
+        return {"problem_details": [it._asdict() for it in found]}
+
+    async def request(self, verb: str, args: Mapping[str, object]) -> object:
+        """Answer a member's `exchange`, and `renew` and `report` of `kubevip acme renew`."""
+        if verb == "exchange":
+            return await self._members.answer(args)
+        if verb not in ("renew", "report"):
+            raise ControlError(f"unknown request {verb!r}")
+        name = text(args, "name").lower()
+        if name not in self._store.config.hosts:
+            raise ControlError(f"{name[:80]!r} is not in the `names` of the agent; add it with `kubevip edit`")
+        if verb == "renew":  # the request travels in the record, so it reaches whichever member is the holder
+            await self._members.exchange()
+            await self._publish(records.request_order(self._store.get(name)))
+        record = self._store.get(name)
+        return {
+            "expires_at": record.not_after if record.retry_at is None and record.pem else None,
+            "reason": record.reason,
+            "remedy": record.error and problems.find_remedy(record.error, self._store.config),
+        }
+
+    def _find_next(self) -> tuple[str, float]:
+        """Return the name whose order is due first, and the seconds until then."""
+        now = self._clock()
+        configured = map(self._store.get, self._store.config.hosts)
+        times = ((records.find_order_time(it, now, self._advised_times.get(it.pem)), it.name) for it in configured)
+        order_time, name = min(times)
+        return name, order_time - now
+
+    async def _order(self, name: str) -> None:
+        config = self._store.config  # an edit during the order applies to the next one
+        account = self._store.get(records.ACCOUNT)
+        record = records.begin_attempt(self._store.get(name), self._clock())
+        await self._publish(record)
+        logger.info("ordering a certificate name=%s attempt=%d", name, record.attempts)
+        try:
+            account_key = account.pem or await self._make_account(account)
+            pem = await self._ca.order(config, account_key, name)
+            record = self._note_certificate(self._reread(record), pem)
+        except CaError as error:
+            reason = printable(error)
+            record = records.note_failure(
+                self._reread(record), self._clock(), error.kind, reason, error.retry_after_seconds
+            )
+        if record.error:
+            logger.warning("the order has failed name=%s: %s", name, record.reason)
+        else:
+            logger.info("got a certificate name=%s, valid until %s", name, problems.format_time(record.not_after))
+        await self._publish(record)
+
+    async def _make_account(self, empty: Record) -> str:
+        """Make a key, and give it to the members before the CA learns of it."""
+        key = await self._ca.make_account_key()
+        await self._publish(empty._replace(pem=key, not_before=self._clock()))
+        return key
+
+    def _reread(self, record: Record) -> Record:
+        """Return the newest revision of a record, because a command or a member may have changed it meanwhile."""
+        return self._store.records.get(record.key, record)
+
+    def _note_certificate(self, record: Record, pem: str) -> Record:
+        chain = read_certificates(pem)
+        if not chain or record.name not in chain[0].names or len(pem) > records.MAX_PEM_LENGTH:
+            raise CaError("ca", "the CA has sent a certificate for another name, or one that is too large")
+        return records.note_certificate(record, self._clock(), pem, chain[0].not_before, chain[0].not_after)
+
+    async def _publish(self, record: Record) -> None:
+        """Give a changed record to the disk and to the members."""
+        await self._store.merge([record])
+        await self._members.exchange(record)
+        await self._store.wait_for_disk()
+
+    async def _ask_windows(self) -> float:
+        """Learn which certificates the CA wants renewed early (ARI). Return the seconds until the next time."""
+        config = self._store.config
+        valid = [it for it in map(self._store.get, config.hosts) if it.not_after > self._clock()]
+        if not valid:
+            return MIN_WINDOW_SECONDS
+        try:
+            windows, seconds = await self._ca.ask_windows(config, [it.pem for it in valid])
+        except CaError as error:
+            logger.info("cannot ask the CA for renewal windows: %s", printable(error))
+            seconds = error.retry_after_seconds
+        else:
+            self._advised_times = {}
+            for record, window in zip(valid, windows, strict=True):
+                if window is not None:
+                    self._note_window(record, *window)
+        return min(max(seconds, MIN_WINDOW_SECONDS), MAX_WINDOW_SECONDS)
+
+    def _note_window(self, record: Record, start: float, end: float) -> None:
+        advised_time = records.choose_earlier_time(record, start, end, self._host.rng.random())
+        if advised_time is not None:
+            logger.info("the CA asks for an early renewal name=%s", record.name)
+            self._advised_times[record.pem] = advised_time

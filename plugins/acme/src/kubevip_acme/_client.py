@@ -1,0 +1,269 @@
+"""The short-lived process that talks to the CA, with certbot's library `acme`. The daemon never loads that library.
+
+It reads one request from its standard input, and writes one result to its standard output, each as a line of JSON:
+
+| `do` | result |
+|---|---|
+| `make_key` | `pem`: a new key for the account |
+| `order` | `pem`: the chain and the private key of a new certificate |
+| `ask_windows` | `windows`: the start and end of the CA's window for each renewal, or null; `retry_after` |
+
+A failure gives `error`, `reason` and `retry_after` instead. During an order, the process also writes the `challenge`,
+and waits for a line that says that the daemon has published it.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import resource
+import sys
+import time
+from contextlib import suppress
+from datetime import datetime, timedelta
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Any
+
+import requests
+from acme import challenges, crypto_util, errors, messages
+from acme.client import ClientNetwork, ClientV2
+from cryptography import x509
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from josepy.jwa import ES256
+from josepy.jwk import JWK, JWKEC
+from requests.adapters import HTTPAdapter
+
+from kubevip_keeper.secret_files import read_secret
+from kubevip_keeper.tls import make_tls_context
+
+if TYPE_CHECKING:
+    from ssl import SSLContext
+
+Message = dict[str, Any]  # Any: JSON values, as in the table above
+
+REQUEST_SECONDS = 30
+#: How long the CA may take to validate the challenge and to sign.
+SIGNING_SECONDS = 300
+#: How often a request is sent while the CA rejects its nonce (RFC 8555 6.5). The library alone tries only twice.
+NONCE_TRIES = 10
+#: The library reads a response of any size.
+MAX_MEMORY_BYTES = 512 << 20
+
+
+class Failure(Exception):
+    """A failure with one of the kinds that `_problems.py` has a remedy for."""
+
+    def __init__(self, kind: str, reason: str) -> None:
+        super().__init__(reason)
+        self.kind = kind
+
+
+class _Adapter(HTTPAdapter):
+    """Makes `requests` use kubevip's TLS policy and CAs, instead of those of the package certifi."""
+
+    def __init__(self, context: SSLContext) -> None:
+        super().__init__()
+        self._context = context
+
+    def build_connection_pool_key_attributes(self, request: Any, verify: Any, cert: Any = None) -> Any:
+        host, _ = super().build_connection_pool_key_attributes(request, verify=True)
+        return host, {"ssl_context": self._context}
+
+    def cert_verify(self, conn: Any, url: Any, verify: Any, cert: Any) -> None:
+        """Add no CAs. The context verifies the server."""
+
+
+class _Network(ClientNetwork):
+    """The connection to the CA. It keeps the last response, because the library's results lack parts of it."""
+
+    def __init__(self) -> None:
+        super().__init__(alg=ES256, user_agent="kubevip", timeout=REQUEST_SECONDS)
+        self.last_response = requests.Response()
+        self.session.hooks["response"].append(self._keep)
+
+    def _keep(self, response: requests.Response, **_: object) -> None:
+        self.last_response = response
+
+    def connect(self, directory: str, ca_file: str | None) -> ClientV2:
+        """Fetch the CA's directory."""
+        self.session.adapters.clear()  # no plain HTTP, wherever the CA refers to
+        self.session.mount("https://", _Adapter(make_tls_context(ca_file=ca_file)))
+        return ClientV2(ClientV2.get_directory(directory, self), self)
+
+    def post(self, *args: Any, **kwargs: Any) -> requests.Response:
+        for _ in range(NONCE_TRIES - 1):
+            try:
+                return super().post(*args, **kwargs)
+            except messages.Error as error:
+                if error.code != "badNonce":
+                    raise
+        return super().post(*args, **kwargs)
+
+    def read_retry_after(self) -> float:
+        """Return the seconds of the last response's `Retry-After`; 0 if it has none."""
+        with suppress(OverflowError):
+            return (ClientV2.retry_after(self.last_response, 0) - datetime.now()).total_seconds()
+        return 0.0
+
+
+def make_key() -> str:
+    """Return a new private key in PEM."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    encoded = key.private_bytes(
+        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    )
+    return encoded.decode()
+
+
+def order(request: Message, network: _Network) -> str:
+    """Order a certificate for one name, with a new key. Return the chain and the key."""
+    account_key = JWKEC.load(request["account_key"].encode())
+    network.key = account_key
+    client = network.connect(request["directory"], request["ca_file"])
+    _log_in(client, account_key, request)
+
+    key = make_key()
+    pending = client.new_order(crypto_util.make_csr(key.encode(), [request["name"]]), request["profile"])
+    for authorization in pending.authorizations:
+        if authorization.body.status == messages.STATUS_PENDING:  # the CA may remember an earlier proof
+            _answer_challenge(client, account_key, authorization.body, request["challenge_type"])
+    deadline = datetime.now() + timedelta(seconds=SIGNING_SECONDS)
+    chain = x509.load_pem_x509_certificates(client.poll_and_finalize(pending, deadline).fullchain_pem.encode())
+
+    if chain[0].public_key() != serialization.load_pem_private_key(key.encode(), None).public_key():
+        raise Failure("ca", "the CA has sent a certificate for another key")
+    return b"".join(it.public_bytes(serialization.Encoding.PEM) for it in chain).decode() + key
+
+
+def _log_in(client: ClientV2, key: JWK, request: Message) -> None:
+    """Find the account of `key`, or else register it. The credentials for a registration may be valid only once."""
+    try:
+        client.query_registration(messages.RegistrationResource(body=messages.Registration(), uri=""))
+    except messages.Error as error:
+        if error.code != "accountDoesNotExist":
+            raise
+        _register(client, key, request)
+
+
+def _register(client: ClientV2, key: JWK, request: Message) -> None:
+    binding = None
+    if request["key_id"] is not None:
+        file = request["hmac_key_file"]
+        try:
+            hmac_key = read_secret(file).decode()
+            binding = messages.ExternalAccountBinding.from_data(
+                key.public_key(), request["key_id"], hmac_key, client.directory
+            )
+        except ValueError:
+            raise Failure("account", f"{file} has no key in Base64") from None
+    registration = messages.NewRegistration.from_data(
+        email=request["email"], external_account_binding=binding, terms_of_service_agreed=True
+    )
+    try:
+        client.new_account(registration)
+    except messages.Error as error:
+        if error.code in ("rateLimited", "serverInternal"):
+            raise
+        raise Failure("account", _explain(error)[1]) from None
+
+
+def _answer_challenge(client: ClientV2, key: JWK, authorization: messages.Authorization, kind: str) -> None:
+    for offer in authorization.challenges:
+        challenge = offer.chall
+        if isinstance(challenge, challenges.KeyAuthorizationChallenge) and challenge.typ == kind:
+            response, validation = challenge.response_and_validation(key)
+            _write({"challenge": validation})
+            if not sys.stdin.readline():  # the daemon has ended
+                sys.exit(1)
+            if offer.status == messages.STATUS_PENDING:  # the previous holder may have answered it
+                client.answer_challenge(offer, response)
+            return
+    raise Failure("challenge", f"the CA does not offer the challenge {kind} for this name")
+
+
+def ask_windows(request: Message, network: _Network) -> Message:
+    """Ask the CA when it wants each certificate to be renewed (ARI, RFC 9773)."""
+    client = network.connect(request["directory"], request["ca_file"])
+    windows = [_ask_window(client, network, pem) for pem in request["certificates"]]
+    return {"windows": windows, "retry_after": network.read_retry_after()}
+
+
+def _ask_window(client: ClientV2, network: _Network, pem: str) -> tuple[float, float] | None:
+    previous = network.last_response
+    if previous.status_code in (HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UNAVAILABLE):
+        return None
+    try:
+        client.renewal_time(pem.encode())  # it returns only a random time within the window
+    except errors.ARIError as error:
+        if isinstance(error.__cause__, requests.RequestException):
+            raise error.__cause__ from None
+        return None
+    if network.last_response is previous:  # the CA has no ARI, or the certificate has expired
+        return None
+    window = messages.RenewalInfo.from_json(network.last_response.json()).suggested_window
+    return window.start.timestamp(), window.end.timestamp()
+
+
+def _explain(error: BaseException) -> tuple[str, str]:
+    """Return the kind of an error, and its reason. The kind of the CA's own error is its type (RFC 8555 6.7)."""
+    match error:
+        case Failure():
+            return error.kind, str(error)
+        case messages.Error():
+            details = [it.detail or it.title or it.typ for it in (error, *(error.subproblems or ()))]
+            return error.typ.rpartition(":")[2], f"the CA says: {'; '.join(details)}"
+        case errors.ValidationError():
+            offers = error.failed_authzrs[0].body.challenges
+            return _explain(next(it.error for it in offers if it.error is not None))
+        case errors.IssuanceError():
+            return _explain(error.error)
+        case errors.TimeoutError():
+            return "ca", f"the CA has not finished within {SIGNING_SECONDS} s"
+        case errors.ClientError(args=(requests.Response() as response,)):
+            kind = "directory" if response.status_code < HTTPStatus.TOO_MANY_REQUESTS else "ca"
+            return kind, f"{response.url} answers with the status {response.status_code}"
+        case requests.exceptions.SSLError():
+            return "untrusted", f"no TLS connection to the CA: {_find_root_cause(error)}"
+        case requests.ConnectionError() | requests.Timeout():
+            return "unreachable", f"no connection to the CA: {_find_root_cause(error)}"
+        case OSError(filename=str()):
+            return "file", f"{error.filename}: {error.strerror}"
+        case _:
+            return "directory", f"{type(error).__name__}: {error}"
+
+
+def _find_root_cause(error: BaseException) -> str:
+    """Return the system's own error, which `requests` wraps several times."""
+    while (inner := error.__cause__ or error.__context__) is not None:
+        error = inner
+    return str(getattr(error, "verify_message", None) or getattr(error, "strerror", None) or error)
+
+
+def _write(message: Message) -> None:
+    print(json.dumps(message), flush=True)
+
+
+def main() -> None:
+    """Carry out one request."""
+    os.environ["TZ"] = "UTC"  # the library mixes local times with those of the CA
+    time.tzset()
+    with suppress(ValueError):  # the limit is lower already
+        resource.setrlimit(resource.RLIMIT_DATA, (MAX_MEMORY_BYTES, MAX_MEMORY_BYTES))
+    request = json.loads(sys.stdin.readline())
+    network = _Network()
+    try:
+        match request["do"]:
+            case "make_key":
+                _write({"pem": make_key()})
+            case "order":
+                _write({"pem": order(request, network)})
+            case _:
+                _write(ask_windows(request, network))
+    except Exception as error:  # the library has no common base class for a CA's malformed answers
+        kind, reason = _explain(error)
+        _write({"error": kind, "reason": reason, "retry_after": network.read_retry_after()})
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,89 @@
+"""Says what the agent would do, and what the configuration lacks for it. It never contacts the CA."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from attrs import evolve
+
+from kubevip import Description, Place, Problem, Severity, make_tls_context
+from kubevip.status import list_some, redact
+from kubevip_keeper.secret_files import read_secret
+from kubevip_observing.commands import validation
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from kubevip import LoadBalancer, Outlook
+    from kubevip_acme._config import AcmeConfig
+
+HTTP_PORT = 80
+
+
+def describe(config: AcmeConfig, outlook: Outlook) -> Description:
+    """Return the description for `kubevip check` and `plan`."""
+    problems = [
+        *_find_missing_keys(config, outlook),
+        *outlook.try_file("caFile", config.ca_file, lambda file: make_tls_context(ca_file=file)),
+    ]
+    if config.external_account is not None:
+        file = config.external_account.hmac_key_file
+        problems += _below("externalAccount", outlook.try_file("hmacKeyFile", file, read_secret))
+    if config.dns is None:
+        problems += _find_obstacles_to_http(config, outlook)
+    else:
+        problems += _below("dns", validation.describe(config.dns, outlook).problems)
+    challenge = "HTTP-01" if config.dns is None else "DNS-01"
+    return Description(
+        lines=(f"certificates for {list_some(sorted(config.hosts))}, by {challenge}",),
+        firewall=(f"out to {redact(config.directory)}",),
+        problems=tuple(problems),
+    )
+
+
+def _find_missing_keys(config: AcmeConfig, outlook: Outlook) -> Iterator[Problem]:
+    if config.group is None and outlook.vips:
+        yield _problem(f"only one node may order the certificates: add `group: {outlook.vips[0].group}`")
+    settings = (getattr(it, "tls", None) for balancer in outlook.load_balancers for it in balancer.options.values())
+    if not any(getattr(it, "automatic_certificates", False) for it in settings):
+        message = "no load balancer serves these certificates: give one `tls: {automaticCertificates: true}`"
+        yield _problem(message, severity=Severity.WARNING)
+
+
+def _find_obstacles_to_http(config: AcmeConfig, outlook: Outlook) -> Iterator[Problem]:
+    """Yield why the CA's request would not reach the node that orders, which alone has the answer."""
+    answering = list(filter(_answers_challenges, outlook.load_balancers))
+    bound = {name for balancer in answering for name in balancer.bind_to}
+    groups = {vip.group for vip in outlook.vips if vip.name in bound}
+    anycast = outlook.groups_with_many_holders & {config.group, *groups}
+    if anycast:
+        yield _problem(
+            f"HTTP-01 cannot work with anycast, because the CA may reach any holder of group {min(anycast)!r}: "
+            "add the key `dns`"
+        )
+    elif not answering:
+        yield _problem(
+            "nothing answers the CA's challenges: give the load balancer on port 80 `http: {acmeChallenges: true}`, "
+            "or add the key `dns`"
+        )
+    elif config.group is not None and groups - {config.group}:
+        message = (
+            f"HTTP-01 fails for a name that leads to group {min(groups - {config.group})!r} while another node holds "
+            f"it: put the virtual IPs of all sites into group {config.group!r}, or add the key `dns`"
+        )
+        yield _problem(message, "group", severity=Severity.WARNING)
+    elif all(it.port != HTTP_PORT for it in answering):
+        message = f"the CA connects to port 80: forward it to port {answering[0].port}, or answer on port 80"
+        yield _problem(message, severity=Severity.WARNING)
+
+
+def _answers_challenges(balancer: LoadBalancer) -> bool:
+    return any(getattr(it, "acme_challenges", False) for it in balancer.options.values())
+
+
+def _problem(message: str, *path: str, severity: Severity = Severity.ERROR) -> Problem:
+    return Problem(place=Place(file="", path=path), message=message, severity=severity)
+
+
+def _below(key: str, problems: Iterable[Problem]) -> Iterator[Problem]:
+    return (evolve(it, place=Place(file="", path=(key, *it.place.path))) for it in problems)

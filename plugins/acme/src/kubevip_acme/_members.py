@@ -1,0 +1,106 @@
+"""Copies the records between the members, over the cluster's channel, which has mutual TLS.
+
+One request, `exchange`, does all of it. The caller lists the digests of its records, and may add records that it has
+just changed. The member keeps these, and answers with the records that the caller lacks. Every member calls regularly,
+which serves those that return or join. The holder also calls before and after each order, so that a failover loses at
+most the order that is under way.
+"""
+
+from __future__ import annotations
+
+import logging
+from itertools import islice
+from typing import TYPE_CHECKING
+
+from anyio import CapacityLimiter, sleep, to_thread
+
+from kubevip.control import Client
+from kubevip.errors import ControlError, KubevipError
+from kubevip.status import items, part, rows, text
+from kubevip_acme._records import read_record
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+
+    from kubevip import Host
+    from kubevip_acme._records import Record
+    from kubevip_acme._store import Store
+
+logger = logging.getLogger("kubevip.acme")
+
+#: The pause between two exchanges is short after the start, and doubles up to its maximum.
+FIRST_PAUSE_SECONDS = 0.25
+MAX_PAUSE_SECONDS = 10.0
+
+#: A request to the control socket holds 64 KiB. Records beyond this number are merely sent again.
+MAX_DIGESTS = 2500
+#: A member has only seconds for its answer, so a caller that lacks more asks again.
+MAX_RECORDS_IN_ANSWER = 100
+
+
+def find_agent(status: Mapping[str, object]) -> str:
+    """Return the name that the configuration gives to the agent.
+
+    :raises ControlError: when there is no such agent.
+    """
+    for row in rows(status, "agents"):
+        if row.get("provider") == "acme":
+            return text(row, "name")
+    raise ControlError("the configuration has no agent `acme`; add it with `kubevip edit`")
+
+
+class Members:
+    """This node's side of the exchange."""
+
+    def __init__(self, host: Host, store: Store) -> None:
+        self.are_unknown = False
+        """Whether the daemon knew no other member at the last exchange."""
+        self._host = host
+        self._store = store
+        self._daemon = Client(host.state_dir)
+        self._threads = CapacityLimiter(2)
+        self._agent_name = ""
+
+    async def run(self) -> None:
+        """Fetch records regularly, until cancelled."""
+        pause = FIRST_PAUSE_SECONDS
+        while True:
+            await self.exchange()
+            await sleep(pause)
+            pause = min(2 * pause, MAX_PAUSE_SECONDS)
+
+    async def exchange(self, *changed: Record) -> None:
+        """Give `changed` to the members that answer, and fetch what this node lacks."""
+        try:
+            while await self._exchange_once(changed):
+                changed = ()
+        except KubevipError as error:  # the daemon is starting or stopping
+            logger.debug("cannot ask the other members: %s", error)
+
+    async def answer(self, args: Mapping[str, object]) -> Mapping[str, object]:
+        """Answer the `exchange` of another member."""
+        await self._store.merge(_read_records(args))
+        known = set(map(str, items(args, "digests")))
+        lacking = (self._store.records[key] for key, digest in self._store.digests.items() if digest not in known)
+        return {"records": [it._asdict() for it in islice(lacking, MAX_RECORDS_IN_ANSWER)]}
+
+    async def _exchange_once(self, changed: Iterable[Record]) -> bool:
+        """Return whether a member had anything new."""
+        self._agent_name = self._agent_name or find_agent(await self._host.status())
+        args = {
+            "agent": self._agent_name,
+            "digests": list(islice(self._store.digests.values(), MAX_DIGESTS)),
+            "records": [it._asdict() for it in changed],
+        }
+        request = {"verb": "exchange", "args": args}
+        result = await to_thread.run_sync(
+            self._daemon.request, "peers", request, abandon_on_cancel=True, limiter=self._threads
+        )
+        answers = part({"answers": result}, "answers")
+        self.are_unknown = not answers
+        received = (it for name in answers for it in _read_records(part(part(answers, name), "answer")))
+        return await self._store.merge(received)
+
+
+def _read_records(message: Mapping[str, object]) -> Iterable[Record]:
+    return filter(None, map(read_record, rows(message, "records")))

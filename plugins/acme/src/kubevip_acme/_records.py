@@ -1,0 +1,140 @@
+"""What the members know about each certificate, and the rules that say when to order it. No input or output.
+
+There is one record for each CA and name. Members copy whole records, and keep the one with the higher `rank`, so they
+agree whatever the order in which they hear of each other. All times are seconds since 1970.
+"""
+
+import json
+from collections.abc import Iterable
+from hashlib import sha256
+from typing import NamedTuple
+
+from kubevip.status import read_row
+from kubevip_acme._config import AcmeConfig, is_valid_name
+
+#: The name of the record that has the key of the account.
+ACCOUNT = ""
+
+#: A record has to fit into a request of the control socket. A usual chain with its key has a fifth of this.
+MAX_PEM_LENGTH = 20_000
+MAX_REASON_LENGTH = 400
+
+RENEWAL_SHARE = 2 / 3
+
+#: Let's Encrypt allows 5 failed validations for each name and hour. These delays give attempts after 0, 2, 6, 14, 30
+#: and 62 minutes. It also blocks a name after 1,152 failures in a row, but forgives one each day.
+FIRST_DELAY_SECONDS = 120.0
+MAX_DELAY_SECONDS = 86400.0
+#: No delay is longer than this share of a valid certificate's lifetime, so a short one also gets several attempts.
+MAX_DELAY_SHARE = 1 / 20
+#: The longest `Retry-After`. The rate limits of Let's Encrypt last a week.
+MAX_WAIT_SECONDS = 8 * 86400.0
+
+
+class Record(NamedTuple):
+    """The certificate of a name, and the attempts to replace it. Files and members have these fields as JSON."""
+
+    directory: str = ""  #: the URL of the CA
+    name: str = ACCOUNT
+    pem: str = ""  #: the chain and the private key; "" before the first certificate
+    not_before: float = 0.0  #: for the account: when its key was made
+    not_after: float = 0.0
+    revision: int = 0  #: grows with each change
+    attempts: int = 0  #: the orders that have begun since the last success
+    retry_at: float | None = None  #: when to order again; None: the last order has succeeded
+    error: str = ""  #: the kind of the last failure; see `_problems.py`
+    reason: str = ""
+
+    def __repr__(self) -> str:
+        """Leave the private key out."""
+        return f"Record({self.name!r}, revision={self.revision})"
+
+    @property
+    def key(self) -> tuple[str, str]:
+        """What identifies the record."""
+        return self.directory, self.name
+
+    @property
+    def digest(self) -> str:
+        """A short hash of this revision. A later version of kubevip has to compute the same."""
+        identity = json.dumps([self.directory, self.name, self.pem, self.revision, self.retry_at])
+        return sha256(identity.encode()).hexdigest()[:12]
+
+    @property
+    def rank(self) -> tuple[float, int, str]:
+        """The later certificate wins, and then the later attempt. Of two accounts, the older one wins."""
+        age = -self.not_before if self.name == ACCOUNT else self.not_before
+        return age, self.revision, self.digest
+
+    def time_at(self, share: float) -> float:
+        """Return when this share of the certificate's lifetime has passed."""
+        return self.not_before + share * (self.not_after - self.not_before)
+
+
+def read_record(value: object) -> Record | None:
+    """Return the record in the JSON of a file or a member; None if it is invalid."""
+    record = read_row(Record, value)
+    has_name = is_valid_name(record.name) or (record.name == ACCOUNT and bool(record.pem))
+    return record if has_name and record.directory and len(record.pem) <= MAX_PEM_LENGTH else None
+
+
+def find_order_time(record: Record, now: float, advised_time: float | None = None) -> float:
+    """Return when to order the next certificate. `advised_time` is the earlier time that the CA has asked for."""
+    if record.retry_at is not None:
+        was_clock_wrong = record.retry_at > now + MAX_WAIT_SECONDS
+        return now if was_clock_wrong else record.retry_at
+    return record.time_at(RENEWAL_SHARE) if advised_time is None else advised_time
+
+
+def choose_earlier_time(record: Record, start: float, end: float, random_share: float) -> float | None:
+    """Return a time in the CA's window for the renewal (RFC 9773 4.2); None if the usual time is not too late."""
+    return start + random_share * (end - start) if end < record.time_at(RENEWAL_SHARE) else None
+
+
+def request_order(record: Record) -> Record:
+    """Make the record due at once."""
+    return record._replace(revision=record.revision + 1, retry_at=0.0, error="", reason="")
+
+
+def begin_attempt(record: Record, now: float) -> Record:
+    """Count an attempt in advance, so that the delay also applies if this node dies during the order."""
+    counted = record._replace(revision=record.revision + 1, attempts=record.attempts + 1)
+    return counted._replace(retry_at=now + _find_delay(counted, now))
+
+
+def note_failure(record: Record, now: float, error: str, reason: str, retry_after_seconds: float = 0.0) -> Record:
+    """Record why the attempt has failed. The certificate stays."""
+    delay = max(_find_delay(record, now), min(retry_after_seconds, MAX_WAIT_SECONDS))
+    return record._replace(
+        revision=record.revision + 1, retry_at=now + delay, error=error, reason=reason[:MAX_REASON_LENGTH]
+    )
+
+
+def note_certificate(record: Record, now: float, pem: str, not_before: float, not_after: float) -> Record:
+    """Record a new certificate."""
+    # A CA may backdate one certificate more than another. The new one must outrank the old one nevertheless.
+    issued = record._replace(pem=pem, not_before=max(not_before, record.not_before), not_after=not_after)
+    if issued.time_at(RENEWAL_SHARE) <= now:  # without a delay, this node would order again and again
+        return note_failure(issued, now, "clock", "the new certificate is due for renewal already")
+    return issued._replace(revision=record.revision + 1, attempts=0, retry_at=None, error="", reason="")
+
+
+def _find_delay(record: Record, now: float) -> float:
+    doubled = FIRST_DELAY_SECONDS * 2.0 ** min(record.attempts - 1, 20)
+    if now < record.not_after:
+        return min(doubled, MAX_DELAY_SECONDS, (record.not_after - record.not_before) * MAX_DELAY_SHARE)
+    return min(doubled, MAX_DELAY_SECONDS)
+
+
+def is_needed(record: Record, config: AcmeConfig, now: float) -> bool:
+    """Return whether to keep a record. That of a removed name stays for a while, because the edit may be undone."""
+    if record.name == ACCOUNT or (record.directory == config.directory and record.name in config.hosts):
+        return True
+    return now < max(record.not_after, (record.retry_at or 0.0) + MAX_DELAY_SECONDS)
+
+
+def choose_served(records: Iterable[Record], config: AcmeConfig) -> dict[str, Record]:
+    """Return the certificate that clients get for each name: that of the configured CA, or else of an earlier one."""
+    usable = (it for it in records if it.pem and it.name in config.hosts)
+    best_last = sorted(usable, key=lambda it: (it.directory == config.directory, it.not_after))
+    return {it.name: it for it in best_last}

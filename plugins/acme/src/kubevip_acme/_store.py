@@ -1,0 +1,174 @@
+"""Keeps the records in memory, and makes the state directory follow them.
+
+    certificates/NAME.pem             what the listeners serve; derived from the records and the configuration
+    certificates/acme/CA-NAME.json    one record
+
+If the disk refuses, the records stay in memory, the members still get them, and the store tries again.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from functools import lru_cache, partial
+from hashlib import sha256
+from typing import TYPE_CHECKING
+
+from anyio import CapacityLimiter, move_on_after, to_thread
+
+from kubevip import Latest, in_background, in_turns, save_file
+from kubevip_acme._records import Record, choose_served, is_needed, read_record
+from kubevip_keeper.tls import AUTOMATIC_DIRECTORY
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping, Sequence
+    from pathlib import Path
+
+    from kubevip_acme._config import AcmeConfig
+
+logger = logging.getLogger("kubevip.acme")
+
+RETRY_SECONDS = 10.0
+#: How often the records of removed names are examined, to delete those that have expired.
+CLEANUP_SECONDS = 3600.0
+
+#: The content of files, by their paths within the directory: a record, or the text of a served certificate.
+_Files = dict[str, "Record | str"]
+
+
+class Store:
+    """The records of this node, and the configuration that says which of them are served.
+
+    :param clock: returns the seconds since 1970.
+    """
+
+    def __init__(self, state_dir: Path, config: AcmeConfig, clock: Callable[[], float]) -> None:
+        self.config = config
+        self.records: dict[tuple[str, str], Record] = {}
+        self.digests: dict[tuple[str, str], str] = {}
+        self.changes = Latest(0)
+        """Counts the changes of the records and of the configuration."""
+        self.disk_error = ""
+        self._directory = state_dir / AUTOMATIC_DIRECTORY
+        self._clock = clock
+        self._on_disk: _Files = {}
+        self._handled_changes = Latest(0)
+        self._thread = CapacityLimiter(1)
+
+    def get(self, name: str) -> Record:
+        """Return the record of a name at the configured CA; an empty one if there is none."""
+        return self.records.get((self.config.directory, name)) or Record(self.config.directory, name)
+
+    async def merge(self, records: Iterable[Record]) -> bool:
+        """Keep those of `records` that outrank the known ones. Return whether there were any."""
+        has_changed = False
+        async for record in in_turns(records):
+            known = self.records.get(record.key)
+            if is_needed(record, self.config, self._clock()) and (known is None or record.rank > known.rank):
+                self.records[record.key] = record
+                self.digests[record.key] = record.digest
+                self._note_change()
+                has_changed = True
+        return has_changed
+
+    def reconfigure(self, config: AcmeConfig) -> bool:
+        """Apply an edit; see `Host.on_reconfigure`."""
+        self.config = config
+        self._note_change()
+        return True
+
+    async def load(self) -> None:
+        """Read the files.
+
+        :raises OSError: when they cannot be read. Without its records, the node would order everything again.
+        """
+        self._on_disk = await in_background(partial(_read_files, self._directory), self._thread)
+        await self.merge(it for it in self._on_disk.values() if isinstance(it, Record))
+
+    async def wait_for_disk(self) -> None:
+        """Wait until the changes so far are on the disk, or the disk has refused them."""
+        wanted = self.changes.value
+        await self._handled_changes.wait_until(lambda handled: handled >= wanted)
+
+    async def run(self) -> None:
+        """Write each change to the disk, until cancelled."""
+        while True:
+            changes = self.changes.value
+            self._forget_unneeded()
+            await self._save()
+            self._handled_changes.set(changes)
+            with move_on_after(RETRY_SECONDS if self.disk_error else CLEANUP_SECONDS):
+                await self.changes.wait_until(lambda count: count != changes)  # noqa: B023
+
+    def _note_change(self) -> None:
+        self.changes.set(self.changes.value + 1)
+
+    def _forget_unneeded(self) -> None:
+        now = self._clock()
+        for key in [key for key, it in self.records.items() if not is_needed(it, self.config, now)]:
+            del self.records[key]
+            del self.digests[key]
+
+    async def _save(self) -> None:
+        plan = partial(_plan_writes, tuple(self.records.values()), self.config, self._on_disk)
+        try:
+            for path, content in (await in_background(plan, self._thread)).items():
+                await to_thread.run_sync(_write, self._directory / path, content, limiter=self._thread)
+                if content is None:
+                    del self._on_disk[path]
+                else:
+                    self._on_disk[path] = content
+        except OSError as error:
+            reason = f"{error.filename}: {error.strerror}"
+            if not self.disk_error:
+                logger.warning("cannot save the certificates: %s", reason)
+            self.disk_error = reason
+        else:
+            self.disk_error = ""
+
+
+def _plan_writes(records: Sequence[Record], config: AcmeConfig, on_disk: _Files) -> Mapping[str, Record | str | None]:
+    """Return the content of each file that has to change; None for one to delete. The records come first."""
+    wanted: _Files = {f"acme/{_hash_url(it.directory)}-{_to_file_name(it.name)}.json": it for it in records}
+    wanted |= {f"{_to_file_name(name)}.pem": it.pem for name, it in choose_served(records, config).items()}
+    still_served = {f"{_to_file_name(name)}.pem" for name in config.hosts}  # even if its record was lost
+    changed = {path: content for path, content in wanted.items() if on_disk.get(path) != content}
+    return {**changed, **dict.fromkeys(on_disk.keys() - wanted.keys() - still_served)}
+
+
+@lru_cache(maxsize=16)
+def _hash_url(url: str) -> str:
+    return sha256(url.encode(errors="replace")).hexdigest()[:8]
+
+
+def _to_file_name(name: str) -> str:
+    return name.replace("*", "_")
+
+
+def _write(path: Path, content: Record | str | None) -> None:
+    if content is None:
+        path.unlink(missing_ok=True)
+        return
+    text = json.dumps(content._asdict()) if isinstance(content, Record) else content
+    save_private_file(path, text)
+
+
+def save_private_file(path: Path, text: str) -> None:
+    """Write a file, and make its directories if they are missing. Only this user can read them. Blocks."""
+    for directory in (path.parent.parent, path.parent):
+        directory.mkdir(mode=0o700, exist_ok=True)
+    save_file(path, text.encode(errors="replace"))
+
+
+def _read_files(directory: Path) -> _Files:
+    files: _Files = {path.name: path.read_text(errors="replace") for path in directory.glob("*.pem")}
+    for path in directory.glob("acme/*.json"):
+        try:
+            record = read_record(json.loads(path.read_bytes()))
+        except ValueError:
+            record = None
+        if record is None:
+            logger.warning("%s is damaged, and is ignored", path)
+        else:
+            files[f"acme/{path.name}"] = record
+    return files
