@@ -17,6 +17,7 @@ ALONE = "packaging/test_extras.py::test_extra_does_its_job_when_installed_alone"
 
 #: For each plugin, one test in which a real daemon uses it. A plugin that has only a command runs beside real peers.
 WITH_REAL_DAEMONS = {
+    "acme": "integration/test_how_to.py::test_reader_makes_a_cluster_and_serves_https",
     "address_dhcp": "integration/test_dhcp.py::test_address_of_a_file_outlives_holder_and_server",
     "announce_arp": "integration/test_daemon.py::test_minority_gives_the_address_up_when_it_is_cut_off",
     "announce_bgp": "plugins/announce_bgp/test_takeovers_netns.py::test_route_follows_a_move[bird]",

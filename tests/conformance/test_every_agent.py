@@ -14,6 +14,7 @@ VIP = "10.77.0.100"
 
 #: The keys of each provider; `cluster` has those that name an API server.
 AGENTS = {
+    "acme": lambda cluster, folder: {"names": ["a.example"], "acceptTerms": True, "directory": "https://127.0.0.1:1/"},
     "cloud-provider": lambda cluster, folder: cluster,
     "dhcp": lambda cluster, folder: {**cluster, "interface": DEVICE},
     "egress": lambda cluster, folder: {"rules": [{"address": VIP, "sources": ["10.244.0.5"]}]},

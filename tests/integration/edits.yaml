@@ -574,6 +574,22 @@ others:
   at: observers.webhook
   start: {url: "http://127.0.0.1:8080/"}
   edits: {url: "https://127.0.0.1:8443/", events: [lost], groups: [web], tokenFile: $token, caFile: $ca, timeout: 9s}
+- of: agent acme
+  at: agents.acme
+  start: {group: web, acceptTerms: true, names: [shop.example], directory: "https://127.0.0.1:1/", dns: {command: ["true"]}}
+  edits:
+    names: [shop.example, blog.example]
+    directory: https://127.0.0.1:2/
+    caFile: $ca
+    profile: short
+    email: admin@shop.example
+    externalAccount.keyId & externalAccount.hmacKeyFile: [first, $password]
+    externalAccount.hmacKeyFile: $token
+    dns.command: ["false"]
+    dns.environment: {TOKEN: secret}
+    dns.timeout: 9s
+    dns.privileged: true
+    group & /groups.other: [other, {election: single}]
 - of: agent egress
   at: agents.egress
   start: {rules: [{address: 192.0.2.7, sources: [10.244.0.2]}]}

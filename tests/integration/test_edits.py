@@ -82,6 +82,7 @@ def all_keys():
                 found[f"{kind.value} {provider.name}"] = {*keys_of(provider.config)}
             if provider.options is not None:
                 found[f"{kind.value} {provider.name} options"] = {*keys_of(provider.options)}
+    found["agent acme"].remove("acceptTerms")  # it has one value
     return found
 
 

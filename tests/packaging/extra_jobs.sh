@@ -80,6 +80,10 @@ job_vrrp() { lead "elections: {vrrp: {id: 51, interface: d0, interval: 1s}}"; }
 job_checks() { serve_files && lead "$SINGLE" "healthCheck: {type: http, address: $FAR, port: 8080}" && await 'grep GET./.HTTP requests'; }
 job_exec() { lead "$SINGLE" "healthCheck: {type: exec, command: [touch, $PWD/checked]}" && await '[ -e checked ]'; }
 job_webhook() { serve_files && lead "$SINGLE" '' "observers: {webhook: {url: 'http://$FAR:8080/'}}" && await 'grep POST requests'; }
+job_acme() { # the ACME client has run when it reports that nothing listens at the CA's port
+    start "agents: {acme: {acceptTerms: true, names: [a.example], directory: 'https://$FAR:1/', dns: {command: [touch]}}}"
+    await 'kubevip status --state-dir state | grep "no connection to the CA"'
+}
 job_metrics() { start "observers: {metrics: {listen: '127.0.0.1:2112'}}" && await 'get 127.0.0.1:2112/metrics | grep kubevip_build_info'; }
 job_web() { start "observers: {web: {listen: '127.0.0.1:2113'}}" && await 'get 127.0.0.1:2113/ | grep -i "<html"'; }
 job_firewall() { start "agents: {port-filter: {open: {$VIP: [tcp/443]}}}" && await "nft list ruleset | grep $VIP"; }

@@ -193,7 +193,7 @@ def test_packaging_files_name_no_host() -> None:
     assert ROOT / "constraints.txt" in files
     # Names that nothing is fetched by: modules of Go, Kubernetes' groups, images that are built here, SVG.
     module = re.compile(
-        r"github\.com/rhysd/actionlint|file://|"
+        r"github\.com/(rhysd/actionlint|letsencrypt/pebble)|file://|"
         r"(oci|docker)://[$}]|\*://\*|"  # a scheme without a host
         r"\b(k8s|kubernetes)\.io\b|github\.com/onsi/ginkgo|docker\.io/library/kubevip|containerd\.grpc|http://www\.w3\.org"
     )

@@ -36,6 +36,11 @@ PLACES = {
         HEAD + "announcers: {hoster: {isHere: [sh], moveHere: [sh], environment: {%s}}}",
         "TOKEN",
     ),
+    "acme.DnsCommand.environment": (
+        HEAD
+        + "agents: {acme: {group: web, acceptTerms: true, names: [a.org], dns: {command: [sh], environment: {%s}}}}",
+        "TOKEN",
+    ),
     "kubevip.BackendCheck.send": (HEAD + BALANCER % "healthCheck: {type: tcp, %s}", "send"),
     "kubevip.BackendCheck.sendHex": (HEAD + BALANCER % "healthCheck: {type: tcp, %s}", "sendHex"),
     "kubevip.CheckStep.send": (HEAD + BALANCER % "healthCheck: {type: tcp, expect: a, then: [{%s}]}", "send"),

@@ -57,7 +57,10 @@ NodeName = Annotated[str, Role.NODE]
 """The type for a configuration key that names a node. `kubevip check` warns if no election lists that node."""
 
 GroupName = Annotated[str, Role.GROUP]
-"""The type for a configuration key that names a group. `kubevip check` warns if there is no such group."""
+"""The type for a configuration key that names a group. `kubevip check` warns if there is no such group.
+
+An agent's key `group` is the core's. To learn its value, give the agent's settings a field `group` of this type.
+"""
 
 VirtualAddress = Annotated[IPAddress, Role.VIRTUAL_ADDRESS]
 """The type for a configuration key that refers to a virtual IP by its address.

@@ -9,19 +9,22 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from attrs import evolve, frozen
+from attrs import evolve, fields_dict, frozen, resolve_types
 
 from kubevip._contract.desired import Instance, Kind, Section
 from kubevip._contract.places import Places
+from kubevip._contract.roles import Role
 from kubevip._plugins.spelling import Guesses
 from kubevip._runtime.resolved import ResolvedInstance
 from kubevip._structuring.hints import TYPE_ADVICE
+from kubevip._structuring.roles import roles_in
 from kubevip._structuring.structure import structure
 from kubevip.errors import ConfigError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
+    from kubevip._contract.desired import AgentItem
     from kubevip._contract.places import Problem
     from kubevip._plugins.registry import PluginRegistry
 
@@ -39,7 +42,8 @@ class Lookup:
 class Instances:
     """Looks instances up by kind and name. `configured` has the instances that the configuration lists, in order."""
 
-    def __init__(self, configured: Iterable[Instance], registry: PluginRegistry) -> None:
+    def __init__(self, configured: Iterable[Instance], registry: PluginRegistry, agents: Iterable[AgentItem]) -> None:
+        self._groups = {(Kind.AGENT, agent.name): agent.group for agent in agents}
         self.configured = {(instance.kind, instance.name): instance for instance in configured}
         self.registry = registry
         self._known: dict[InstanceKey, Lookup] = {}
@@ -85,6 +89,9 @@ class Instances:
         if provider is None:
             why = self._why_missing(kind, section.provider, is_type=section.places.root.path[-1:] == ("type",))
             return Lookup(problems=(section.places.problem(why),))
+        group = self._groups.get((kind, instance.name))
+        if group is not None and _asks_for_group(provider.config):
+            section = evolve(section, data={**section.data, "group": group})
         try:
             config: object = structure(section, provider.config)
         except ConfigError as error:
@@ -120,3 +127,9 @@ class Instances:
         if meant:
             return f"there is no {'type' if is_type else kind.value} {name!r}{meant}"
         return self.registry.why_missing(kind, name)
+
+
+def _asks_for_group(config: type) -> bool:
+    """Return whether an agent's settings have `group: GroupName`. Otherwise only the core reads that key."""
+    field = fields_dict(resolve_types(config)).get("group")
+    return field is not None and Role.GROUP in roles_in(field.type)

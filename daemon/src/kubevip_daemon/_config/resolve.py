@@ -81,7 +81,7 @@ def resolve(snapshots: Sequence[Desired], registry: PluginRegistry) -> Resolved:
 def resolve_shared(snapshots: Sequence[Desired], registry: PluginRegistry) -> SharedSettings:
     """Resolve `snapshots`, and return the result together with the settings that `resolve_part` needs."""
     desired, problems = merge(snapshots)
-    instances = Instances(desired.instances, registry)
+    instances = Instances(desired.instances, registry, desired.agents)
     resolver = _Resolver(desired, SharedSettings(instances=instances, members=desired.members), problems)
     for instance in desired.instances:  # unused instances must be valid, too
         found = resolver.instance(instance.kind, instance.name, instance.section.places)

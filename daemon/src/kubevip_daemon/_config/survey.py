@@ -127,7 +127,7 @@ def survey(options: Options, registry: PluginRegistry | None = None, *, is_about
         problems = [*_problems_of(answers), *_find_unusable_addresses(resolved.vips, node, machine)]
     else:
         problems = _find_problems_elsewhere(answers, options, resolved, node, machine, awaited_vips)
-    problems += find_certificate_problems(resolved)
+    problems += find_certificate_problems(resolved, has_errors=bool(validation.errors))
     problems += collect_reviews(loaded.file, options, registry)
     if not validation.errors:  # after an error, a section may look unused only because its users are left out
         problems += find_unused(loaded.file, resolved)

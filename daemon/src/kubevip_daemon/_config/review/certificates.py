@@ -45,12 +45,15 @@ _USES: Mapping[Role, Literal["ca", "server", "client"]] = {
 }
 
 
-def find_certificate_problems(resolved: Resolved) -> list[Problem]:
-    """Return a warning for each problem. It is no error, because the rest of the node has to run. Blocks."""
+def find_certificate_problems(resolved: Resolved, *, has_errors: bool = False) -> list[Problem]:
+    """Return a warning for each problem. It is no error, because the rest of the node has to run. Blocks.
+
+    :param has_errors: whether sections are left out. Automatic certificates may then only seem to be missing.
+    """
     return [
         Problem(place=place, message=f"{row.file}: {row.problem}", severity=Severity.WARNING)
         for row, place in examine_certificates(resolved).items()
-        if row.problem
+        if row.problem and not (has_errors and row.expires_at is None)
     ]
 
 

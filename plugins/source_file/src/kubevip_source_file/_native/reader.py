@@ -449,7 +449,8 @@ def _list_routes(options: Mapping[str, object]) -> list[Mapping[str, object]]:
 
 def _answers_itself(options: Mapping[str, object]) -> bool:
     """Return whether these proxy options redirect or answer requests, so that the load balancer needs no backends."""
-    return bool(options.get("redirectToHttps")) or any("answer" in it for it in _list_routes(options))
+    has_key = any(options.get(key) for key in ("redirectToHttps", "acmeChallenges"))
+    return has_key or any("answer" in it for it in _list_routes(options))
 
 
 def _list_backends_of_routes(options: Mapping[str, object]) -> Iterator[Backend]:

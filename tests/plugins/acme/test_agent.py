@@ -1,0 +1,206 @@
+"""Agents in one process, with real disks. Only the CA, the wall clock and the channel are replaced."""
+
+import json
+import time
+from contextlib import asynccontextmanager
+from random import Random
+
+import pytest
+from anyio import create_task_group, from_thread, sleep_forever
+from attrs import evolve
+from tests.plugins.proxy_http.authority import Authority
+from tests.waiting import until
+
+from kubevip.control import REQUEST_LIMIT
+from kubevip.errors import ControlError
+from kubevip.testing import make_host
+from kubevip_acme import _agent, _store
+from kubevip_acme._agent import AcmeAgent
+from kubevip_acme._ca import CaError
+from kubevip_acme._config import LETS_ENCRYPT, AcmeConfig
+from kubevip_acme._members import Members
+from kubevip_acme._records import MAX_PEM_LENGTH, Record
+from kubevip_acme._store import Store
+
+pytestmark = pytest.mark.anyio
+
+DAY = 86400
+
+
+def configure(*names, **keys):
+    return AcmeConfig(names=names, accept_terms=True, group="web", **keys)
+
+
+class World:
+    """The CA, the clock and the channel. The CA's certificates are valid from a day ago until a day from now."""
+
+    def __init__(self, directory):
+        self.directory = directory
+        self.now = time.time()  # noqa: TID251
+        self.orders = []
+        self.outcomes = {}  # by name: an error, or "hang"
+        self.agents = {}
+
+    async def make_account_key(self):
+        return f"account {Random().random()}"
+
+    async def order(self, config, account_key, name):
+        self.orders.append(name)
+        if self.outcomes.get(name) == "hang":
+            await sleep_forever()
+        if name in self.outcomes:
+            raise self.outcomes[name]
+        file = Authority(self.directory).issue(name)
+        pem = file.read_text()
+        file.unlink()
+        return pem
+
+    async def ask_windows(self, config, pems):
+        return [None] * len(pems), 0
+
+    def connect(self, node):
+        def request(verb, args):
+            assert len(json.dumps(args)) < REQUEST_LIMIT - 1000
+            others = {name: it for name, it in self.agents.items() if name != node}
+            return {
+                name: {"answer": from_thread.run(it.request, args["verb"], args["args"])} for name, it in others.items()
+            }
+
+        return request
+
+    @asynccontextmanager
+    async def open(self, node, config, *, is_holder=False):
+        async def status():
+            return {"agents": [{"name": "sites", "provider": "acme"}]}
+
+        (self.directory / node).mkdir(exist_ok=True)
+        host = evolve(make_host(self.directory / node), status=status)
+        store = Store(host.state_dir, config, lambda: self.now)
+        await store.load()
+        members = Members(host, store)
+        members._daemon.request = self.connect(node)
+        agent = self.agents[node] = AcmeAgent(host, store, members, self, lambda: self.now)
+        async with create_task_group() as tasks:
+            tasks.start_soon(store.run)
+            await members.exchange()
+            await store.wait_for_disk()
+            if is_holder:
+                tasks.start_soon(agent.run, print)
+            yield store
+            await store.wait_for_disk()
+            tasks.cancel_scope.cancel()
+        del self.agents[node]
+
+    def list_served(self, node):
+        return sorted(it.stem for it in (self.directory / node).glob("certificates/*.pem"))
+
+    def list_problems(self, node):
+        return [(it["kind"], *it["objects"]) for it in self.agents[node].status()["problem_details"]]
+
+
+@pytest.fixture
+def world(tmp_path, monkeypatch):
+    monkeypatch.setattr(_agent, "START_SECONDS", 0)
+    monkeypatch.setattr(_agent, "MAX_SLEEP_SECONDS", 0.01)
+    monkeypatch.setattr(_store, "RETRY_SECONDS", 0.01)
+    return World(tmp_path)
+
+
+async def test_failover_loses_only_the_running_order(world):
+    config = configure("a.org", "b.org", "c.org")
+    world.outcomes["b.org"] = "hang"
+    async with world.open("n2", config), world.open("n1", config, is_holder=True) as first:
+        await until(lambda: world.orders, ["a.org", "b.org"])
+    world.outcomes.clear()
+    async with world.open("n2", config, is_holder=True) as second:
+        await until(lambda: world.list_served("n2"), ["a.org", "c.org"])
+        assert world.orders == ["a.org", "b.org", "c.org"]
+        world.now += 121
+        await until(lambda: world.list_served("n2"), ["a.org", "b.org", "c.org"])
+    assert second.get("") == first.get("")
+
+
+async def test_failed_renewal_keeps_the_certificate(world):
+    config = configure("a.org")
+    async with world.open("n2", config), world.open("n1", config, is_holder=True) as store:
+        await until(lambda: world.list_served("n2"), ["a.org"])
+        pem = store.get("a.org").pem
+        world.outcomes["a.org"] = CaError("rateLimited", "too many", 5000)
+        world.now += DAY / 2
+        await until(lambda: ("acme-failed", "a.org") in world.list_problems("n2"))
+        assert store.get("a.org").retry_at == world.now + 5000
+    assert (world.directory / "n1/certificates/a.org.pem").read_text() == pem
+
+
+async def test_renew_on_a_standby_reaches_the_holder(world):
+    config = configure("a.org")
+    async with world.open("n2", config) as store, world.open("n1", config, is_holder=True):
+        first = await until(lambda: store.get("a.org").pem)
+        assert (await world.agents["n2"].request("renew", {"name": "A.org"})).keys() == {
+            "expires_at",
+            "reason",
+            "remedy",
+        }
+        await until(lambda: store.get("a.org").pem != first)
+        with pytest.raises(ControlError):
+            await world.agents["n2"].request("renew", {"name": "b.org"})
+    assert world.orders == ["a.org", "a.org"]
+
+
+async def test_removed_name_is_kept_until_it_expires(world):
+    async with world.open("n1", configure("a.org", "b.org"), is_holder=True) as store:
+        await until(lambda: world.list_served("n1"), ["a.org", "b.org"])
+        store.reconfigure(configure("a.org"))
+        await until(lambda: world.list_served("n1"), ["a.org"])
+    async with world.open("n1", configure("a.org", "b.org")):
+        assert world.list_served("n1") == ["a.org", "b.org"]
+    world.now += 2 * DAY
+    async with world.open("n1", configure("a.org")):
+        assert list(world.directory.glob("n1/**/*b.org*")) == []
+
+
+async def test_member_that_lacks_an_edit_keeps_the_record(world):
+    async with world.open("n2", configure("a.org")) as standby:
+        async with world.open("n1", configure("a.org", "b.org"), is_holder=True):
+            await until(lambda: standby.get("b.org").pem)
+        await until(lambda: world.list_served("n2"), ["a.org"])
+        standby.reconfigure(configure("a.org", "b.org"))
+        await until(lambda: world.list_served("n2"), ["a.org", "b.org"])
+
+
+async def test_damaged_record_leaves_its_certificate(world):
+    async with world.open("n1", configure("a.org"), is_holder=True):
+        await until(lambda: world.list_served("n1"), ["a.org"])
+    (file,) = world.directory.glob("n1/certificates/acme/*a.org.json")
+    file.write_text("{")
+    async with world.open("n1", configure("a.org")):
+        assert world.list_served("n1") == ["a.org"]
+
+
+async def test_bad_disk_is_reported_and_written_later(world):
+    config = configure("a.org")
+    async with world.open("n2", config), world.open("n1", config) as store:
+        (world.directory / "n1/certificates").write_text("in the way")
+        await store.merge([Record(LETS_ENCRYPT, "a.org", "pem", world.now, world.now + DAY)])
+        await until(lambda: world.list_problems("n1"), [("acme-unsaved",)])
+        (world.directory / "n1/certificates").unlink()
+        await until(lambda: world.list_problems("n1"), [])
+        assert world.list_served("n1") == ["a.org"]
+
+
+async def test_node_without_members_says_so(world):
+    async with world.open("n1", configure("a.org")):
+        assert world.list_problems("n1") == [("acme-missing", "a.org"), ("acme-unshared",)]
+
+
+@pytest.mark.computing
+async def test_new_member_fetches_thousands_of_records(world, monkeypatch):
+    monkeypatch.setattr(_store, "save_private_file", lambda path, text: None)
+    records = [Record(LETS_ENCRYPT, f"s{it}.org", "pem", world.now, world.now + DAY) for it in range(2000)]
+    async with world.open("n1", configure("a.org")) as first:
+        await first.merge(records)
+        async with world.open("n2", configure("a.org")) as second:
+            assert second.records == first.records
+            largest = records[0]._replace(pem="x" * MAX_PEM_LENGTH, reason="é" * 400, revision=1)
+            await world.agents["n2"]._publish(largest)
+            assert first.get("s0.org") == largest

@@ -1,0 +1,154 @@
+"""The agent's process orders from Pebble, and says why an order fails."""
+
+import json
+import threading  # noqa: TID251 -- the stub serves beside the test's event loop
+import time
+from contextlib import contextmanager
+from email.utils import formatdate
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+import anyio
+import pytest
+from tests.plugins.acme.pebble import DAY, HMAC_KEY, open_pebble
+from tests.plugins.proxy_http.authority import Authority
+
+from kubevip import Duration
+from kubevip.testing import free_port, make_host
+from kubevip_acme._ca import Ca, CaError
+from kubevip_acme._client import make_key
+from kubevip_acme._config import AcmeConfig, DnsCommand, ExternalAccount
+from kubevip_keeper.x509 import read_certificates
+
+pytestmark = [pytest.mark.netns, pytest.mark.process]  # Pebble's ports need a loopback interface of their own
+
+NAME = "shop.example.org"
+
+
+@pytest.fixture(scope="module")
+def pebble(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("pebble")
+    settings = {"externalAccountBindingRequired": True, "domainBlocklist": ["blocked.example.org"]}
+    settings["profiles"] = {"short": {"validityPeriod": DAY}}
+    with open_pebble(directory, "127.0.0.1", Authority(directory), sites_at="127.0.0.9", **settings) as opened:
+        yield opened
+
+
+def configure(pebble, directory, /, **changes):
+    (directory / "hmac").write_text(f"{HMAC_KEY}\r\n")
+    keys = {
+        "directory": pebble.url,
+        "ca_file": pebble.ca_file,
+        "dns": DnsCommand(command=tuple(pebble.dns_command)),
+        "external_account": ExternalAccount(key_id="customer", hmac_key_file=directory / "hmac"),
+    }
+    return AcmeConfig(names=(NAME,), accept_terms=True, **keys | changes)
+
+
+def order(config, directory, name=NAME, account_key=None):
+    return anyio.run(Ca(make_host(state_dir=directory)).order, config, account_key or make_key(), name)
+
+
+def fail(config, directory, name=NAME):
+    with pytest.raises(CaError) as raised:
+        order(config, directory, name)
+    assert "PRIVATE" not in str(raised.value)
+    return raised.value
+
+
+@pytest.mark.long
+def test_wildcard_gets_the_profile_and_a_window(pebble, tmp_path):
+    config = configure(pebble, tmp_path, profile="short")
+    account_key = make_key()
+    pem = order(config, tmp_path, "*.example.org", account_key)
+    certificate, _ = read_certificates(pem)
+    assert certificate.names == ("*.example.org",)
+    assert certificate.not_after - certificate.not_before == DAY - 1
+
+    accounts = pebble.count_accounts()
+    (tmp_path / "hmac").unlink()  # only a registration needs it
+    other = order(config, tmp_path, NAME, account_key)
+    assert pebble.count_accounts() == accounts
+
+    pebble.set_window(pem, "2001-09-09T01:46:40Z", "2001-09-09T02:46:40+00:00")
+    windows, seconds = anyio.run(Ca(make_host(state_dir=tmp_path)).ask_windows, config, [pem, other])
+    assert windows[0] == [1e9, 1e9 + 3600]
+    assert windows[1][1] > time.time()  # noqa: TID251
+    assert seconds == pytest.approx(6 * 3600, abs=60)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("changes", "kind", "words"),
+    [
+        ({"ca_file": None}, "untrusted", "issuer"),
+        ({"directory": "https://127.0.0.1:1/dir"}, "unreachable", "refused"),
+        ({"directory": "https://127.0.0.1:14000/other"}, "directory", "404"),
+        ({"external_account": None}, "account", "externalAccountBinding"),
+        ({"profile": "none"}, "invalidProfile", "profile"),
+        ({"dns": None}, "connection", NAME),
+        ({"dns": DnsCommand(command=("true",))}, "unauthorized", "TXT"),
+        ({"dns": DnsCommand(command=("sleep", "9"), timeout=Duration(0.1))}, "command", "killed"),
+        (
+            {"dns": DnsCommand(command=("sh", "-c", "echo bad $T; exit 3"), environment={"T": "x7"})},
+            "command",
+            "bad ***",
+        ),
+    ],
+    ids=lambda it: it if isinstance(it, str) else "",
+)
+def test_failure_has_a_kind_and_a_reason(pebble, tmp_path, changes, kind, words):
+    error = fail(configure(pebble, tmp_path, **changes), tmp_path)
+    assert (error.kind, words in str(error)) == (kind, True), error
+    assert not (tmp_path / "certificates/acme/challenge").exists()
+
+
+@pytest.mark.long
+def test_ca_refuses_a_name_or_a_wrong_key(pebble, tmp_path):
+    config = configure(pebble, tmp_path)
+    assert fail(config, tmp_path, "blocked.example.org").kind == "rejectedIdentifier"
+    for wrong in (HMAC_KEY[::-1], "é"):
+        (tmp_path / "hmac").write_text(wrong)
+        error = fail(config, tmp_path)
+        assert (error.kind, wrong in str(error)) == ("account", False)
+
+
+@contextmanager
+def serve_stub(authority, status, retry_after, body):
+    """Yield the URL of a CA that answers every request alike."""
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.send_response(status)
+            self.send_header("Retry-After", retry_after)
+            self.end_headers()
+            self.wfile.write(body.encode())
+
+    with HTTPServer(("127.0.0.1", free_port()), Handler) as server:
+        server.socket = authority.server("127.0.0.1").wrap_socket(server.socket, server_side=True)
+        threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
+        try:
+            yield f"https://127.0.0.1:{server.server_port}/"
+        finally:
+            server.shutdown()
+
+
+LIMITED = json.dumps({"type": "urn:ietf:params:acme:error:rateLimited", "detail": "too many orders"})
+
+
+@pytest.mark.parametrize(
+    ("status", "header", "body", "kind", "seconds"),
+    [
+        (429, "7200", LIMITED, "rateLimited", 7200),
+        (503, "DATE", "<html>", "ca", 7200),
+        (429, "9" * 30, LIMITED, "rateLimited", 0),
+        (200, "soon", "[]", "directory", 0),
+    ],
+    ids=["seconds", "date", "too large", "junk"],
+)
+def test_failure_has_the_cas_retry_after(tmp_path, monkeypatch, status, header, body, kind, seconds):
+    monkeypatch.setenv("TZ", "XXX-9")
+    authority = Authority(tmp_path)
+    header = header.replace("DATE", formatdate(time.time() + seconds, usegmt=True))  # noqa: TID251
+    with serve_stub(authority, status, header, body) as url:
+        error = fail(AcmeConfig(names=(NAME,), accept_terms=True, directory=url, ca_file=authority.file), tmp_path)
+    assert (error.kind, error.retry_after_seconds) == (kind, pytest.approx(seconds, abs=100))
