@@ -102,7 +102,7 @@ class Cluster(Reader):
 
     def wait_until_healthy(self, *nodes):
         for node in nodes:
-            self.run(node, "kubevip status --check --ready")
+            self.run(node, "kubevip status --check; kubevip status --ready")
 
     @contextmanager
     def under_a_client(self, name):

@@ -106,7 +106,8 @@ class Files:
 
             changed = {files for files, it in self._snapshots.items() if files not in before or before[files] is not it}
             for files in changed & before.keys():
-                if not self._snapshots[files].problem:
+                now = self._snapshots[files]
+                if not now.problem and (before[files].problem or now.texts != before[files].texts):
                     logger.info("read again file=%s", files[-1])
             if changed:
                 for followed, callback in tuple(self._followers.values()):
