@@ -8,6 +8,7 @@ from tests.integration.how_to.machines import open_machines
 from tests.integration.how_to.site import open_site
 from tests.integration.how_to.steps import HTTP, STEPS, TUTORIAL, VIP, take
 from tests.integration.test_balancing_examples import find_server
+from tests.plugins.acme.pebble import find_pebble
 from tests.waiting import wait_until
 
 from kubevip_lab._network import sandbox
@@ -19,10 +20,12 @@ LIST = "docs/how-to/install/list-of-members.md"
 
 def test_reader_makes_a_cluster_and_serves_https():
     nginx = find_server("nginx")
+    find_pebble()
 
     def body():
         with open_site([nginx]) as site:
             take(site, TUTORIAL, STEPS[TUTORIAL])
+            site.start_ca()
             site.follow(HTTP, "Serve HTTPS sites")
 
     sandbox.call(body)
@@ -32,6 +35,7 @@ def test_reader_makes_a_cluster_and_serves_https():
 @pytest.mark.timeout(1800)
 def test_reader_follows_all_guides_on_one_cluster():
     programs = [find_server(name) for name in ("nginx", "dnsmasq", "dig", "bird", "initdb", "mariadbd", "mariadb")]
+    find_pebble()
 
     def body():
         with open_site(programs) as site:

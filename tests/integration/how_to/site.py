@@ -4,17 +4,20 @@ import os
 import socket
 import subprocess
 import threading  # noqa: TID251 -- the mail servers run beside a test without an event loop
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from tests.integration.how_to.guide import Reader, read_block
 from tests.integration.how_to.machines import open_machines
+from tests.plugins.acme.pebble import open_pebble
 from tests.plugins.proxy_http.authority import Authority
 
 from kubevip_lab._network.network import SUBNET
 
 NODES = ("n1", "n2", "n3", "n4")
 LEASED_ADDRESS = "10.77.0.150"
+#: The nodes' /etc/hosts leads this name to Pebble.
+LETS_ENCRYPT = "acme-v02.api.letsencrypt.org"
 
 _NGINX = """
 daemon off; master_process off; user root; pid nginx.own-pid; events {}
@@ -36,6 +39,10 @@ ssl_certificate any.example.org.pem; ssl_certificate_key any.example.org.pem;
 server { listen 10.77.0.80:443 ssl; listen 10.77.0.82:443 ssl; return 200 $server_addr; }
 server { listen 10.77.0.81:443 ssl; return 200 "Welcome to Git"; }
 server { listen 10.77.0.89:443 ssl; access_log chat.log; return 200; }
+server {
+  listen 10.77.0.88:443 ssl; ssl_certificate ca-site.pem; ssl_certificate_key ca-site.pem;
+  location = /directory { proxy_pass https://10.77.0.88:14000/dir; }
+}
 """.replace("LONG_TEXT", "Welcome! " * 300)
 
 
@@ -48,6 +55,7 @@ class Site(Reader):
         self.home.mkdir()
         self.broken_mail_servers = set()
         self._processes = []
+        self._contexts = ExitStack()  # they end with the sandbox
         self._authority = Authority(self.home)
         ca_file = str(self._authority.file)
         machines.environment |= {"CURL_CA_BUNDLE": ca_file, "SSL_CERT_FILE": ca_file, "no_proxy": "*"}
@@ -56,7 +64,7 @@ class Site(Reader):
         subprocess.run(["install", Path(__file__).with_name("bin") / "systemctl", "/usr/local/sbin"], check=True)
         machines.network.add_host("router", SUBNET[1])
         machines.network.add_host("servers", SUBNET[80])
-        for number in (81, 82, 83, 89):
+        for number in (81, 82, 83, 88, 89):
             assert self._start("servers", f"ip address add {SUBNET[number]}/16 dev e0").wait() == 0
         for name in NODES:
             self._install(name)
@@ -67,7 +75,8 @@ class Site(Reader):
         home = self.machines.directory / name
         (home / "nginx.conf").write_text(_NGINX.replace("SERVERS", f"server {{ listen 8080; return 200 {name}; }}"))
         (home / "etc/hosts").unlink()  # a link to the real file
-        (home / "etc/hosts").write_text(f"127.0.0.1 localhost {name}\n10.77.0.89 chat.example.org\n")
+        hosts = f"127.0.0.1 localhost {name}\n10.77.0.88 {LETS_ENCRYPT}\n10.77.0.89 chat.example.org\n"
+        (home / "etc/hosts").write_text(hosts)
 
     def _start(self, host, command):
         with self.machines.network.hosts[host].entered():
@@ -90,10 +99,19 @@ class Site(Reader):
 
     def start_web_servers(self):
         self._authority.issue("*.example.org")
+        self._authority.issue(LETS_ENCRYPT).rename(self.home / "ca-site.pem")
         (self.home / "nginx.conf").write_text(_NGINX.replace("SERVERS", _WEB_SERVERS))
         self._start("servers", f"nginx -e stderr -p {self.home} -c nginx.conf")
-        for name in ("shop", "blog"):
+        for name in ("shop", "blog", "wiki"):
             self.run("n1", f"cp {self._authority.issue(f'{name}.example.org')} .")
+
+    def start_ca(self):
+        """Start Pebble, and let all machines trust its certificates."""
+        entered = self.machines.network.hosts["servers"].entered
+        opened = open_pebble(self.home, "10.77.0.88", self._authority, sites_at="10.77.0.75", entered=entered)
+        pebble = self._contexts.enter_context(opened)
+        with self._authority.file.open("a") as trusted:
+            trusted.write(pebble.root.read_text())
 
     def start_mail_servers(self):
         with self.machines.network.hosts["servers"].entered():

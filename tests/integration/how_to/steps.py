@@ -14,6 +14,7 @@ VIP = "10.77.0.75"
 TUTORIAL = "docs/tutorial/first-cluster.md"
 HTTP = "docs/how-to/serve/http.md"
 HTTP2 = "docs/how-to/serve/http2.md"
+CERTIFICATES = "docs/how-to/serve/certificates.md"
 TWO_SERVERS = "docs/how-to/serve/two-servers.md"
 DNS_VIP = "10.77.0.53"
 
@@ -137,11 +138,14 @@ STEPS = {
         "Load balance UDP and TCP in the kernel",
     ],
     HTTP: [
+        Site.start_ca,
         "Serve HTTPS sites",
+        "Use certificates of your own",
         "Route by path",
         client_gets(f"{_SHOP}/api/users", "API /users"),
         client_gets(f"{_SHOP}/admin -I", "HTTP/1.1 403 ..."),
     ],
+    CERTIFICATES: ["Fix a failed order"],
     HTTP2: [
         "Load balance gRPC",
         client_gets(f"curl -sS --http2-prior-knowledge http://{VIP}:9000/", "HTTP/2.0"),
@@ -246,5 +250,6 @@ ENVOY_IN_FRONT = "Put Envoy in front of your sites"
 #: The sections that have a fragment but are not among the steps, with the reason.
 NOT_RUN = {
     (HTTP, "Get certificates with certbot"): "certbot needs a CA on the internet",
+    (CERTIFICATES, "Use DNS-01 for wildcards and internal sites"): "test_acme.py runs it, with a name server",
     ("docs/how-to/extend/plugins.md", "4. Install and configure the plugin"): "the reader writes this plugin",
 }
