@@ -106,7 +106,7 @@ class Cluster(Reader):
 
     @contextmanager
     def under_a_client(self, name):
-        """Yield the serial numbers that the client gets. Fail if it gets an invalid certificate, or a failed handshake."""
+        """Yield the serial numbers that the client gets. Fail if it gets an invalid certificate."""
         serials, errors, stop = set(), [], threading.Event()
 
         def ask():
@@ -316,14 +316,14 @@ def test_thousand_certificates_do_not_move_the_address():
         cluster.form("", "n2", "n3")
         cluster.wait_until_healthy("n1", "n2", "n3")
         anyio.run(store_certificates, cluster)
-        moves = cluster.run("n1", "kubevip history web")
         cluster.apply("n1", list(names))
         cluster.wait_for_copies("n1", "n2", "n3")
         cluster.run("n3", f"kubevip acme renew {' '.join(names[::200])}")
         for name in names[::200]:
             cluster.wait_for_site(name)
         cluster.wait_until_healthy("n1", "n2", "n3")
-        assert cluster.run("n1", "kubevip history web") == moves
+        log = (cluster.machines.directory / "n1/log").read_text()
+        assert (log.count("vip announced"), log.count("worker ended"), cluster.find_holder()) == (1, 0, "n1")
         assert cluster.pebble.count_orders() == 5
 
     run_with_cluster(body)

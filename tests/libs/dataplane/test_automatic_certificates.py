@@ -1,6 +1,7 @@
 """A listener follows the automatic certificates in the state directory, of which there may be none."""
 
 import shutil
+from types import SimpleNamespace
 
 import pytest
 from anyio import create_task_group
@@ -8,7 +9,8 @@ from tests.plugins.proxy_http.authority import Authority
 from tests.waiting import until
 
 from kubevip_dataplane._control import files as module
-from kubevip_dataplane.certificates import read_identity
+from kubevip_dataplane.certificates import Certificates, read_identity
+from kubevip_dataplane.options import WorkerTls
 from kubevip_dataplane.pem import AUTOMATIC, key_of, pair_up
 
 
@@ -42,3 +44,20 @@ async def test_certificates_come_and_go_and_never_make_unfit(tmp_path, monkeypat
         shutil.rmtree(directory)
         await until(list_names, [])
         tasks.cancel_scope.cancel()
+
+
+def test_worker_loads_a_certificate_for_its_first_client(tmp_path, monkeypatch):
+    """A worker that loaded a thousand at once would miss its pings, and be killed."""
+    authority = Authority(tmp_path)
+    contents = {key_of(AUTOMATIC): [authority.issue(f"{name}.org").read_text() for name in "aabbcc"]}
+    wire = WorkerTls(automatic_certificates=True).wire()
+    loaded = []
+    load = Certificates._load
+    monkeypatch.setattr(Certificates, "_load", lambda *arguments: loaded.append(load(*arguments)) or loaded[-1])
+
+    first = Certificates(wire, contents, None, is_http=True)
+    assert loaded == [first.context]
+    for certificates in (first, first, Certificates(wire, contents, first, is_http=True)):
+        connection = SimpleNamespace()
+        certificates.context.sni_callback(connection, "C.org", certificates.context)
+        assert loaded == [first.context, connection.context]

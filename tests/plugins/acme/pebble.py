@@ -74,7 +74,7 @@ class Pebble:
 
 @contextmanager
 def open_pebble(directory, address, authority, *, sites_at, entered=nullcontext, lifetime=90 * DAY, **settings):
-    """Start Pebble in the network of `entered`. All names lead to `sites_at`, unless `dns_port` names another server."""
+    """Start Pebble in the network of `entered`. All names lead to `sites_at`, unless `dns_port` is given."""
     resolver = f"-dnsserver={address}:{settings.pop('dns_port', 8053)}"
     certificate = str(authority.issue(address))
     profiles = {"default": {"validityPeriod": lifetime}, **settings.pop("profiles", {})}

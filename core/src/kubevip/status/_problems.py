@@ -281,8 +281,9 @@ def _of_certificates(status: Status) -> Iterator[ProblemDetail]:
     consequence = "peers refuse a certificate that is not valid"
     remedy = "replace the file; kubevip notices that within seconds"
     for it in bad[:MAX_PROBLEMS_PER_SERVICE]:
-        problem = ProblemDetail(ProblemKind.CERTIFICATE, (it.file,), f"{it.file}: {it.problem}", consequence)
-        yield problem if it.expires_at is None else problem._replace(remedy=remedy)  # None: there is no file
+        problem = ProblemDetail(ProblemKind.CERTIFICATE, (it.file,), f"{it.file}: {it.problem}")
+        is_missing = it.expires_at is None  # there is no file to replace
+        yield problem if is_missing else problem._replace(consequence=consequence, remedy=remedy)
     others = tuple(it.file for it in bad[MAX_PROBLEMS_PER_SERVICE:])
     if others:
         message = f"{len(others):,} more certificates have problems; `kubevip check` lists them"

@@ -7,7 +7,7 @@ that the configuration uses but does not configure stands for the provider of th
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from attrs import evolve, fields_dict, frozen, resolve_types
 
@@ -131,5 +131,5 @@ class Instances:
 
 def _asks_for_group(config: type) -> bool:
     """Return whether an agent's settings have `group: GroupName`. Otherwise only the core reads that key."""
-    field = fields_dict(resolve_types(config)).get("group")
+    field: Any = fields_dict(resolve_types(config)).get("group")  # Any: its type is any type form
     return field is not None and Role.GROUP in roles_in(field.type)

@@ -25,6 +25,9 @@ if TYPE_CHECKING:
 
 __all__ = ["Certificates", "Identity", "assign_names", "read_identity"]
 
+#: The texts of the certificates that serve one name, each with its key.
+_Pairs = tuple[tuple[str, ...], ...]
+
 
 class Identity(NamedTuple):
     """What the server selects a certificate by: its DNS names in lower case, and the OID of its key algorithm."""
@@ -75,25 +78,39 @@ class Certificates:
         self._min_version = wire["leastVersion"]
         self._ciphers = wire["ciphers"]
         self._alpn: tuple[str, ...] = ("http/1.1",) if is_http else tuple(wire.get("alpn", ()))
-        self._contexts: dict[object, ssl.SSLContext] = {}  # by the certificates and settings that each was built from
-        self._by_name: dict[str, ssl.SSLContext] = {}
+        self._contents = contents
 
-        known = {} if before is None else before._contexts
         ca_bundle = None if self._ca_file is None else tuple(contents.get(key_of([self._ca_file]), ()))
         pairs = [tuple(texts) for files in wire["certificates"] if (texts := contents.get(key_of(files)))]
         pairs += pair_up(contents.get(key_of((DIRECTORY, wire["folder"] or "")), []))
         pairs += pair_up(contents.get(key_of(AUTOMATIC), []))  # `contents` has them only if this listener uses them
-        identities = [read_identity(texts[0]) for texts in pairs] if ca_bundle != () else []
+        if ca_bundle == ():
+            pairs = []
 
-        settings = (self._requires_client_certificate, self._min_version, self._ciphers, self._alpn)
-        for name, indexes in assign_names(identities).items():
-            chosen = tuple(pairs[index] for index in indexes)
-            inputs = (chosen, ca_bundle, settings)
-            context = self._contexts.get(inputs) or known.get(inputs) or self._load(chosen, contents)
-            context.sni_callback = self._choose  # type: ignore[assignment]  # it gets the owner of the connection
-            self._contexts[inputs] = self._by_name[name] = context
-        self.context = self._by_name.get("")
+        known_identities = {} if before is None else before._identities
+        self._identities: dict[str, Identity] = {
+            text: known_identities.get(text) or read_identity(text) for text, _ in pairs
+        }
+        assigned = assign_names([self._identities[text] for text, _ in pairs])
+        self._by_name = {name: tuple(pairs[index] for index in indexes) for name, indexes in assigned.items()}
+
+        self._settings = (ca_bundle, self._requires_client_certificate, self._min_version, self._ciphers, self._alpn)
+        self._contexts: dict[_Pairs, ssl.SSLContext] = {}
+        if before is not None and before._settings == self._settings:
+            for kept in before._contexts.keys() & self._by_name.values():
+                self._add_context(kept, before._contexts[kept])
+        self.context = self._find_context(self._by_name[""]) if self._by_name else None
         """The TLS context that a handshake begins with; None: there is no usable certificate."""
+
+    def _find_context(self, pairs: _Pairs) -> ssl.SSLContext:
+        """Return the context of some certificates. It is built on demand, because a thousand would take seconds."""
+        if pairs not in self._contexts:
+            self._add_context(pairs, self._load(pairs, self._contents))
+        return self._contexts[pairs]
+
+    def _add_context(self, pairs: _Pairs, context: ssl.SSLContext) -> None:
+        context.sni_callback = self._choose  # type: ignore[assignment]  # it gets the owner of the connection
+        self._contexts[pairs] = context
 
     def _load(self, pairs: Sequence[Sequence[str]], contents: Contents) -> ssl.SSLContext:
         """Build a TLS context from the texts of certificates and their keys."""
@@ -117,18 +134,23 @@ class Certificates:
             context.options |= getattr(ssl, "OP_IGNORE_UNEXPECTED_EOF", 0)  # OpenSSL 3 has it
         return context
 
-    def _choose(self, connection: TlsSocket, name: str | None, _context: ssl.SSLContext) -> None:
-        """Switch a handshake to the context for the server name. OpenSSL calls this on a ClientHello."""
+    def _choose(self, connection: TlsSocket, name: str | None, _context: ssl.SSLContext) -> int | None:
+        """Switch a handshake to the context for the server name, or return an alert. OpenSSL calls this."""
         if name:
             connection.server_name = name = name.lower()
             found = self._by_name.get(name) or self._by_name.get(_wildcard_of(name))
             if found is not None:
-                connection.context = found
+                try:
+                    connection.context = self._find_context(found)
+                except OSError:  # no descriptor is free
+                    return ssl.ALERT_DESCRIPTION_INTERNAL_ERROR
+        return None
 
 
 def read_identity(pem: str) -> Identity:
     """Return the identity of the first certificate in a PEM file. Wildcard names are returned unchanged."""
-    certificates = read_certificates(pem)
+    first, end, _ = pem.partition("-----END CERTIFICATE-----")
+    certificates = read_certificates(first + end)
     if not certificates:
         return Identity((), b"")
     return Identity(list(certificates[0].names), certificates[0].key_type)

@@ -16,7 +16,7 @@ from kubevip_keeper.memory import open_memory
 from kubevip_keeper.tls import AUTOMATIC_DIRECTORY, make_tls_context
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Mapping, Sequence
+    from collections.abc import Container, Generator, Mapping, Sequence
 
 __all__ = ["DIRECTORY", "PLAIN", "Contents", "PemError", "PemFiles", "key_of", "opened", "read_pem", "read_text"]
 
@@ -71,13 +71,14 @@ def read_text(file: str) -> str:
     return data.decode("latin-1")
 
 
-def read_pem(files: Sequence[str]) -> list[str]:
+def read_pem(files: Sequence[str], valid: Container[tuple[str, ...]] = ()) -> list[str]:
     """Return the texts of `files`, after OpenSSL has accepted them. Blocks.
 
+    :param valid: certificates with their keys that OpenSSL has accepted before. Each takes a millisecond to examine.
     :raises OSError: naming the file that cannot be used.
     """
     if files[0] == DIRECTORY:
-        texts = read_directory(files[1])
+        texts = read_directory(files[1], valid)
         if not texts:
             raise PemError("it has no file *.pem or *.crt", files[1])
         return texts
@@ -90,6 +91,8 @@ def read_pem(files: Sequence[str]) -> list[str]:
         raise PemError("the key is encrypted; store it without a password", files[-1])
 
     texts = [read_text(file).encode("ascii", "ignore").decode() for file in files]  # comments may have any encoding
+    if tuple(texts) in valid:
+        return texts
     if "CERTIFICATE-----" not in texts[0]:
         raise PemError("it has no certificate in PEM", files[0])
     if len(files) > 1 and "PRIVATE KEY-----" not in texts[1]:
@@ -123,13 +126,13 @@ def list_directory(directory: str) -> list[PemFiles]:
     return found
 
 
-def read_directory(directory: str) -> list[str]:
+def read_directory(directory: str, valid: Container[tuple[str, ...]] = ()) -> list[str]:
     """Return the texts of all certificates and keys in `directory`. An error still carries the valid texts."""
     texts: list[str] = []
     failure = None
     for files in list_directory(directory):
         try:
-            texts += read_pem(files)
+            texts += read_pem(files, valid)
         except OSError as error:
             failure = failure or PemError(str(error.strerror), error.filename or files[0])
     if failure is None:

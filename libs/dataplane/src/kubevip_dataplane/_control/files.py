@@ -23,6 +23,7 @@ from kubevip_dataplane.pem import (
     PemError,
     key_of,
     list_directory,
+    pair_up,
     read_directory,
     read_pem,
 )
@@ -130,7 +131,7 @@ class Files:
         if stamp == known.stamp and not known.problem:  # retry after an error, which may be temporary
             return known
         try:
-            return _Snapshot(stamp, _read_automatic(files[1]) if is_automatic else read_pem(files))
+            return _Snapshot(stamp, _read_automatic(files[1], known.texts or []) if is_automatic else read_pem(files))
         except OSError as error:
             usable = error.usable if isinstance(error, PemError) else None
             texts = known.texts or usable
@@ -144,9 +145,9 @@ class Files:
             return _Snapshot(stamp, texts, problem)
 
 
-def _read_automatic(directory: str) -> list[str]:
+def _read_automatic(directory: str, previous: list[str]) -> list[str]:
     """Return the texts of the automatic certificates. Until the first one exists, the directory may be missing."""
-    return read_directory(directory) if os.path.isdir(directory) else []
+    return read_directory(directory, set(pair_up(previous))) if os.path.isdir(directory) else []
 
 
 def _stamps(files: PemFiles) -> list[tuple[int, ...]]:
