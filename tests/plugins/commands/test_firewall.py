@@ -240,7 +240,7 @@ def test_plan_names_vrrp_only_to_a_ufw_that_knows_it(version, is_old, tmp_path, 
 
 
 def test_provider_that_names_a_port_gives_it_as_data_too() -> None:
-    """Or `doctor` would not see that the firewall closes it. etcd's election only connects outwards."""
+    """Or `doctor` would not see that the firewall closes it. etcd's election and acme only connect outwards."""
     without = {
         part.name
         for part in PARTS
@@ -249,4 +249,4 @@ def test_provider_that_names_a_port_gives_it_as_data_too() -> None:
         for node in ast.walk(ast.parse(text))
         if isinstance(node, ast.Call) and {it.arg for it in node.keywords} & {"firewall", "openings"} == {"firewall"}
     }
-    assert without == {"election_etcd"}
+    assert without == {"election_etcd", "acme"}
