@@ -317,13 +317,20 @@ def test_thousand_certificates_do_not_move_the_address():
         cluster.wait_until_healthy("n1", "n2", "n3")
         anyio.run(store_certificates, cluster)
         cluster.apply("n1", list(names))
+        home = cluster.machines.directory / "n1"
+        config = yaml.safe_load((home / "next.yaml").read_text())
+        more = [{"name": f"more{it}", "address": f"10.77.1.{it}", "group": "web"} for it in range(1, 11)]
+        config["virtualIPs"] += more
+        config["loadBalancers"][1]["bindTo"] += [it["name"] for it in more]
+        (home / "next.yaml").write_text(yaml.safe_dump(config))
+        cluster.run("n1", "kubevip apply next.yaml")
         cluster.wait_for_copies("n1", "n2", "n3")
         cluster.run("n3", f"kubevip acme renew {' '.join(names[::200])}")
         for name in names[::200]:
             cluster.wait_for_site(name)
         cluster.wait_until_healthy("n1", "n2", "n3")
         log = (cluster.machines.directory / "n1/log").read_text()
-        assert (log.count("vip announced"), log.count("worker ended"), cluster.find_holder()) == (1, 0, "n1")
+        assert (log.count("vip announced vip=web "), log.count("worker ended"), cluster.find_holder()) == (1, 0, "n1")
         assert cluster.pebble.count_orders() == 5
 
     run_with_cluster(body)

@@ -10,10 +10,17 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.daemon.config.checking import check
+from tests.daemon.config.checking import check, load_registry
 
 from kubevip.status import CertificateRow, Status, problems_of
-from kubevip_daemon._config.review.certificates import describe_dates, describe_misuse, find_expiring
+from kubevip_daemon._config.options import Options
+from kubevip_daemon._config.review.certificates import (
+    describe_dates,
+    describe_misuse,
+    examine_automatic_certificates,
+    find_expiring,
+)
+from kubevip_daemon._config.survey import survey
 from kubevip_keeper.x509 import read_certificates
 from kubevip_metrics._state import state_metrics
 
@@ -151,3 +158,13 @@ def test_status_and_metrics_report_the_certificates():
     samples = {it.name: [sample.value for sample in it.samples[:2]] for it in state_metrics(status)}
     assert samples["kubevip_certificate_expiry_timestamp_seconds"] == [9e9, 0]
     assert samples["kubevip_certificate_problem"] == [0, 1]
+
+
+@pytest.mark.parametrize("is_used", [True, False])
+def test_expired_automatic_certificate_is_a_problem(tmp_path, is_used):
+    (tmp_path / "certificates").mkdir()
+    (tmp_path / "certificates/shop.pem").write_text(EXPIRED + KEY_PEM)
+    check(BASE | balancer(http={"tls": {"automaticCertificates": True}} if is_used else {}), tmp_path)
+    resolved = survey(Options(config=tmp_path / "config.yaml", node="n1"), load_registry()).resolved
+    rows = examine_automatic_certificates(resolved, tmp_path)
+    assert [(it.expires_at < NOW.timestamp(), bool(it.problem)) for it in rows] == [(True, True)] * is_used

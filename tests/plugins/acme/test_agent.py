@@ -38,6 +38,7 @@ class World:
         self.directory = directory
         self.now = time.time()  # noqa: TID251
         self.orders = []
+        self.accounts = set()
         self.outcomes = {}  # by name: an error, or "hang"
         self.agents = {}
 
@@ -46,6 +47,7 @@ class World:
 
     async def order(self, config, account_key, name):
         self.orders.append(name)
+        self.accounts.add(account_key)
         if self.outcomes.get(name) == "hang":
             await sleep_forever()
         if name in self.outcomes:
@@ -118,6 +120,29 @@ async def test_failover_loses_only_the_running_order(world):
         world.now += 121
         await until(lambda: world.list_served("n2"), ["a.org", "b.org", "c.org"])
     assert second.get("") == first.get("")
+
+
+async def test_anycast_holders_order_each_name_once(world):
+    config = configure("a.org", "b.org", "c.org")
+    async with world.open("n1", config), world.open("n2", config), world.open("n3", config):
+        async with create_task_group() as tasks:
+            for number, agent in enumerate(world.agents.values()):
+                agent._clock = lambda number=number: world.now + number / 1000  # no two clocks are the same
+                tasks.start_soon(agent.run, print)
+            await until(lambda: [len(world.list_served(node)) for node in world.agents], [3, 3, 3])
+            tasks.cancel_scope.cancel()
+    assert sorted(world.orders) == ["a.org", "b.org", "c.org"]
+    assert len(world.accounts) == 1
+
+
+async def test_edit_of_the_settings_retries_failed_names(world):
+    world.outcomes = {"a.org": CaError("account", "refused"), "b.org": CaError("rateLimited", "too many")}
+    async with world.open("n1", configure("a.org", "b.org", "c.org"), is_holder=True) as store:
+        await until(lambda: world.list_served("n1"), ["c.org"])
+        world.outcomes.clear()
+        store.reconfigure(configure("a.org", "b.org", "c.org", email="admin@a.org"))
+        await until(lambda: world.list_served("n1"), ["a.org", "c.org"])
+    assert world.orders == ["a.org", "b.org", "c.org", "a.org"]
 
 
 async def test_failed_renewal_keeps_the_certificate(world):
@@ -195,7 +220,7 @@ async def test_node_without_members_says_so(world):
 
 @pytest.mark.computing
 async def test_new_member_fetches_thousands_of_records(world, monkeypatch):
-    monkeypatch.setattr(_store, "save_private_file", lambda path, text: None)
+    monkeypatch.setattr(_store, "save_private_file", lambda path, text, sync: None)
     records = [Record(LETS_ENCRYPT, f"s{it}.org", "pem", world.now, world.now + DAY) for it in range(2000)]
     async with world.open("n1", configure("a.org")) as first:
         await first.merge(records)

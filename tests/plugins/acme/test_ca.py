@@ -6,14 +6,17 @@ import time
 from contextlib import contextmanager
 from email.utils import formatdate
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from types import SimpleNamespace
 
 import anyio
 import pytest
+from acme import messages
 from tests.plugins.acme.pebble import DAY, HMAC_KEY, open_pebble
 from tests.plugins.proxy_http.authority import Authority
 
 from kubevip import Duration
 from kubevip.testing import free_port, make_host
+from kubevip_acme import _client
 from kubevip_acme._ca import Ca, CaError
 from kubevip_acme._client import make_key
 from kubevip_acme._config import AcmeConfig, DnsCommand, ExternalAccount
@@ -85,8 +88,8 @@ def test_wildcard_gets_the_profile_and_a_window(pebble, tmp_path):
         ({"directory": "https://127.0.0.1:14000/other"}, "directory", "404"),
         ({"external_account": None}, "account", "externalAccountBinding"),
         ({"profile": "none"}, "invalidProfile", "profile"),
-        ({"dns": None}, "connection", NAME),
-        ({"dns": DnsCommand(command=("true",))}, "unauthorized", "TXT"),
+        ({"dns": None}, "validation", NAME),
+        ({"dns": DnsCommand(command=("true",))}, "validation", "TXT"),
         ({"dns": DnsCommand(command=("sleep", "9"), timeout=Duration(0.1))}, "command", "killed"),
         (
             {"dns": DnsCommand(command=("sh", "-c", "echo bad $T; exit 3"), environment={"T": "x7"})},
@@ -139,9 +142,9 @@ LIMITED = json.dumps({"type": "urn:ietf:params:acme:error:rateLimited", "detail"
     ("status", "header", "body", "kind", "seconds"),
     [
         (429, "7200", LIMITED, "rateLimited", 7200),
-        (503, "DATE", "<html>", "ca", 7200),
+        (503, "DATE", "<html>", "unavailable", 7200),
         (429, "9" * 30, LIMITED, "rateLimited", 0),
-        (200, "soon", "[]", "directory", 0),
+        (200, "7200", "[]", "directory", 0),
     ],
     ids=["seconds", "date", "too large", "junk"],
 )
@@ -152,3 +155,22 @@ def test_failure_has_the_cas_retry_after(tmp_path, monkeypatch, status, header, 
     with serve_stub(authority, status, header, body) as url:
         error = fail(AcmeConfig(names=(NAME,), accept_terms=True, directory=url, ca_file=authority.file), tmp_path)
     assert (error.kind, error.retry_after_seconds) == (kind, pytest.approx(seconds, abs=100))
+
+
+@pytest.mark.parametrize(
+    ("status", "error", "kind", "words"),
+    [
+        ("pending", {"type": "urn:ietf:params:acme:error:connection", "detail": "no route"}, "validation", "no route"),
+        ("invalid", {"type": "urn:ietf:params:acme:error:caa", "detail": "forbidden"}, "caa", "forbidden"),
+        ("invalid", {}, "validation", "no reason"),
+    ],
+)
+def test_failed_validation_ends_the_order_in_any_form(monkeypatch, status, error, kind, words):
+    """step-ca leaves the authorization pending, and ZeroSSL may send an empty error."""
+    offer = {"type": "http-01", "url": "https://ca/1", "token": "a" * 43, "status": status, "error": error}
+    body = {"identifier": {"type": "dns", "value": NAME}, "status": status, "challenges": [offer]}
+    answers = [(SimpleNamespace(body=messages.Authorization.from_json(body)), None)]
+    monkeypatch.setattr(time, "sleep", lambda seconds: None)
+    with pytest.raises(_client.Failure, match=words) as raised:
+        _client._wait_for_validation(SimpleNamespace(poll=lambda _: answers.pop()), None)
+    assert raised.value.kind == kind

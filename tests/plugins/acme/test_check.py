@@ -74,6 +74,7 @@ def edit(changes):
         ({"agents.acme.names": ["192.0.2.9"]}, 78, "host name"),
         ({"agents.acme.names": ["https://shop.example.org/"]}, 78, "host name"),
         ({"agents.acme.directory": "http://ca/"}, 78, "https://"),
+        ({"agents.acme.directory": "https://acme-staging-v02.api.letsencrypt.org/directory"}, 0, "no browser"),
         ({"agents.acme.caFile": "/missing"}, 78, "agents.acme.caFile"),
         ({"agents.acme.externalAccount": {"keyId": "a", "hmacKeyFile": "/missing"}}, 78, "externalAccount.hmacKeyFile"),
         ({"agents.acme.dns": {"command": ["/missing"]}}, 0, "dns.command"),

@@ -1,5 +1,7 @@
 """When a certificate is ordered, and which record the members keep."""
 
+from itertools import pairwise
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -50,6 +52,20 @@ def test_renewal_begins_at_two_thirds_and_has_tries(days):
 def test_retry_after_lengthens_the_delay(asked, waited):
     failed = rules.note_failure(rules.begin_attempt(EMPTY, NOW), NOW, "rateLimited", "", asked)
     assert rules.find_order_time(failed, NOW) == NOW + waited
+
+
+def test_short_certificate_recovers_soon_after_expiry():
+    times = list_failed_attempts(issue(1), DAY)
+    assert max(later - first for first, later in pairwise(times)) < 2 * HOUR
+
+
+def test_outage_delays_all_names_but_only_briefly():
+    other = Record(LETS_ENCRYPT, "other.example.org")
+    failed = rules.note_failure(EMPTY._replace(attempts=30), NOW, "unreachable", "")
+    assert rules.choose_next([failed, other], NOW, {}) == (NOW + 900, other.name)
+    assert rules.choose_next([failed, rules.request_order(other)], NOW, {})[0] < NOW
+    assert rules.choose_next([rules.note_failure(failed, NOW, "rateLimited", "", DAY), other], NOW, {})[0] < NOW
+    assert rules.choose_next([rules.note_failure(failed, NOW, "unavailable", "", DAY), other], NOW, {})[0] == NOW + DAY
 
 
 def test_attempt_with_a_wrong_clock_does_not_block():
@@ -115,8 +131,6 @@ FAILED = rules.note_failure(rules.begin_attempt(issue(90), NOW), NOW, "dns", "NX
     ("record", "day", "expected"),
     [
         (issue(90), 65, []),
-        (issue(90), 75, [("acme-overdue", False)]),
-        (issue(90), 91, [("acme-overdue", True)]),
         (rules.begin_attempt(EMPTY, NOW), 0, [("acme-missing", True)]),
         (FAILED, 65, [("acme-failed", False)]),
         (FAILED, 91, [("acme-failed", True)]),

@@ -279,7 +279,7 @@ def _of_groups(status: Status) -> Iterator[ProblemDetail]:
 def _of_certificates(status: Status) -> Iterator[ProblemDetail]:
     bad = sorted((it for it in status.certificates if it.problem), key=lambda it: it.expires_at or 0)
     consequence = "peers refuse a certificate that is not valid"
-    remedy = "replace the file; kubevip notices that within seconds"
+    remedy = "replace the file, or fix its automatic renewal; kubevip notices a new file within seconds"
     for it in bad[:MAX_PROBLEMS_PER_SERVICE]:
         problem = ProblemDetail(ProblemKind.CERTIFICATE, (it.file,), f"{it.file}: {it.problem}")
         is_missing = it.expires_at is None  # there is no file to replace

@@ -269,8 +269,8 @@ class FrontTls:
     none contains that name, the client gets the first certificate.
     """
     automatic_certificates: UsesAutomaticCertificates = False
-    """If true, the load balancer also serves the certificates that the agent `acme` gets. They come after all other
-    certificates. The port opens even while there is no certificate yet.
+    """If true, the load balancer also serves the certificates that the agent `acme` gets. The port opens even while
+    there is no certificate yet. If a listed certificate covers the same name, clients may get either of the two.
     """
     client_ca_file: CaFile | None = None
     """A PEM file with the CAs that may sign client certificates. This key turns on client certificates (mutual TLS). By

@@ -18,6 +18,7 @@ from kubevip_acme import _problems as problems
 from kubevip_acme import _records as records
 from kubevip_acme._ca import Ca, CaError
 from kubevip_acme._members import Members
+from kubevip_acme._records import Record
 from kubevip_acme._store import Store
 from kubevip_keeper.x509 import read_certificates
 
@@ -26,7 +27,6 @@ if TYPE_CHECKING:
 
     from kubevip import Health, Host
     from kubevip_acme._config import AcmeConfig
-    from kubevip_acme._records import Record
 
 logger = logging.getLogger("kubevip.acme")
 
@@ -36,8 +36,8 @@ START_SECONDS = 10.0
 #: The longest sleep, because the wall clock may jump.
 MAX_SLEEP_SECONDS = 60.0
 #: How often the holder asks the CA for renewal windows. `Retry-After` can lengthen that (RFC 9773 4.3.2).
-MIN_WINDOW_SECONDS = 6 * 3600.0
-MAX_WINDOW_SECONDS = 24 * 3600.0
+MIN_ARI_PAUSE_SECONDS = 6 * 3600.0
+MAX_ARI_PAUSE_SECONDS = 24 * 3600.0
 
 
 @asynccontextmanager
@@ -73,13 +73,16 @@ class AcmeAgent:
         """Order and renew, until this node loses the group."""
         await sleep(START_SECONDS)
         ask_windows_at = current_time()
+        settings = _list_ca_settings(self._store.config)
         while True:
+            if settings != _list_ca_settings(self._store.config):
+                settings = _list_ca_settings(self._store.config)
+                await self._retry_missing()
             changes = self._store.changes.value
-            if self._find_next()[1] <= 0:
-                await self._members.exchange()  # another node may have ordered it
-            name, seconds_left = self._find_next()
+            _, seconds_left = self._find_next()
             if seconds_left <= 0:
-                await self._order(name)
+                await self._members.exchange()  # another node may have ordered it
+                await self._order_next()
             elif current_time() >= ask_windows_at:
                 ask_windows_at = current_time() + await self._ask_windows()
             else:
@@ -115,40 +118,54 @@ class AcmeAgent:
             "remedy": record.error and problems.find_remedy(record.error, self._store.config),
         }
 
+    def _list_configured(self) -> list[Record]:
+        return list(map(self._store.get, self._store.config.hosts))
+
     def _find_next(self) -> tuple[str, float]:
         """Return the name whose order is due first, and the seconds until then."""
         now = self._clock()
-        configured = map(self._store.get, self._store.config.hosts)
-        times = ((records.find_order_time(it, now, self._advised_times.get(it.pem)), it.name) for it in configured)
-        order_time, name = min(times)
+        order_time, name = records.choose_next(self._list_configured(), now, self._advised_times)
         return name, order_time - now
 
-    async def _order(self, name: str) -> None:
+    async def _retry_missing(self) -> None:
+        """End the delays of the failed names without a valid certificate, because an edit may have fixed the cause."""
+        now = self._clock()
+        failed = (it for it in self._list_configured() if it.error not in ("", "rateLimited") and it.not_after < now)
+        await self._store.merge([records.end_delay(it, now) for it in failed])
+
+    async def _order_next(self) -> None:
+        """Make one attempt, if an order is still due."""
+        name, seconds_left = self._find_next()
+        if seconds_left > 0:
+            return
         config = self._store.config  # an edit during the order applies to the next one
-        account = self._store.get(records.ACCOUNT)
-        record = records.begin_attempt(self._store.get(name), self._clock())
-        await self._publish(record)
-        logger.info("ordering a certificate name=%s attempt=%d", name, record.attempts)
+        begun = records.begin_attempt(self._store.get(name), self._clock())
+        await self._publish(begun)
+        if self._reread(begun) != begun:  # with anycast, all holders begin at once, and one record outranks the others
+            return
+        logger.info("ordering a certificate name=%s attempt=%d", name, begun.attempts)
         try:
-            account_key = account.pem or await self._make_account(account)
-            pem = await self._ca.order(config, account_key, name)
-            record = self._note_certificate(self._reread(record), pem)
+            pem = await self._ca.order(config, await self._get_account_key(config.directory), name)
+            record = self._note_certificate(self._reread(begun), pem)
         except CaError as error:
+            record = self._reread(begun)
+            if record.pem != begun.pem:  # another node has got it meanwhile
+                return
             reason = printable(error)
-            record = records.note_failure(
-                self._reread(record), self._clock(), error.kind, reason, error.retry_after_seconds
-            )
+            record = records.note_failure(record, self._clock(), error.kind, reason, error.retry_after_seconds)
         if record.error:
             logger.warning("the order has failed name=%s: %s", name, record.reason)
         else:
             logger.info("got a certificate name=%s, valid until %s", name, problems.format_time(record.not_after))
         await self._publish(record)
 
-    async def _make_account(self, empty: Record) -> str:
-        """Make a key, and give it to the members before the CA learns of it."""
-        key = await self._ca.make_account_key()
-        await self._publish(empty._replace(pem=key, not_before=self._clock()))
-        return key
+    async def _get_account_key(self, directory: str) -> str:
+        """Return the key of the account. The members agree on a new one before the CA learns of it."""
+        account = Record(directory, records.ACCOUNT)
+        if account.key not in self._store.records:
+            key = await self._ca.make_account_key()
+            await self._publish(account._replace(pem=key, not_before=self._clock()))
+        return self._reread(account).pem
 
     def _reread(self, record: Record) -> Record:
         """Return the newest revision of a record, because a command or a member may have changed it meanwhile."""
@@ -168,12 +185,11 @@ class AcmeAgent:
 
     async def _ask_windows(self) -> float:
         """Learn which certificates the CA wants renewed early (ARI). Return the seconds until the next time."""
-        config = self._store.config
-        valid = [it for it in map(self._store.get, config.hosts) if it.not_after > self._clock()]
+        valid = [it for it in self._list_configured() if it.not_after > self._clock()]
         if not valid:
-            return MIN_WINDOW_SECONDS
+            return MIN_ARI_PAUSE_SECONDS
         try:
-            windows, seconds = await self._ca.ask_windows(config, [it.pem for it in valid])
+            windows, seconds = await self._ca.ask_windows(self._store.config, [it.pem for it in valid])
         except CaError as error:
             logger.info("cannot ask the CA for renewal windows: %s", printable(error))
             seconds = error.retry_after_seconds
@@ -182,10 +198,15 @@ class AcmeAgent:
             for record, window in zip(valid, windows, strict=True):
                 if window is not None:
                     self._note_window(record, *window)
-        return min(max(seconds, MIN_WINDOW_SECONDS), MAX_WINDOW_SECONDS)
+        return min(max(seconds, MIN_ARI_PAUSE_SECONDS), MAX_ARI_PAUSE_SECONDS)
 
     def _note_window(self, record: Record, start: float, end: float) -> None:
         advised_time = records.choose_earlier_time(record, start, end, self._host.rng.random())
         if advised_time is not None:
             logger.info("the CA asks for an early renewal name=%s", record.name)
             self._advised_times[record.pem] = advised_time
+
+
+def _list_ca_settings(config: AcmeConfig) -> tuple[object, ...]:
+    """Return the settings that decide whether an order succeeds."""
+    return config.ca_file, config.profile, config.email, config.external_account, config.dns

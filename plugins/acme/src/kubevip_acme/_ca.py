@@ -38,9 +38,10 @@ if TYPE_CHECKING:
 logger = logging.getLogger("kubevip.acme")
 
 #: How long the process may take for one message. Its own limits are shorter, unless the CA sends very slowly.
-STEP_SECONDS = 600.0
+STEP_SECONDS = 900.0
 MAX_MESSAGE_BYTES = 1 << 20
 
+_END_OF_CERTIFICATE = "-----END CERTIFICATE-----"
 _CLIENT = (sys.executable, "-P", "-m", "kubevip_acme._client")
 
 
@@ -90,8 +91,9 @@ class Ca:
 
     async def ask_windows(self, config: AcmeConfig, pems: Sequence[str]) -> tuple[list[list[float] | None], float]:
         """Return the CA's window for renewing each certificate, and the seconds after which it may be asked again."""
+        leaves = [pem.partition(_END_OF_CERTIFICATE)[0] + _END_OF_CERTIFICATE for pem in pems]
         async with _start_client() as client:
-            answer = await client.ask({**_locate_ca(config), "do": "ask_windows", "certificates": pems})
+            answer = await client.ask({**_locate_ca(config), "do": "ask_windows", "certificates": leaves})
             return answer["windows"], answer["retry_after"]
 
     @asynccontextmanager
@@ -99,7 +101,7 @@ class Ca:
         """Let the listeners with `acmeChallenges` answer. A file that a cancellation leaves behind does no harm."""
         file = self._host.state_dir / CHALLENGE_FILE
         try:
-            await to_thread.run_sync(save_private_file, file, key_authorization, abandon_on_cancel=True)
+            await in_background(partial(save_private_file, file, key_authorization, sync=False))
         except OSError as error:
             raise CaError("file", f"{error.filename}: {error.strerror}") from None
         try:
@@ -143,11 +145,9 @@ class _Client:
 
     async def ask(self, request: Mapping[str, object]) -> dict[str, Any]:  # Any: as `_client.py` describes it
         """Send a line, and return the next one."""
-        # Unlike `json.dumps`, `iterencode` lets the event loop run while it encodes a thousand certificates.
-        encoded = await in_background(partial(_encode, request))
         try:
             with fail_after(STEP_SECONDS):
-                await self._stdin.send(encoded)
+                await self._stdin.send(json.dumps(request).encode() + b"\n")
                 answer: dict[str, Any] = json.loads(await self._stdout.receive_until(b"\n", MAX_MESSAGE_BYTES))
         except TimeoutError:
             raise CaError("ca", f"the CA has not finished within {STEP_SECONDS:g} s") from None
@@ -156,10 +156,6 @@ class _Client:
         if "error" in answer:
             raise CaError(answer["error"], answer["reason"], answer["retry_after"])
         return answer
-
-
-def _encode(request: Mapping[str, object]) -> bytes:
-    return "".join(json.JSONEncoder().iterencode(request)).encode() + b"\n"
 
 
 @asynccontextmanager

@@ -30,6 +30,7 @@ from acme.client import ClientNetwork, ClientV2
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
+from josepy.errors import Error as JoseError
 from josepy.jwa import ES256
 from josepy.jwk import JWK, JWKEC
 from requests.adapters import HTTPAdapter
@@ -42,9 +43,10 @@ if TYPE_CHECKING:
 
 Message = dict[str, Any]  # Any: JSON values, as in the table above
 
-REQUEST_SECONDS = 30
-#: How long the CA may take to validate the challenge and to sign.
-SIGNING_SECONDS = 300
+#: step-ca validates a challenge within the request, for up to 30 s.
+REQUEST_SECONDS = 45
+VALIDATION_SECONDS = 120
+SIGNING_SECONDS = 600
 #: How often a request is sent while the CA rejects its nonce (RFC 8555 6.5). The library alone tries only twice.
 NONCE_TRIES = 10
 #: The library reads a response of any size.
@@ -89,7 +91,18 @@ class _Network(ClientNetwork):
         """Fetch the CA's directory."""
         self.session.adapters.clear()  # no plain HTTP, wherever the CA refers to
         self.session.mount("https://", _Adapter(make_tls_context(ca_file=ca_file)))
-        return ClientV2(ClientV2.get_directory(directory, self), self)
+        try:
+            return ClientV2(ClientV2.get_directory(directory, self), self)
+        except (errors.Error, JoseError, TypeError, AttributeError):  # the last two for JSON that is no object
+            if self.is_refusing:
+                raise
+            status = self.last_response.status_code
+            raise Failure("directory", f"{directory} answers with the status {status}, and no directory") from None
+
+    @property
+    def is_refusing(self) -> bool:
+        """Whether the last response says that the CA is overloaded or down, or that a rate limit applies."""
+        return (self.last_response.status_code or 0) >= HTTPStatus.TOO_MANY_REQUESTS
 
     def post(self, *args: Any, **kwargs: Any) -> requests.Response:
         for _ in range(NONCE_TRIES - 1):
@@ -121,32 +134,34 @@ def order(request: Message, network: _Network) -> str:
     account_key = JWKEC.load(request["account_key"].encode())
     network.key = account_key
     client = network.connect(request["directory"], request["ca_file"])
-    _log_in(client, account_key, request)
+    _log_in(client, network, account_key, request)
 
     key = make_key()
     pending = client.new_order(crypto_util.make_csr(key.encode(), [request["name"]]), request["profile"])
     for authorization in pending.authorizations:
         if authorization.body.status == messages.STATUS_PENDING:  # the CA may remember an earlier proof
             _answer_challenge(client, account_key, authorization.body, request["challenge_type"])
+            _wait_for_validation(client, authorization)
     deadline = datetime.now() + timedelta(seconds=SIGNING_SECONDS)
-    chain = x509.load_pem_x509_certificates(client.poll_and_finalize(pending, deadline).fullchain_pem.encode())
+    chain = x509.load_pem_x509_certificates(client.finalize_order(pending, deadline).fullchain_pem.encode())
 
     if chain[0].public_key() != serialization.load_pem_private_key(key.encode(), None).public_key():
         raise Failure("ca", "the CA has sent a certificate for another key")
     return b"".join(it.public_bytes(serialization.Encoding.PEM) for it in chain).decode() + key
 
 
-def _log_in(client: ClientV2, key: JWK, request: Message) -> None:
+def _log_in(client: ClientV2, network: _Network, key: JWK, request: Message) -> None:
     """Find the account of `key`, or else register it. The credentials for a registration may be valid only once."""
+    contact = messages.Registration.from_data(email=request["email"])
     try:
-        client.query_registration(messages.RegistrationResource(body=messages.Registration(), uri=""))
-    except messages.Error as error:
-        if error.code != "accountDoesNotExist":
+        client.query_registration(messages.RegistrationResource(body=contact, uri=""))
+    except messages.Error:  # usually accountDoesNotExist, but some CAs refuse any request without their credentials
+        if network.is_refusing:
             raise
-        _register(client, key, request)
+        _register(client, network, key, request)
 
 
-def _register(client: ClientV2, key: JWK, request: Message) -> None:
+def _register(client: ClientV2, network: _Network, key: JWK, request: Message) -> None:
     binding = None
     if request["key_id"] is not None:
         file = request["hmac_key_file"]
@@ -162,9 +177,9 @@ def _register(client: ClientV2, key: JWK, request: Message) -> None:
     )
     try:
         client.new_account(registration)
+    except errors.ConflictError as existing:
+        network.account = messages.RegistrationResource(body=registration, uri=existing.location)
     except messages.Error as error:
-        if error.code in ("rateLimited", "serverInternal"):
-            raise
         raise Failure("account", _explain(error)[1]) from None
 
 
@@ -182,6 +197,23 @@ def _answer_challenge(client: ClientV2, key: JWK, authorization: messages.Author
     raise Failure("challenge", f"the CA does not offer the challenge {kind} for this name")
 
 
+def _wait_for_validation(client: ClientV2, authorization: messages.AuthorizationResource) -> None:
+    """Wait until the CA has accepted the proof. Some CAs report a failure, and yet leave the authorization pending."""
+    deadline = time.monotonic() + VALIDATION_SECONDS
+    while time.monotonic() < deadline:
+        time.sleep(1)  # noqa: TID251 -- this process has no event loop
+        authorization, _ = client.poll(authorization)
+        if authorization.body.status == messages.STATUS_VALID:
+            return
+        for offer in authorization.body.challenges:
+            if offer.error is not None and offer.error.detail:
+                kind, reason = _explain(offer.error)
+                raise Failure(kind if kind == "caa" else "validation", reason)
+        if authorization.body.status != messages.STATUS_PENDING:
+            raise Failure("validation", "the CA could not validate the name, and gives no reason")
+    raise Failure("validation", f"the CA has not validated the name within {VALIDATION_SECONDS} s")
+
+
 def ask_windows(request: Message, network: _Network) -> Message:
     """Ask the CA when it wants each certificate to be renewed (ARI, RFC 9773)."""
     client = network.connect(request["directory"], request["ca_file"])
@@ -190,9 +222,9 @@ def ask_windows(request: Message, network: _Network) -> Message:
 
 
 def _ask_window(client: ClientV2, network: _Network, pem: str) -> tuple[float, float] | None:
-    previous = network.last_response
-    if previous.status_code in (HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UNAVAILABLE):
+    if network.is_refusing:
         return None
+    previous = network.last_response
     try:
         client.renewal_time(pem.encode())  # it returns only a random time within the window
     except errors.ARIError as error:
@@ -205,6 +237,15 @@ def _ask_window(client: ClientV2, network: _Network, pem: str) -> tuple[float, f
     return window.start.timestamp(), window.end.timestamp()
 
 
+def _describe_failure(error: Exception, network: _Network) -> Message:
+    kind, reason = _explain(error)
+    if not network.is_refusing:  # the `Retry-After` of a successful response only says when to poll
+        return {"error": kind, "reason": reason, "retry_after": 0}
+    is_limited = network.last_response.status_code == HTTPStatus.TOO_MANY_REQUESTS
+    kind = "rateLimited" if is_limited else "unavailable"
+    return {"error": kind, "reason": reason, "retry_after": network.read_retry_after()}
+
+
 def _explain(error: BaseException) -> tuple[str, str]:
     """Return the kind of an error, and its reason. The kind of the CA's own error is its type (RFC 8555 6.7)."""
     match error:
@@ -213,16 +254,12 @@ def _explain(error: BaseException) -> tuple[str, str]:
         case messages.Error():
             details = [it.detail or it.title or it.typ for it in (error, *(error.subproblems or ()))]
             return error.typ.rpartition(":")[2], f"the CA says: {'; '.join(details)}"
-        case errors.ValidationError():
-            offers = error.failed_authzrs[0].body.challenges
-            return _explain(next(it.error for it in offers if it.error is not None))
         case errors.IssuanceError():
             return _explain(error.error)
         case errors.TimeoutError():
-            return "ca", f"the CA has not finished within {SIGNING_SECONDS} s"
+            return "ca", f"the CA has not signed within {SIGNING_SECONDS} s"
         case errors.ClientError(args=(requests.Response() as response,)):
-            kind = "directory" if response.status_code < HTTPStatus.TOO_MANY_REQUESTS else "ca"
-            return kind, f"{response.url} answers with the status {response.status_code}"
+            return "ca", f"{response.url} answers with the status {response.status_code}"
         case requests.exceptions.SSLError():
             return "untrusted", f"no TLS connection to the CA: {_find_root_cause(error)}"
         case requests.ConnectionError() | requests.Timeout():
@@ -230,7 +267,7 @@ def _explain(error: BaseException) -> tuple[str, str]:
         case OSError(filename=str()):
             return "file", f"{error.filename}: {error.strerror}"
         case _:
-            return "directory", f"{type(error).__name__}: {error}"
+            return "ca", f"{type(error).__name__}: {error}"
 
 
 def _find_root_cause(error: BaseException) -> str:
@@ -261,8 +298,7 @@ def main() -> None:
             case _:
                 _write(ask_windows(request, network))
     except Exception as error:  # the library has no common base class for a CA's malformed answers
-        kind, reason = _explain(error)
-        _write({"error": kind, "reason": reason, "retry_after": network.read_retry_after()})
+        _write(_describe_failure(error, network))
 
 
 if __name__ == "__main__":

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from kubevip_acme._config import AcmeConfig
 
 HTTP_PORT = 80
+_STAGING = "https://acme-staging-v02.api.letsencrypt.org/directory"
 
 
 def describe(config: AcmeConfig, outlook: Outlook) -> Description:
@@ -33,6 +34,11 @@ def describe(config: AcmeConfig, outlook: Outlook) -> Description:
         problems += _find_obstacles_to_http(config, outlook)
     else:
         problems += _below("dns", validation.describe(config.dns, outlook).problems)
+    if config.directory == _STAGING:
+        message = (
+            "all sites get certificates that no browser trusts: use the staging CA only while you have no visitors"
+        )
+        problems.append(_problem(message, "directory", severity=Severity.WARNING))
     challenge = "HTTP-01" if config.dns is None else "DNS-01"
     return Description(
         lines=(f"certificates for {list_some(sorted(config.hosts))}, by {challenge}",),

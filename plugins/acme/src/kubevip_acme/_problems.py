@@ -9,14 +9,14 @@ from kubevip.status import ProblemDetail, list_some
 from kubevip_acme._records import Record, choose_served
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
+    from collections.abc import Iterator, Mapping
 
     from kubevip_acme._config import AcmeConfig
 
-#: A renewal that has not happened by this share of the lifetime is a problem, even if no attempt has failed.
-OVERDUE_SHARE = 0.8
 #: Further failed names share one problem.
 MAX_FAILURES_SHOWN = 10
+
+_NO_CERTIFICATE = "clients get no valid certificate"
 
 #: The remedies by the kind of a failure. The first kinds are the CA's (RFC 8555 6.7), and the others are kubevip's.
 _REMEDIES = {
@@ -34,24 +34,19 @@ _REMEDIES = {
     "unreachable": "let all members reach the CA by HTTPS, directly or by HTTPS_PROXY",
     "untrusted": "check the holder's clock; for a private CA, name its root certificate in `caFile`",
 }
-#: The kinds with which a CA says that its validation has failed.
-_VALIDATION_ERRORS = ("connection", "dns", "incorrectResponse", "tls", "unauthorized")
 
 
 def find_problems(config: AcmeConfig, records: Mapping[tuple[str, str], Record], now: float) -> Iterator[ProblemDetail]:
-    """Yield the problems of the configured names."""
+    """Yield the problems of the configured names. The core reports the certificates that expire soon."""
     served = choose_served(records.values(), config)
     failed: list[Record] = []
     missing: list[str] = []
-    overdue: list[str] = []
     for name in sorted(config.hosts):
         record = records.get((config.directory, name))
         if record is not None and record.error:
             failed.append(record)
         elif name not in served:
             missing.append(name)
-        elif now > served[name].time_at(OVERDUE_SHARE):
-            overdue.append(name)
 
     for record in failed[:MAX_FAILURES_SHOWN]:
         yield _describe_failure(record, served.get(record.name), config, now)
@@ -63,16 +58,11 @@ def find_problems(config: AcmeConfig, records: Mapping[tuple[str, str], Record],
         message = f"there is no certificate for {list_some(missing)} yet"
         remedy = "wait for the order; if other members have the certificate, check that this node can reach them"
         yield ProblemDetail("acme-missing", tuple(missing), message, _NO_CERTIFICATE, remedy, is_urgent=True)
-    if overdue:
-        yield _describe_overdue([served[name] for name in overdue], now)
-
-
-_NO_CERTIFICATE = "clients get no valid certificate"
 
 
 def find_remedy(kind: str, config: AcmeConfig) -> str:
     """Return what to do about a failed order."""
-    if kind not in _VALIDATION_ERRORS:
+    if kind != "validation":
         return _REMEDIES.get(kind, "see whether the CA reports an outage")
     if config.dns is None:
         return "make the name's A and AAAA records lead to the virtual IP, and let the CA reach its port 80"
@@ -90,16 +80,6 @@ def _describe_failure(record: Record, served: Record | None, config: AcmeConfig,
     return ProblemDetail(
         "acme-failed", (record.name,), message, consequence or _NO_CERTIFICATE, remedy, is_urgent=not is_valid
     )
-
-
-def _describe_overdue(records: Sequence[Record], now: float) -> ProblemDetail:
-    names = tuple(it.name for it in records)
-    expiry = min(it.not_after for it in records)
-    has_expired = now > expiry
-    message = f"the certificate of {list_some(names)} has not been renewed"
-    consequence = _NO_CERTIFICATE if has_expired else f"it expires on {format_time(expiry)}"
-    remedy = "check that the agent's group has a holder, and that this node can reach it"
-    return ProblemDetail("acme-overdue", names, message, consequence, remedy, is_urgent=has_expired)
 
 
 def describe_disk_error(reason: str) -> ProblemDetail:

@@ -5,7 +5,7 @@ agree whatever the order in which they hear of each other. All times are seconds
 """
 
 import json
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 from hashlib import sha256
 from typing import NamedTuple
 
@@ -25,10 +25,18 @@ RENEWAL_SHARE = 2 / 3
 #: and 62 minutes. It also blocks a name after 1,152 failures in a row, but forgives one each day.
 FIRST_DELAY_SECONDS = 120.0
 MAX_DELAY_SECONDS = 86400.0
-#: No delay is longer than this share of a valid certificate's lifetime, so a short one also gets several attempts.
+#: No delay is longer than this share of the certificate's lifetime, so a short one also gets several attempts. After
+#: the expiry it is the share of the certificate's age.
 MAX_DELAY_SHARE = 1 / 20
+#: These kinds of failure mean that the CA has served no request. They would be the same for every name, and count
+#: towards none of its limits.
+OUTAGES = ("directory", "process", "unavailable", "unreachable", "untrusted")
+MAX_OUTAGE_DELAY_SECONDS = 900.0
 #: The longest `Retry-After`. The rate limits of Let's Encrypt last a week.
 MAX_WAIT_SECONDS = 8 * 86400.0
+
+#: The `retry_at` of an order that a user has asked for. It comes before all others.
+AT_ONCE = -1.0
 
 
 class Record(NamedTuple):
@@ -86,6 +94,18 @@ def find_order_time(record: Record, now: float, advised_time: float | None = Non
     return record.time_at(RENEWAL_SHARE) if advised_time is None else advised_time
 
 
+def choose_next(records: Sequence[Record], now: float, advised_times: Mapping[str, float]) -> tuple[float, str]:
+    """Return the time of the next order, and its name. After an outage, all names wait for the one that has met it.
+
+    :param advised_times: the earlier times that the CA has asked for, by `Record.pem`.
+    """
+    order_time, name = min((find_order_time(it, now, advised_times.get(it.pem)), it.name) for it in records)
+    if order_time == AT_ONCE:
+        return order_time, name
+    outage_ends = (find_order_time(it, now) for it in records if it.error in OUTAGES)
+    return max((order_time, *outage_ends)), name
+
+
 def choose_earlier_time(record: Record, start: float, end: float, random_share: float) -> float | None:
     """Return a time in the CA's window for the renewal (RFC 9773 4.2); None if the usual time is not too late."""
     return start + random_share * (end - start) if end < record.time_at(RENEWAL_SHARE) else None
@@ -93,7 +113,12 @@ def choose_earlier_time(record: Record, start: float, end: float, random_share: 
 
 def request_order(record: Record) -> Record:
     """Make the record due at once."""
-    return record._replace(revision=record.revision + 1, retry_at=0.0, error="", reason="")
+    return record._replace(revision=record.revision + 1, retry_at=AT_ONCE, error="", reason="")
+
+
+def end_delay(record: Record, now: float) -> Record:
+    """Make a failed record due, after those that are due already."""
+    return record._replace(revision=record.revision + 1, retry_at=now)
 
 
 def begin_attempt(record: Record, now: float) -> Record:
@@ -104,10 +129,9 @@ def begin_attempt(record: Record, now: float) -> Record:
 
 def note_failure(record: Record, now: float, error: str, reason: str, retry_after_seconds: float = 0.0) -> Record:
     """Record why the attempt has failed. The certificate stays."""
-    delay = max(_find_delay(record, now), min(retry_after_seconds, MAX_WAIT_SECONDS))
-    return record._replace(
-        revision=record.revision + 1, retry_at=now + delay, error=error, reason=reason[:MAX_REASON_LENGTH]
-    )
+    failed = record._replace(revision=record.revision + 1, error=error, reason=reason[:MAX_REASON_LENGTH])
+    delay = max(_find_delay(failed, now), min(retry_after_seconds, MAX_WAIT_SECONDS))
+    return failed._replace(retry_at=now + delay)
 
 
 def note_certificate(record: Record, now: float, pem: str, not_before: float, not_after: float) -> Record:
@@ -120,10 +144,12 @@ def note_certificate(record: Record, now: float, pem: str, not_before: float, no
 
 
 def _find_delay(record: Record, now: float) -> float:
-    doubled = FIRST_DELAY_SECONDS * 2.0 ** min(record.attempts - 1, 20)
-    if now < record.not_after:
-        return min(doubled, MAX_DELAY_SECONDS, (record.not_after - record.not_before) * MAX_DELAY_SHARE)
-    return min(doubled, MAX_DELAY_SECONDS)
+    limits = [FIRST_DELAY_SECONDS * 2.0 ** min(record.attempts - 1, 20), MAX_DELAY_SECONDS]
+    if record.pem:
+        limits.append((max(record.not_after, now) - record.not_before) * MAX_DELAY_SHARE)
+    if record.error in OUTAGES:
+        limits.append(MAX_OUTAGE_DELAY_SECONDS)
+    return min(limits)
 
 
 def is_needed(record: Record, config: AcmeConfig, now: float) -> bool:

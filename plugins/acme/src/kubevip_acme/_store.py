@@ -149,15 +149,17 @@ def _write(path: Path, content: Record | str | None) -> None:
     if content is None:
         path.unlink(missing_ok=True)
         return
-    text = json.dumps(content._asdict()) if isinstance(content, Record) else content
-    save_private_file(path, text)
+    if isinstance(content, Record):
+        save_private_file(path, json.dumps(content._asdict()), sync=True)
+    else:  # the record restores it after a crash, and a new member's listeners get all certificates within a second
+        save_private_file(path, content, sync=False)
 
 
-def save_private_file(path: Path, text: str) -> None:
+def save_private_file(path: Path, text: str, *, sync: bool) -> None:
     """Write a file, and make its directories if they are missing. Only this user can read them. Blocks."""
     for directory in (path.parent.parent, path.parent):
         directory.mkdir(mode=0o700, exist_ok=True)
-    save_file(path, text.encode(errors="replace"))
+    save_file(path, text.encode(errors="replace"), sync=sync)
 
 
 def _read_files(directory: Path) -> _Files:

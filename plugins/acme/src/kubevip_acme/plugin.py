@@ -51,7 +51,6 @@ ACME = Provider(
     problem_kinds={
         "acme-failed": "The last order of a certificate has failed.",
         "acme-missing": "This node has no certificate for a name yet.",
-        "acme-overdue": "A certificate should have been renewed, and this node knows of no failed order.",
         "acme-unsaved": "This node cannot write its certificates to the disk.",
         "acme-unshared": "This node knows no other member, although its group may move.",
     },

@@ -71,12 +71,22 @@ def examine_certificates(resolved: Resolved) -> dict[CertificateRow, Place]:
     return dict(found.values())
 
 
-def list_automatic_certificates(state_dir: FilePath) -> Iterator[CertificateRow]:
-    """Yield the expiry of each automatic certificate. The plugin that renews them reports their problems. Blocks."""
-    for file in sorted((state_dir / AUTOMATIC_DIRECTORY).glob("*.pem")):
+def examine_automatic_certificates(resolved: Resolved, state_dir: FilePath) -> Iterator[CertificateRow]:
+    """Yield the state of each automatic certificate, if a listener uses them. Blocks."""
+    files = sorted((state_dir / AUTOMATIC_DIRECTORY).glob("*.pem"))
+    if not files or not any(_find_automatic_key(section) for section, _ in list_sections(resolved)):
+        return
+    now = time.time()  # noqa: TID251 -- certificates have wall-clock times
+    for file in files:
         chain = _read(CertificateSource(file=file, use="server"))
         if chain:
-            yield CertificateRow(str(file), "server", find_expiring(chain, "server").not_after)
+            expiring = find_expiring(chain, "server")
+            yield CertificateRow(str(file), "server", expiring.not_after, describe_dates(expiring, now))
+
+
+def _find_automatic_key(section: object) -> Path:
+    """Return the path of the key with which a section serves the automatic certificates; empty if it does not."""
+    return next((it.path for it in find_marked(section) if it.role is Role.AUTOMATIC_CERTIFICATES and it.value), ())
 
 
 def _examine_section(
@@ -89,15 +99,14 @@ def _examine_section(
     found = [(source, path, _read(source)) for source, path in _find_sources(section)]
     read = [(source, path, chain) for source, path, chain in found if chain]
     names = [name for source, _, chain in read if source.use == "server" for name in chain[0].names]
-    marked = list(find_marked(section))
-    automatic_key = next((it.path for it in marked if it.role is Role.AUTOMATIC_CERTIFICATES and it.value), None)
-    if automatic_key is not None:
+    automatic_key = _find_automatic_key(section)
+    if automatic_key:
         names += certified
-    hosts = dict.fromkeys(it.value for it in marked if it.role is Role.SERVED_NAME)
+    hosts = dict.fromkeys(it.value for it in find_marked(section) if it.role is Role.SERVED_NAME)
     uncovered = [host for host in hosts if host and names and not is_covered(host, names)]
     if any(source.use == "server" and not chain for source, _, chain in found):
         uncovered = []  # a file that cannot be read may be the one for these hosts
-    if automatic_key is not None and (uncovered or not certified):
+    if automatic_key and (uncovered or not certified):
         yield _describe_missing_names(uncovered), places.at(*automatic_key)
         uncovered = []
     for source, path, chain in read:

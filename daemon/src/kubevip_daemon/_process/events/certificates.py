@@ -14,7 +14,7 @@ from anyio import CapacityLimiter, sleep
 
 from kubevip._contract.toolbox.background import in_background
 from kubevip.status import list_some
-from kubevip_daemon._config.review.certificates import examine_certificates, list_automatic_certificates
+from kubevip_daemon._config.review.certificates import examine_automatic_certificates, examine_certificates
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -59,5 +59,5 @@ class CertificateWatch:
 def _examine(resolved: Resolved, state_dir: Path) -> tuple[tuple[CertificateRow, ...], float]:
     """Return the rows, and the CPU time that they took."""
     began = time.thread_time()
-    rows = (*examine_certificates(resolved), *list_automatic_certificates(state_dir))
+    rows = (*examine_certificates(resolved), *examine_automatic_certificates(resolved, state_dir))
     return rows, time.thread_time() - began

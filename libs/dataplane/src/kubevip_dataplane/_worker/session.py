@@ -13,7 +13,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Protocol, cast
 
 from kubevip_dataplane._backends.target import Target
-from kubevip_dataplane._messages import Decoder, encode
+from kubevip_dataplane._messages import Decoder, LastCertificates, encode
 from kubevip_dataplane._worker.checks import Checker, RateLimiter
 
 if TYPE_CHECKING:
@@ -86,6 +86,7 @@ class Session:
         self._channel = channel
         self._relay = relay
         self._decoder = Decoder()
+        self._certificates = LastCertificates()
         self._rate_limiter = RateLimiter(loop)
         self._sockets: deque[int] = deque()  # received descriptors, each for the next `open`
         self._listeners: dict[str, _Entry] = {}
@@ -116,6 +117,7 @@ class Session:
                 self.end()
                 return
             for message in self._decoder.feed(data):
+                self._certificates.put_back(message)
                 self._run_command(message)
 
     def _run_command(self, message: Message) -> None:

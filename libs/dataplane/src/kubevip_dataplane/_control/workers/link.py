@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from anyio import Event, wait_readable, wait_writable
 
-from kubevip_dataplane._messages import Decoder, encode
+from kubevip_dataplane._messages import Decoder, LastCertificates, encode
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -40,6 +40,7 @@ class Link:
     def __init__(self, channel: socket.socket, rest: bytes = b"") -> None:
         self._channel = channel
         self._decoder = Decoder(rest)
+        self._certificates = LastCertificates()
         self._unsent: deque[tuple[memoryview, tuple[int, ...]]] = deque()  # each message with copies of its descriptors
         self._unsent_bytes = 0
         self._wake = Event()
@@ -63,7 +64,7 @@ class Link:
         """Send `message` with `sockets`, which the caller may close afterwards; never blocks."""
         if self._is_closed:
             return
-        data = memoryview(encode(message))
+        data = memoryview(encode(self._certificates.leave_out(message)))
         fds = tuple(opened.fileno() for opened in sockets)
         if not self._unsent:
             sent = self._try_send(data, fds)
