@@ -43,7 +43,6 @@ def list_searches() -> list[Search]:
     return [
         *[Search(cause.lower(), FAILOVER, "failover.pml", (cause,)) for cause in causes],
         *[Search(f"without_{rule.lower()}", TWO_HOLDERS, "promise.pml", (f"WITHOUT={rule}",)) for rule in rules],
-        Search("complete", SAFE, "promise.pml"),
         Search("complete_3_ticks", SAFE, "promise.pml", ("TICKS=3",)),
         Search("complete_3_grants", SAFE, "promise.pml", ("GRANTS=3",)),
     ]

@@ -10,10 +10,21 @@
  * of ticks, requests and restarts are unlimited.
  *
  * A message that was sent stays in the network. It may therefore arrive at any later time, in any order, repeatedly,
- * or never. That also covers a request that waits at a voter.
+ * or never. That also covers a request that waits at a voter. As an exception, `release` erases the responses to its
+ * process. That stands for `ClaimSet.first_round`, by which the code ignores those responses when they arrive.
  *
- * A refusal changes no promise and no lease, so it has the effect of a lost request. The model therefore omits the
- * voter's refusals of an overtaken request, of a released grant, and of a grant that is older than the committed one.
+ * The model assumes that a refusal has the effect of a lost request. It therefore omits the voter's refusals of an
+ * overtaken request, of a released grant, and of a grant that is older than the committed one. In the code, a response
+ * that refuses a group still extends the lease that groups share. `_keep_promises` takes the refused group off that
+ * lease, and the test `shares` in `_update_separate_sets` keeps it off while the refusal is valid.
+ *
+ * Code: .promise.holder_side:Holder._keep_promises
+ * Code: .promise.holder_side:Holder._update_separate_sets
+ *
+ * Only voters restart. A holder that restarts is a new process, whose round numbers begin again. The model assumes that
+ * a response to the old process never counts for the new one.
+ *
+ * Code: .values.messages:PromiseResponse.is_for
  */
 
 #define VOTERS 3
@@ -46,14 +57,18 @@
  * because a slower one only makes the voter refuse for longer. A holder's clock is SLOW, because a faster one only
  * ends the lease sooner, as `take_down` does. Rates and ratios are in thousandths.
  *
+ * With TICKS = 2, a promise and a lease both last 2 ticks. Without the drift factor, the lease lasts 3 ticks. With
+ * TICKS = 3, both last 3 ticks, and the lease lasts 4 ticks without the factor.
+ *
  * Code: .promise.holder_side:Holder._lease_seconds
  */
 #define SLOW 917
 #define FAST 1083
 #define CLOCK_RATIO 1200
-#define DURATION(rate, ratio) ((TICKS * FAST * 1000 + rate * ratio - 1) / (rate * ratio))
-#define PROMISE DURATION(FAST, 1000)
-#define LEASE   (RULE(DRIFT_FACTOR) -> DURATION(SLOW, CLOCK_RATIO) : DURATION(SLOW, 1000))
+#define RATIO (RULE(DRIFT_FACTOR) -> CLOCK_RATIO : 1000)
+#define DIVIDE_UP(a, b) (((a) + (b) - 1) / (b))
+#define PROMISE TICKS
+#define LEASE   DIVIDE_UP(PROMISE * FAST * 1000, SLOW * RATIO)
 
 typedef Process {
     byte grant;            /* of its claim; 0 without a claim */
@@ -111,9 +126,11 @@ inline claim(g) {
 }
 
 /*
- * Responses arrive. The process holds the group for as long as two of the three responses allow.
+ * Responses arrive. The process holds the group for as long as two of the three responses allow. In the code, a
+ * group normally has the shared lease. A group that is new or refused has a lease of its own.
  *
  * Code: .promise.holder_side:Holder.answer
+ * Code: .promise.replies:Replies.find_shared_end
  * Code: .promise.replies:Replies.find_lease_end
  */
 #define MAY_HOLD (P.grant && MEDIAN(P.response) > P.up)
