@@ -22,6 +22,7 @@ SEEDS = range(1, 6)
 
 #: The shell command of each check. $ATTEMPT is a directory for its files.
 CHECKS = {
+    "model": "make model",  # first, because it fails at once if Spin is missing
     "ci": ".ci/run",
     "long": ".ci/run test-long",
     "readme": """make check-readme ARGS='--logs "$$ATTEMPT"'""",
@@ -35,7 +36,6 @@ CHECKS = {
     "machines": "make test-machines ARGS='--deselect tests/machines/test_round_trip.py'",
     "cluster": "make test-cluster",
     **{f"simulate-{part}": f"make simulate PART={part} PARTS=10" for part in range(1, 11)},
-    "model": "make model",
     "fuzz": "make fuzz",
 }
 
