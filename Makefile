@@ -180,7 +180,7 @@ simulate: setup  ## Run SEEDS seeded schedules of the raft simulator on all CPUs
 model: setup     ## Check the model of raft's promise rule with Spin, and that it fails without each of its rules
 	@$(BIN)/python tools/check_model.py
 
-fuzz:            ## Fuzz each parser that reads the network for ten minutes; tests/fuzz/README.md describes ARGS
+fuzz:            ## Fuzz the parsers that read the network, ten minutes for each target; tests/fuzz/README.md describes ARGS
 	@tools/fuzz $(ARGS)
 
 judge: setup     ## As root: let HAProxy and keepalived judge the import of SEEDS seeded files each; takes hours
