@@ -201,7 +201,6 @@ def test_restart_and_edits_order_nothing():
         cluster.apply("n3", [BLOG])
         wait_until(lambda: list(cluster.read_certificates("n1")), [f"{BLOG}.pem"])
         cluster.run("n1", "kubevip apply --previous")
-        cluster.run("n1", "kubevip reload --upgrade")
         for node in ("n1", "n2", "n3"):
             machines.power_off(node)
         for node in ("n1", "n2", "n3"):
@@ -331,6 +330,9 @@ def test_thousand_certificates_do_not_move_the_address():
         cluster.wait_until_healthy("n1", "n2", "n3")
         log = (cluster.machines.directory / "n1/log").read_text()
         assert (log.count("vip announced vip=web "), log.count("worker ended"), cluster.find_holder()) == (1, 0, "n1")
+        cluster.machines.power_off("n1")
+        cluster.wait_for_site(names[200])
+        assert "worker ended" not in (cluster.machines.directory / cluster.find_holder() / "log").read_text()
         assert cluster.pebble.count_orders() == 5
 
     run_with_cluster(body)

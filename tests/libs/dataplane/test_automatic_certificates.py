@@ -1,6 +1,8 @@
 """A listener follows the automatic certificates in the state directory, of which there may be none."""
 
+import gc
 import shutil
+import weakref
 from types import SimpleNamespace
 
 import pytest
@@ -61,3 +63,19 @@ def test_worker_loads_a_certificate_for_its_first_client(tmp_path, monkeypatch):
         connection = SimpleNamespace()
         certificates.context.sni_callback(connection, "C.org", certificates.context)
         assert loaded == [first.context, connection.context]
+
+
+def test_renewal_frees_the_previous_certificates_at_once(tmp_path):
+    """A worker collects garbage only rarely, and a connection may keep an old context."""
+    authority = Authority(tmp_path)
+    wire = WorkerTls(automatic_certificates=True).wire()
+    old, new = ({key_of(AUTOMATIC): [authority.issue(name).read_text()] * 2} for name in ("a.org", "b.org"))
+    certificates = Certificates(wire, old, None, is_http=True)
+    context, reference = certificates.context, weakref.ref(certificates)
+    gc.disable()
+    try:
+        certificates = Certificates(wire, new, certificates, is_http=True)
+        assert reference() is None
+    finally:
+        gc.enable()
+    assert certificates.context is not context

@@ -135,6 +135,17 @@ async def test_anycast_holders_order_each_name_once(world):
     assert len(world.accounts) == 1
 
 
+async def test_other_holder_waits_for_a_slow_order(world, monkeypatch):
+    monkeypatch.setattr(_agent, "EXTEND_SECONDS", 0.01)
+    world.outcomes["a.org"] = "hang"
+    config = configure("a.org")
+    async with world.open("n2", config) as other, world.open("n1", config, is_holder=True):
+        await until(lambda: world.orders)
+        world.now += 100
+        await until(lambda: other.get("a.org").retry_at, world.now + 120)
+        assert other.get("a.org").attempts == 1
+
+
 async def test_edit_of_the_settings_retries_failed_names(world):
     world.outcomes = {"a.org": CaError("account", "refused"), "b.org": CaError("rateLimited", "too many")}
     async with world.open("n1", configure("a.org", "b.org", "c.org"), is_holder=True) as store:

@@ -1,9 +1,14 @@
 """`kubevip check` names what a configuration lacks for automatic certificates."""
 
+import json
 from copy import deepcopy
 
 import pytest
-from tests.daemon.config.checking import check
+from tests.daemon.config.checking import check, load_registry
+
+from kubevip_daemon._config.options import Options
+from kubevip_daemon._config.survey import ChangeValidator
+from kubevip_source_file._reading import read_configuration
 
 COMPLETE = {
     "apiVersion": "kubevip/v1",
@@ -79,7 +84,7 @@ def edit(changes):
         ({"agents.acme.externalAccount": {"keyId": "a", "hmacKeyFile": "/missing"}}, 78, "externalAccount.hmacKeyFile"),
         ({"agents.acme.dns": {"command": ["/missing"]}}, 0, "dns.command"),
         ({"agents.second": {"type": "acme", **COMPLETE["agents"]["acme"]}}, 78, "automatic certificates"),
-        ({"loadBalancers.0": None}, 78, "acmeChallenges"),
+        ({"loadBalancers.0": None}, 0, "acmeChallenges"),
         ({"loadBalancers.0.port": 8080}, 0, "port 80"),
         ({"loadBalancers.1": None}, 0, "automaticCertificates"),
         ({"agents": None}, 0, "no agent"),
@@ -93,3 +98,14 @@ def test_check_names_the_one_thing_that_is_missing(tmp_path, changes, status, wo
     found_status, output = check(edit(changes), tmp_path)
     lines = [it for it in output.splitlines() if "config.yaml:" in it and ("agents." in it or "automatic" in it)]
     assert (found_status, [words in it for it in lines]) == (status, [True] * bool(words)), output
+
+
+def test_address_from_dhcp_lacks_nothing(tmp_path):
+    config = edit(
+        {"virtualIPs": None, "sources": {"dhcp": {"addresses": [{"name": "web", "interface": "lo", "group": "web"}]}}}
+    )
+    status, output = check(config, tmp_path)
+    assert (status, "agents." in output) == (0, False), output
+    desired, _ = read_configuration(json.dumps(config).encode(), "file", {})
+    validate = ChangeValidator(options=Options(state_dir=tmp_path), registry=load_registry(), node="n1")
+    assert [it for it in validate((), desired, None) if it.place.path[:1] == ("agents",)] == []

@@ -62,7 +62,8 @@ def test_short_certificate_recovers_soon_after_expiry():
 def test_outage_delays_all_names_but_only_briefly():
     other = Record(LETS_ENCRYPT, "other.example.org")
     failed = rules.note_failure(EMPTY._replace(attempts=30), NOW, "unreachable", "")
-    assert rules.choose_next([failed, other], NOW, {}) == (NOW + 900, other.name)
+    assert rules.choose_next([failed, other], NOW, {}) == (NOW + 960, other.name)
+    assert rules.note_failure(rules.begin_attempt(failed, NOW), NOW, "validation", "").retry_at < NOW + HOUR
     assert rules.choose_next([failed, rules.request_order(other)], NOW, {})[0] < NOW
     assert rules.choose_next([rules.note_failure(failed, NOW, "rateLimited", "", DAY), other], NOW, {})[0] < NOW
     assert rules.choose_next([rules.note_failure(failed, NOW, "unavailable", "", DAY), other], NOW, {})[0] == NOW + DAY

@@ -298,7 +298,7 @@ def _collect_descriptions(
     First come sources and elections. Then come each group's proxies, health checks and announcers. Last come the
     proxies without a virtual IP, agents and observers.
 
-    :param awaited: virtual IPs without an address. Load balancers may name them, and no provider gets them.
+    :param awaited: virtual IPs without an address. Load balancers may name them, and only agents get them.
     """
     base = _make_outlook(options, resolved, node, machine, caller)
     answers: list[Answer] = []
@@ -316,7 +316,8 @@ def _collect_descriptions(
 
     vips_of = defaultdict[str, list["VirtualIP"]](list)
     bound_to = defaultdict[str, list["LoadBalancer"]](list)
-    group_of = {vip.name: vip.group for vip in (*resolved.vips, *awaited)}
+    all_vips = (*resolved.vips, *awaited)
+    group_of = {vip.name: vip.group for vip in all_vips}
     for vip in resolved.vips:
         vips_of[vip.group].append(vip)
     for balancer in resolved.load_balancers:
@@ -345,7 +346,7 @@ def _collect_descriptions(
             ask(Kind.ANNOUNCER, announcer.name)
     ask_proxies([it for it in resolved.load_balancers if not it.bind_to], resolved.vips)
     for agent in resolved.agents:
-        ask(Kind.AGENT, agent.name, evolve(base, vips=resolved.vips, load_balancers=resolved.load_balancers))
+        ask(Kind.AGENT, agent.name, evolve(base, vips=all_vips, load_balancers=resolved.load_balancers))
     for observer in resolved.of_kind(Kind.OBSERVER):
         ask(Kind.OBSERVER, observer.name)
     return answers

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import ssl
 from contextlib import suppress
+from functools import lru_cache
 from typing import TYPE_CHECKING, NamedTuple
 
 from kubevip_dataplane.pem import AUTOMATIC, DIRECTORY, key_of, opened, pair_up
@@ -61,6 +62,18 @@ def _wildcard_of(name: str) -> str:
     return "*." + name.partition(".")[2]
 
 
+class _Callback:
+    """OpenSSL calls this on a ClientHello.
+
+    All TLS contexts of a listener share one, so that none keeps the listener's previous certificates in memory.
+    """
+
+    certificates: Certificates
+
+    def __call__(self, connection: TlsSocket, name: str | None, _context: ssl.SSLContext) -> int | None:
+        return self.certificates.choose(connection, name)
+
+
 class Certificates:
     """The server certificates, selected by the name that a client asks for (SNI). The first is the default.
 
@@ -87,30 +100,25 @@ class Certificates:
         if ca_bundle == ():
             pairs = []
 
-        known_identities = {} if before is None else before._identities
-        self._identities: dict[str, Identity] = {
-            text: known_identities.get(text) or read_identity(text) for text, _ in pairs
-        }
-        assigned = assign_names([self._identities[text] for text, _ in pairs])
+        assigned = assign_names([read_identity(text) for text, _ in pairs])
         self._by_name = {name: tuple(pairs[index] for index in indexes) for name, indexes in assigned.items()}
 
         self._settings = (ca_bundle, self._requires_client_certificate, self._min_version, self._ciphers, self._alpn)
         self._contexts: dict[_Pairs, ssl.SSLContext] = {}
         if before is not None and before._settings == self._settings:
-            for kept in before._contexts.keys() & self._by_name.values():
-                self._add_context(kept, before._contexts[kept])
+            self._contexts = {it: before._contexts[it] for it in before._contexts.keys() & self._by_name.values()}
+        self._callback: _Callback = _Callback() if before is None else before._callback
+        self._callback.certificates = self
         self.context = self._find_context(self._by_name[""]) if self._by_name else None
         """The TLS context that a handshake begins with; None: there is no usable certificate."""
 
     def _find_context(self, pairs: _Pairs) -> ssl.SSLContext:
         """Return the context of some certificates. It is built on demand, because a thousand would take seconds."""
         if pairs not in self._contexts:
-            self._add_context(pairs, self._load(pairs, self._contents))
+            context = self._load(pairs, self._contents)
+            context.sni_callback = self._callback  # type: ignore[assignment]  # it gets the owner of the connection
+            self._contexts[pairs] = context
         return self._contexts[pairs]
-
-    def _add_context(self, pairs: _Pairs, context: ssl.SSLContext) -> None:
-        context.sni_callback = self._choose  # type: ignore[assignment]  # it gets the owner of the connection
-        self._contexts[pairs] = context
 
     def _load(self, pairs: Sequence[Sequence[str]], contents: Contents) -> ssl.SSLContext:
         """Build a TLS context from the texts of certificates and their keys."""
@@ -134,8 +142,8 @@ class Certificates:
             context.options |= getattr(ssl, "OP_IGNORE_UNEXPECTED_EOF", 0)  # OpenSSL 3 has it
         return context
 
-    def _choose(self, connection: TlsSocket, name: str | None, _context: ssl.SSLContext) -> int | None:
-        """Switch a handshake to the context for the server name, or return an alert. OpenSSL calls this."""
+    def choose(self, connection: TlsSocket, name: str | None) -> int | None:
+        """Switch a handshake to the context for the server name, or return an alert."""
         if name:
             connection.server_name = name = name.lower()
             found = self._by_name.get(name) or self._by_name.get(_wildcard_of(name))
@@ -150,7 +158,12 @@ class Certificates:
 def read_identity(pem: str) -> Identity:
     """Return the identity of the first certificate in a PEM file. Wildcard names are returned unchanged."""
     first, end, _ = pem.partition("-----END CERTIFICATE-----")
-    certificates = read_certificates(first + end)
+    return _parse_identity(first + end)
+
+
+@lru_cache(maxsize=4096)  # each listener needs all of them again after each change
+def _parse_identity(pem: str) -> Identity:
+    certificates = read_certificates(pem)
     if not certificates:
         return Identity((), b"")
     return Identity(list(certificates[0].names), certificates[0].key_type)

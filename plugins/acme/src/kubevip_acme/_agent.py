@@ -33,6 +33,8 @@ logger = logging.getLogger("kubevip.acme")
 #: A new holder waits this long. Its address and port 80 have to be up, and members that start with it may have newer
 #: records.
 START_SECONDS = 10.0
+#: How often a running attempt is published again.
+EXTEND_SECONDS = records.FIRST_DELAY_SECONDS / 2
 #: The longest sleep, because the wall clock may jump.
 MAX_SLEEP_SECONDS = 60.0
 #: How often the holder asks the CA for renewal windows. `Retry-After` can lengthen that (RFC 9773 4.3.2).
@@ -144,20 +146,34 @@ class AcmeAgent:
         if self._reread(begun) != begun:  # with anycast, all holders begin at once, and one record outranks the others
             return
         logger.info("ordering a certificate name=%s attempt=%d", name, begun.attempts)
-        try:
-            pem = await self._ca.order(config, await self._get_account_key(config.directory), name)
-            record = self._note_certificate(self._reread(begun), pem)
-        except CaError as error:
-            record = self._reread(begun)
-            if record.pem != begun.pem:  # another node has got it meanwhile
-                return
-            reason = printable(error)
-            record = records.note_failure(record, self._clock(), error.kind, reason, error.retry_after_seconds)
+        async with create_task_group() as tasks:
+            tasks.start_soon(self._extend_attempt, begun)
+            record = await self._order(config, begun)
+            tasks.cancel_scope.cancel()
         if record.error:
             logger.warning("the order has failed name=%s: %s", name, record.reason)
         else:
             logger.info("got a certificate name=%s, valid until %s", name, problems.format_time(record.not_after))
         await self._publish(record)
+
+    async def _order(self, config: AcmeConfig, begun: Record) -> Record:
+        """Return the record with the result of an order."""
+        try:
+            pem = await self._ca.order(config, await self._get_account_key(config.directory), begun.name)
+            return self._note_certificate(self._reread(begun), pem)
+        except CaError as error:
+            record = self._reread(begun)
+            if record.pem != begun.pem:  # another node has got it meanwhile
+                return record
+            return records.note_failure(record, self._clock(), error.kind, printable(error), error.retry_after_seconds)
+
+    async def _extend_attempt(self, begun: Record) -> None:
+        """Postpone the next attempt while this one runs, until cancelled. DNS-01 may take longer than the delay."""
+        while True:
+            await sleep(EXTEND_SECONDS)
+            record = self._reread(begun)
+            if record.pem == begun.pem:
+                await self._publish(records.extend_attempt(record, self._clock()))
 
     async def _get_account_key(self, directory: str) -> str:
         """Return the key of the account. The members agree on a new one before the CA learns of it."""

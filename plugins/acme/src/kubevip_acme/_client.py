@@ -82,6 +82,7 @@ class _Network(ClientNetwork):
     def __init__(self) -> None:
         super().__init__(alg=ES256, user_agent="kubevip", timeout=REQUEST_SECONDS)
         self.last_response = requests.Response()
+        self.has_order = False  # whether the CA has accepted the order
         self.session.hooks["response"].append(self._keep)
 
     def _keep(self, response: requests.Response, **_: object) -> None:
@@ -102,7 +103,8 @@ class _Network(ClientNetwork):
     @property
     def is_refusing(self) -> bool:
         """Whether the last response says that the CA is overloaded or down, or that a rate limit applies."""
-        return (self.last_response.status_code or 0) >= HTTPStatus.TOO_MANY_REQUESTS
+        status = self.last_response.status_code or 0
+        return status == HTTPStatus.TOO_MANY_REQUESTS or status >= HTTPStatus.INTERNAL_SERVER_ERROR
 
     def post(self, *args: Any, **kwargs: Any) -> requests.Response:
         for _ in range(NONCE_TRIES - 1):
@@ -138,6 +140,7 @@ def order(request: Message, network: _Network) -> str:
 
     key = make_key()
     pending = client.new_order(crypto_util.make_csr(key.encode(), [request["name"]]), request["profile"])
+    network.has_order = True
     for authorization in pending.authorizations:
         if authorization.body.status == messages.STATUS_PENDING:  # the CA may remember an earlier proof
             _answer_challenge(client, account_key, authorization.body, request["challenge_type"])
@@ -239,11 +242,14 @@ def _ask_window(client: ClientV2, network: _Network, pem: str) -> tuple[float, f
 
 def _describe_failure(error: Exception, network: _Network) -> Message:
     kind, reason = _explain(error)
-    if not network.is_refusing:  # the `Retry-After` of a successful response only says when to poll
-        return {"error": kind, "reason": reason, "retry_after": 0}
-    is_limited = network.last_response.status_code == HTTPStatus.TOO_MANY_REQUESTS
-    kind = "rateLimited" if is_limited else "unavailable"
-    return {"error": kind, "reason": reason, "retry_after": network.read_retry_after()}
+    retry_after = 0.0  # that of a successful response only says when to poll
+    if network.is_refusing:
+        is_limited = network.last_response.status_code == HTTPStatus.TOO_MANY_REQUESTS
+        kind = "rateLimited" if is_limited else "unavailable"
+        retry_after = network.read_retry_after()
+    if network.has_order and kind in ("unavailable", "unreachable"):  # it may concern only this name
+        kind = "ca"
+    return {"error": kind, "reason": reason, "retry_after": retry_after}
 
 
 def _explain(error: BaseException) -> tuple[str, str]:

@@ -24,15 +24,18 @@ _STAGING = "https://acme-staging-v02.api.letsencrypt.org/directory"
 def describe(config: AcmeConfig, outlook: Outlook) -> Description:
     """Return the description for `kubevip check` and `plan`."""
     problems = [
-        *_find_missing_keys(config, outlook),
         *outlook.try_file("caFile", config.ca_file, lambda file: make_tls_context(ca_file=file)),
     ]
+    if config.group is None and outlook.vips:
+        problems.append(_problem(f"only one node may order the certificates: add `group: {outlook.vips[0].group}`"))
     if config.external_account is not None:
         file = config.external_account.hmac_key_file
         problems += _below("externalAccount", outlook.try_file("hmacKeyFile", file, read_secret))
-    if config.dns is None:
-        problems += _find_obstacles_to_http(config, outlook)
-    else:
+    # The daemon leaves out an address from DHCP, with its load balancers, when it validates a file.
+    has_address = config.group is None or any(vip.group == config.group for vip in outlook.vips)
+    if has_address or outlook.asker != "daemon":
+        problems += _find_missing_balancers(config, outlook)
+    if config.dns is not None:
         problems += _below("dns", validation.describe(config.dns, outlook).problems)
     if config.directory == _STAGING:
         message = (
@@ -47,9 +50,9 @@ def describe(config: AcmeConfig, outlook: Outlook) -> Description:
     )
 
 
-def _find_missing_keys(config: AcmeConfig, outlook: Outlook) -> Iterator[Problem]:
-    if config.group is None and outlook.vips:
-        yield _problem(f"only one node may order the certificates: add `group: {outlook.vips[0].group}`")
+def _find_missing_balancers(config: AcmeConfig, outlook: Outlook) -> Iterator[Problem]:
+    if config.dns is None:
+        yield from _find_obstacles_to_http(config, outlook)
     settings = (getattr(it, "tls", None) for balancer in outlook.load_balancers for it in balancer.options.values())
     if not any(getattr(it, "automatic_certificates", False) for it in settings):
         message = "no load balancer serves these certificates: give one `tls: {automaticCertificates: true}`"
@@ -68,10 +71,11 @@ def _find_obstacles_to_http(config: AcmeConfig, outlook: Outlook) -> Iterator[Pr
             "add the key `dns`"
         )
     elif not answering:
-        yield _problem(
+        message = (
             "nothing answers the CA's challenges: give the load balancer on port 80 `http: {acmeChallenges: true}`, "
             "or add the key `dns`"
         )
+        yield _problem(message, severity=Severity.WARNING)
     elif config.group is not None and groups - {config.group}:
         message = (
             f"HTTP-01 fails for a name that leads to group {min(groups - {config.group})!r} while another node holds "

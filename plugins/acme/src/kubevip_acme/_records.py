@@ -28,10 +28,11 @@ MAX_DELAY_SECONDS = 86400.0
 #: No delay is longer than this share of the certificate's lifetime, so a short one also gets several attempts. After
 #: the expiry it is the share of the certificate's age.
 MAX_DELAY_SHARE = 1 / 20
-#: These kinds of failure mean that the CA has served no request. They would be the same for every name, and count
+#: These kinds of failure come before the CA has accepted an order. They would be the same for every name, and count
 #: towards none of its limits.
 OUTAGES = ("directory", "process", "unavailable", "unreachable", "untrusted")
-MAX_OUTAGE_DELAY_SECONDS = 900.0
+#: An outage doubles the delay only up to this attempt, which waits 16 minutes.
+MAX_OUTAGE_ATTEMPTS = 4
 #: The longest `Retry-After`. The rate limits of Let's Encrypt last a week.
 MAX_WAIT_SECONDS = 8 * 86400.0
 
@@ -127,9 +128,16 @@ def begin_attempt(record: Record, now: float) -> Record:
     return counted._replace(retry_at=now + _find_delay(counted, now))
 
 
+def extend_attempt(record: Record, now: float) -> Record:
+    """Keep other holders from ordering, because this attempt still runs."""
+    return record._replace(revision=record.revision + 1, retry_at=now + _find_delay(record, now))
+
+
 def note_failure(record: Record, now: float, error: str, reason: str, retry_after_seconds: float = 0.0) -> Record:
     """Record why the attempt has failed. The certificate stays."""
     failed = record._replace(revision=record.revision + 1, error=error, reason=reason[:MAX_REASON_LENGTH])
+    if error in OUTAGES:
+        failed = failed._replace(attempts=min(record.attempts, MAX_OUTAGE_ATTEMPTS))
     delay = max(_find_delay(failed, now), min(retry_after_seconds, MAX_WAIT_SECONDS))
     return failed._replace(retry_at=now + delay)
 
@@ -147,8 +155,6 @@ def _find_delay(record: Record, now: float) -> float:
     limits = [FIRST_DELAY_SECONDS * 2.0 ** min(record.attempts - 1, 20), MAX_DELAY_SECONDS]
     if record.pem:
         limits.append((max(record.not_after, now) - record.not_before) * MAX_DELAY_SHARE)
-    if record.error in OUTAGES:
-        limits.append(MAX_OUTAGE_DELAY_SECONDS)
     return min(limits)
 
 

@@ -125,29 +125,41 @@ class Files:
         """Read `files`. Return the previous snapshot object if they have not changed. Blocks."""
         known = self._snapshots.get(files) or _Snapshot(None, self._inherited.pop(key_of(files), None))
         is_automatic = files == AUTOMATIC
-        if is_automatic:
-            files = (DIRECTORY, self._automatic_directory)
-        stamp = _stamps(files)  # taken first, so that the next poll sees a change during the read
+        # The stamp is taken first, so that the next poll sees a change during the read.
+        stamp = _stamps((DIRECTORY, self._automatic_directory) if is_automatic else files)
         if stamp == known.stamp and not known.problem:  # retry after an error, which may be temporary
             return known
-        try:
-            return _Snapshot(stamp, _read_automatic(files[1], known.texts or []) if is_automatic else read_pem(files))
-        except OSError as error:
-            usable = error.usable if isinstance(error, PemError) else None
-            texts = known.texts or usable
-            kept = ": its old content stays in use" if texts else ""
-            if is_automatic:  # one bad file must not hold up the renewals of all others
-                texts = usable or known.texts or []
-                kept = ""
-            problem = f"{error.filename or files[-1]} cannot be used ({error.strerror}){kept}"
-            if problem == known.problem and stamp == known.stamp:
-                return known
-            return _Snapshot(stamp, texts, problem)
+        if is_automatic:
+            texts, problem = _read_automatic(self._automatic_directory, known.texts or [])
+        else:
+            texts, problem = _read_named(files, known.texts)
+        if problem and problem == known.problem and stamp == known.stamp:
+            return known
+        return _Snapshot(stamp, texts, problem)
 
 
-def _read_automatic(directory: str, previous: list[str]) -> list[str]:
-    """Return the texts of the automatic certificates. Until the first one exists, the directory may be missing."""
-    return read_directory(directory, set(pair_up(previous))) if os.path.isdir(directory) else []
+def _read_named(files: PemFiles, previous: list[str] | None) -> tuple[list[str] | None, str]:
+    """Return the texts to use for files that the configuration names, and their problem."""
+    try:
+        return read_pem(files), ""
+    except OSError as error:
+        texts = previous or _find_usable(error)
+        kept = ": its old content stays in use" if texts else ""
+        return texts, f"{error.filename or files[-1]} cannot be used ({error.strerror}){kept}"
+
+
+def _read_automatic(directory: str, previous: list[str]) -> tuple[list[str] | None, str]:
+    """Return the texts of the automatic certificates, and their problem. One bad file does not hold up the others."""
+    if not os.path.isdir(directory):  # there is no certificate yet
+        return [], ""
+    try:
+        return read_directory(directory, set(pair_up(previous))), ""
+    except OSError as error:
+        return _find_usable(error) or previous, f"{error.filename} cannot be used ({error.strerror})"
+
+
+def _find_usable(error: OSError) -> list[str] | None:
+    return error.usable if isinstance(error, PemError) else None
 
 
 def _stamps(files: PemFiles) -> list[tuple[int, ...]]:
@@ -156,7 +168,7 @@ def _stamps(files: PemFiles) -> list[tuple[int, ...]]:
     with suppress(OSError):
         within = list_directory(files[1]) if files[0] == DIRECTORY else []
     # `files` is a tuple of paths, or a marker (DIRECTORY or PLAIN) and a path.
-    return [_stamp(file) for some in (files, *within) for file in some]
+    return [_stamp(file) for some in (files, *within) for file in dict.fromkeys(some)]
 
 
 def _stamp(file: str) -> tuple[int, ...]:

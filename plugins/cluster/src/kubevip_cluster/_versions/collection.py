@@ -76,11 +76,12 @@ def collect_installed(document: Document, directory: Path) -> Version:
 
     A member of a cluster from `kubevip init` lacks its record only after a restore. The certificates and copies that
     its load balancers name have come from `kubevip apply`, so they belong to the version, and are no local edits.
-    So do the credentials of its announcers, observers and checks.
+    So do the credentials of its agents, announcers, observers and checks.
     """
     root = document.root
     is_restored = any(observer.get("caKey").value for observer in root.get("observers").children.values())
-    settings = [it for section in ("announcers", "observers", "groups") for it in _list_settings(root.get(section))]
+    sections = ("agents", "announcers", "observers", "groups")
+    settings = [it for section in sections for it in _list_settings(root.get(section))]
     own_keys = [root.get("elections"), *(node for key, node in settings if key in ("pki", "caKey"))]
     private = [path for node in own_keys for path in _list_paths(node, directory)]
     found: dict[str, Mapping[str, bytes]] = {}
