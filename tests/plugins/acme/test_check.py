@@ -102,7 +102,10 @@ def test_check_names_the_one_thing_that_is_missing(tmp_path, changes, status, wo
 
 def test_address_from_dhcp_lacks_nothing(tmp_path):
     config = edit(
-        {"virtualIPs": None, "sources": {"dhcp": {"addresses": [{"name": "web", "interface": "lo", "group": "web"}]}}}
+        {
+            "virtualIPs": None,
+            "sources": {"dhcp": {"addresses": [{"name": "web", "hostName": "web", "interface": "lo", "group": "web"}]}},
+        }
     )
     status, output = check(config, tmp_path)
     assert (status, "agents." in output) == (0, False), output
