@@ -15,13 +15,14 @@ PARSERS = (_messages, pyroute2.dhcp, pyroute2.dhcp.dhcp4msg, pyroute2.protocols)
 _CODES = [code for code, _ in pyroute2.dhcp.dhcp4msg.dhcp4msg.options]
 WORDS = [bytes([code, length]) + b"\1" * length for code in _CODES for length in (1, 4)]
 _ANSWER = bytes(make_answer())
-#: The options begin here. Most of the bytes before them are padding, on which the fuzzer would waste its time.
-_OPTIONS_AT = 282
-SEEDS = [make_seed(_ANSWER), make_seed(_ANSWER[_OPTIONS_AT:], options=1)]
+#: The fields `sname` and `file`. Usually the input leaves them out, because the fuzzer would waste its time on them.
+_UNUSED = slice(86, 278)
+SEEDS = [make_seed(_ANSWER[: _UNUSED.start] + _ANSWER[_UNUSED.stop :]), make_seed(_ANSWER, options=1)]
 
 
 def check(case: Case) -> None:
-    frame = (_ANSWER[:_OPTIONS_AT] + case.data if case.has(0) else case.data)[: _network._MAX_FRAME_BYTES]
+    padding = b"" if case.has(0) else _ANSWER[_UNUSED]
+    frame = (case.data[: _UNUSED.start] + padding + case.data[_UNUSED.start :])[: _network._MAX_FRAME_BYTES]
     xid = _messages.peek_xid(frame)
     try:
         reply = _messages.read_reply(frame)

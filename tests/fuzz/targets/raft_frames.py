@@ -27,7 +27,7 @@ def _list_conversations() -> list[bytes]:
         examples.setdefault(type(message), []).append(message)
 
     collect()
-    envelope = Envelope(cluster="a", sender=test_codec.SENDER)
+    envelope = Envelope(cluster="a", sender=test_codec.SENDER, epoch=1)
     return [
         envelope.enclose(first)[4:] + b"\n" + envelope.enclose_changes(first, second)[4:]
         for some in examples.values()
