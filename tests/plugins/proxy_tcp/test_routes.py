@@ -204,3 +204,9 @@ def test_check_refuses_routes_that_contradict(tmp_path, capsys, routes, is_valid
     file.write_text(f"apiVersion: kubevip/v1\nloadBalancers: [{{{balancer}, tcp: {{routes: [{routes}]}}}}]\n")
     assert main(["check", str(file)]) == (0 if is_valid else 78)
     assert is_valid or "loadBalancers[0].tcp" in "".join(capsys.readouterr())
+
+
+def test_name_beyond_the_end_of_the_hello_does_not_count():
+    hello = hello_for("shop.example.org")
+    assert HelloReader().feed(hello) == "shop.example.org"
+    assert HelloReader().feed(hello[:6] + (40).to_bytes(3) + hello[9:]) == ""

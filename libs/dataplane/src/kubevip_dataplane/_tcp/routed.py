@@ -58,9 +58,10 @@ class HelloReader:
                 break
             message += received[body:end]
             self._next_record = end
-            if len(message) >= _MESSAGE_HEADER_BYTES + int.from_bytes(message[1:_MESSAGE_HEADER_BYTES]):
+            size = _MESSAGE_HEADER_BYTES + int.from_bytes(message[1:_MESSAGE_HEADER_BYTES])
+            if len(message) >= size:
                 self.has_hello = message[0] == _CLIENT_HELLO
-                return _server_name(bytes(message[_MESSAGE_HEADER_BYTES:])) if self.has_hello else ""
+                return _server_name(bytes(message[_MESSAGE_HEADER_BYTES:size])) if self.has_hello else ""
         return "" if len(received) >= MAX_BYTES else None
 
 
