@@ -16,7 +16,9 @@ PARSERS = (proxy_protocol, routed)
 WORDS = [b"\r\n", b"UNKNOWN", b"TCP4", b"TCP6", b"::ffff:", b"65536", b"\x16\x03\x01\0\1\0", b"\x16\x03\x01\0\0"]
 _HEADERS = collect_bytes(test_proxy_protocol) + [encode_header("v2", it, TARGET) for it in (V4, V6)]
 SEEDS = [make_seed(it) for it in _HEADERS]
-SEEDS += [make_seed(hello_for(name), options=1) for name in ("Shop.example.org", None)]
+_HELLO = hello_for("Shop.example.org")
+SEEDS += [make_seed(it, options=1) for it in (_HELLO, hello_for(None))]
+_RECORD_HEADER_BYTES = 5
 
 
 def check(case: Case) -> None:
@@ -30,6 +32,19 @@ def _check_hello(case: Case) -> None:
     in_pieces = _read_hello(case.split(case.data))
     if len(case.data) <= routed.MAX_BYTES:  # the last read may go beyond the limit, and complete a longer hello
         assert in_pieces == _read_hello([case.data]), "the pieces change the result"
+    name, _ = in_pieces or ("", False)
+    assert name == name.lower()
+    if case.data == _HELLO:
+        assert name == "shop.example.org"
+
+    message = case.data[_RECORD_HEADER_BYTES:]
+    if 0 < len(message) < routed.MAX_BYTES // 2:
+        in_records = b"".join(map(_make_record, case.split(message)))
+        assert _read_hello([in_records]) == _read_hello([_make_record(message)]), "the records change the result"
+
+
+def _make_record(fragment: bytes) -> bytes:
+    return b"\x16\x03\x01" + len(fragment).to_bytes(2) + fragment
 
 
 def _check_header(case: Case) -> None:

@@ -1,7 +1,6 @@
 """The frames of one connection between raft members. In the input, each line is the JSON of one frame."""
 
 import re
-import sys
 from contextlib import suppress
 from zlib import crc32
 
@@ -15,6 +14,7 @@ from kubevip_election_raft._wire import changes, codec
 from kubevip_election_raft._wire.codec import Decoder, Envelope, Frame, FrameError
 
 PARSERS = (codec, changes, _serialization, entries)
+_DEEPEST = test_codec.find_deepest_json()
 
 
 def _list_conversations() -> list[bytes]:
@@ -69,7 +69,7 @@ def check(case: Case) -> None:
 def _add_nesting(body: bytes, case: Case) -> bytes:
     """Put deeply nested lists into `body`: instead of `_NESTED`, or as an unknown field of the inner objects."""
     # A depth that the JSON parser just accepts may be too much for later code. Each mutation tries another one.
-    depth = sys.getrecursionlimit() - crc32(body) % 64
+    depth = _DEEPEST - crc32(body) % 64
     if case.has(3):
         body = body[:1] + body[1:].replace(b'{"', b'{"x":%b,"' % _NESTED)
     return body.replace(_NESTED, b"[" * depth + b"]" * depth, 16)

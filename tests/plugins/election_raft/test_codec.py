@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import os
-import sys
+from bisect import bisect_left
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
@@ -362,11 +362,25 @@ def test_refusal_says_what_is_wrong(body: bytes, complaint: str) -> None:
         decode(body)
 
 
+def find_deepest_json():
+    """Return the deepest nesting that the JSON parser accepts. That depends on the version of Python."""
+
+    def is_too_deep(depth):
+        try:
+            json.loads("[" * depth + "]" * depth)
+        except RecursionError:
+            return True
+        return False
+
+    return bisect_left(range(1, 200_000), True, key=is_too_deep)
+
+
 def test_decoder_raises_only_frame_errors_for_deep_nesting() -> None:
     """Items are compared with each other, which needs more stack than the JSON parser does."""
     item = {"group": "g", "process": None, "why": "", "x": "nested"}
     body = append_of(["Place", {"placed": [item, item]}]).removesuffix(b"}") + b',"r":1}'
-    for depth in range(sys.getrecursionlimit() - 200, sys.getrecursionlimit()):
+    deepest = find_deepest_json()
+    for depth in range(deepest - 100, deepest + 10):
         with suppress(FrameError):
             assert decode(body.replace(b'"nested"', b"[" * depth + b"]" * depth)) == decode(body)
 
