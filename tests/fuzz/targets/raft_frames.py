@@ -54,7 +54,8 @@ WORDS = [b"," + key + value for key in _KEYS for value in _VALUES] + [b'{"start"
 
 
 def check(case: Case) -> None:
-    bodies = [_add_nesting(it, case) for it in case.data.split(b"\n")]
+    bodies = case.data.split(b"\n")
+    bodies[:2] = [_add_nesting(it, case) for it in bodies[:2]]  # more would exceed the limit of memory by themselves
     stream = case.data if case.has(0) else b"".join(len(it).to_bytes(4) + it for it in bodies)
     limit = codec.LARGEST_GREETING_BYTES if case.has(1) else codec.LARGEST_FRAME_BYTES
     frames = _read([stream], limit)
@@ -72,7 +73,7 @@ def _add_nesting(body: bytes, case: Case) -> bytes:
     depth = _DEEPEST - crc32(body) % 64
     if case.has(3):
         body = body[:1] + body[1:].replace(b'{"', b'{"x":%b,"' % _NESTED)
-    return body.replace(_NESTED, b"[" * depth + b"]" * depth, 16)
+    return body.replace(_NESTED, b"[" * depth + b"]" * depth, 4)
 
 
 def _read(pieces: list[bytes], limit: int) -> list[Frame] | None:

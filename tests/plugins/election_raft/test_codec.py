@@ -375,6 +375,7 @@ def find_deepest_json():
     return bisect_left(range(1, 200_000), True, key=is_too_deep)
 
 
+@pytest.mark.computing
 def test_decoder_raises_only_frame_errors_for_deep_nesting() -> None:
     """Items are compared with each other, which needs more stack than the JSON parser does."""
     item = {"group": "g", "process": None, "why": "", "x": "nested"}
