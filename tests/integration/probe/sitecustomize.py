@@ -9,6 +9,7 @@ import json
 import os
 import re
 import signal
+from functools import partial
 
 #: The attributes of settings that traffic changes: counters and caches.
 IGNORED = {"response_counts", "_by_host", "_by_routes", "__weakref__"}
@@ -27,6 +28,8 @@ def describe(value):
         return sorted(str(describe(it)) for it in value)
     if isinstance(value, re.Pattern):
         return [str(value.pattern), value.flags]
+    if isinstance(value, partial):
+        return describe([value.func, value.args, value.keywords])
     if callable(value):
         cells = [it.cell_contents for it in getattr(value, "__closure__", None) or ()]
         return [value.__qualname__, describe(getattr(value, "__self__", None)), describe(cells)]
