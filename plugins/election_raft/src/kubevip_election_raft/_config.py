@@ -168,8 +168,7 @@ class RaftConfig:
     holder after 2,900 ms, which suits virtual machines, small boards and busy networks. `relaxed` uses 250 ms and 1,200
     ms. `default` uses 50 ms and 180 ms, for physical machines on a quiet wired network. `fast` uses 10 ms and 45 ms,
     and is refused unless kubevip may use real-time scheduling and the kernel tick is 4 ms or less. You can also give
-    both times yourself. `kubevip init` writes `{heartbeat: 200ms, promise: 2900ms}`, which is the same as `steady`, and
-    which members with 0.5.0 can read too.
+    both times yourself. `kubevip init` writes `{heartbeat: 200ms, promise: 2900ms}`, which is the same as `steady`.
     """
     pki: Path | None = field(default=None, validator=_check_path)
     """The absolute path of the directory with this machine's `ca.crt`, `tls.crt` and `tls.key`. The default is
