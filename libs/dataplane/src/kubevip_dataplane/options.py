@@ -106,10 +106,10 @@ class BackendOptions:
     `healthCheck`, and excludes routes that name backends.
     """
     close_backup_connections: bool = False
-    """If true, kubevip resets the connections to a backup backend as soon as the backup is no longer needed, so that
-    all clients return together. A backup then gets clients only after the other backends have failed their
-    `healthCheck`, and not after a single refused connection. The key needs a `healthCheck`, and excludes routes that
-    name backends.
+    """If true, kubevip resets the connections to a fallback (a backend with `backup: true`) as soon as it is no longer
+    needed, so that all clients return together. A fallback then gets clients only after the other backends have failed
+    their `healthCheck`, and not after a single refused connection. The key needs a `healthCheck`, and excludes routes
+    that name backends.
     """
     source_address: IPAddress | None = None
     """The address from which kubevip connects to the backends, such as the load balancer's virtual IP. Use this key for
@@ -178,8 +178,8 @@ class RelayOptions(BackendOptions):
     its own traffic.
     """
     backups: Literal["all", "first"] = "all"
-    """Which backup backends get the clients while all other backends are down. With `all`, the backups share the
-    clients. With `first`, only the first backup that is up gets them.
+    """Which fallbacks (backends with `backup: true`) get the clients while all other backends are down. With `all`, the
+    fallbacks share the clients. With `first`, only the first fallback that is up gets them.
     """
     backend_limit: BackendLimit | None = None
     """Limits how many connections each backend gets at a time, and makes further clients wait in a queue. The proxy

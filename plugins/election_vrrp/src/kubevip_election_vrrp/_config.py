@@ -126,13 +126,13 @@ class VrrpConfig:
     """
     members: tuple[MemberConfig, ...] = ()
     """The machines that take part, so that one configuration file can give each its own priority. There may be more
-    than two. The list is optional. With exactly two members, a handover is faster, because the backup knows that no
+    than two. The list is optional. With exactly two members, a handover is faster, because the standby knows that no
     third machine competes.
     """
     priority: int = DEFAULT_PRIORITY
     """The VRRP priority of every machine that has no priority in `members`, from 1 to 255. A group's `prefer` raises it
-    for the machines that it names. A backup with a high priority takes over sooner: it waits for (256 - priority) / 256
-    of an interval after the holder has stopped.
+    for the machines that it names. A standby with a high priority takes over sooner: it waits for
+    (256 - priority) / 256 of an interval after the holder has stopped.
     """
     weight: int = 0
     """Makes the group's health checks change the node's priority, like `weight` in keepalived. The range is -253 to

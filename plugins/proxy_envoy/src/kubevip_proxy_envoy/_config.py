@@ -66,8 +66,8 @@ class EnvoyOptions:
     """How long a backend may take to accept a connection before Envoy tries the next backend."""
     tries: int = 3
     """How many backends Envoy tries for one request, from 1 to 16. Envoy tries another backend only if no backend has
-    received the request yet. The last try goes to a backup backend, if there is one. If all tries fail, the client gets
-    the status 503.
+    received the request yet. The last try goes to a backend with `backup: true`, if there is one. If all tries fail,
+    the client gets the status 503.
     """
     idle_timeout: Duration = field(default=Duration(300.0))
     """How long a request or a gRPC stream may carry no data before Envoy ends it. If the response has not begun by

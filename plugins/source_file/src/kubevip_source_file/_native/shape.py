@@ -227,7 +227,7 @@ class NativeBackend:
     no new connections.
     """
     backup: bool = False
-    """If true, the backend gets clients only while all backends that are not backups are down."""
+    """If true, the backend is a fallback: it gets clients only while all backends without this key are down."""
     check: bool = True
     """If false, the load balancer's `healthCheck` skips this backend. The status then does not count the backend as
     down, even when the backend refuses a client.
