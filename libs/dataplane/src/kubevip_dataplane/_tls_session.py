@@ -1,7 +1,7 @@
 """Takes the TLS session of one client connection, so that later connections can resume it.
 
-Before Python 3.12.7, and in 3.13.0, each read of `SSLSocket.session` leaks about 5 kB (CPython's gh-116810). With those
-versions, this module calls OpenSSL itself.
+Before CPython 3.12.7, and in 3.13.0, each read of `SSLSocket.session` leaks about 5 kB (gh-116810). With those
+versions, this module calls OpenSSL itself. All other interpreters use the attribute.
 """
 
 from __future__ import annotations
@@ -15,7 +15,9 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     import ctypes
 
-_HAS_LEAK = sys.version_info < (3, 12, 7) or sys.version_info[:3] == (3, 13, 0)
+# Only in CPython is `id` an address. In another interpreter, `_pointer_of` would read arbitrary memory.
+_IS_CPYTHON = sys.implementation.name == "cpython"
+_HAS_LEAK = _IS_CPYTHON and (sys.version_info < (3, 12, 7) or sys.version_info[:3] == (3, 13, 0))
 
 #: The private object inside `ssl.SSLSocket`, which has no types.
 Connection = Any
