@@ -28,13 +28,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
-import trio.testing  # noqa: TID251 -- its clock is what virtual time on trio is made of
 from tests.apiserver import servers
+from tests.event_loops import virtual_time_backend
 from tests.integration import kube_proxy
 from tests.plugins.election_etcd import servers as etcd
 from trio._core import _thread_cache  # noqa: TID251 -- see pytest_runtest_setup
-
-from kubevip.testing import VirtualTimeLoop
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -213,14 +211,20 @@ def etcd_server(tmp_path_factory: pytest.TempPathFactory) -> Generator[etcd.Memb
         yield member
 
 
-@pytest.fixture(params=["asyncio", "trio"])
-def anyio_backend(request: pytest.FixtureRequest) -> str:
-    return str(request.param)
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    """Run each asynchronous test on asyncio and on trio, unless it is marked `on_asyncio`."""
+    if "backend_name" in metafunc.fixturenames and not metafunc.definition.get_closest_marker("on_asyncio"):
+        metafunc.parametrize("backend_name", ["asyncio", "trio"])
 
 
-@pytest.fixture(params=["asyncio", "trio"])
-def virtual_time(request: pytest.FixtureRequest) -> tuple[str, dict[str, Any]]:
-    """A backend whose clock jumps; a module uses it by overriding `anyio_backend` with it."""
-    if request.param == "asyncio":
-        return "asyncio", {"loop_factory": VirtualTimeLoop}
-    return "trio", {"clock": trio.testing.MockClock(autojump_threshold=0)}
+@pytest.fixture
+def backend_name() -> str:
+    """The event loop of a test that is marked `on_asyncio`. All others get this name as a parameter."""
+    return "asyncio"
+
+
+@pytest.fixture
+def anyio_backend(request: pytest.FixtureRequest, backend_name: str) -> str | tuple[str, dict[str, Any]]:
+    if request.node.get_closest_marker("virtual_time"):
+        return virtual_time_backend(backend_name)
+    return backend_name

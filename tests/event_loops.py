@@ -1,4 +1,4 @@
-"""The event loops that asynchronous tests run on, where they are not simply each of the two."""
+"""The clocks on which asynchronous tests run instead of real time: virtual time, and real time without stalls."""
 
 from __future__ import annotations
 
@@ -7,14 +7,19 @@ import selectors
 import time
 from typing import Any
 
-import pytest
-import trio  # noqa: TID251 -- the same
+import trio.testing  # noqa: TID251 -- the same
 
-on_asyncio = pytest.mark.parametrize("anyio_backend", ["asyncio"], indirect=True)
-"""Tests that wait for a kernel or for peers run on the loop that kubevip uses; `tests/conformance` tries both."""
+from kubevip.testing import VirtualTimeLoop
 
 #: A longer time between two readings of the clock is a stall, unless the event loop chose to wait.
 _STEP_SECONDS = 0.002
+
+
+def virtual_time_backend(name: str) -> tuple[str, dict[str, Any]]:
+    """Return the value of the fixture `anyio_backend` that runs asyncio or trio on a clock that skips every wait."""
+    if name == "asyncio":
+        return name, {"loop_factory": VirtualTimeLoop}
+    return name, {"clock": trio.testing.MockClock(autojump_threshold=0)}
 
 
 class StallFreeClock(trio.abc.Clock):

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 from anyio import to_thread
 from attrs import evolve, frozen
+from tests.event_loops import virtual_time_backend
 from tests.plugins.election_etcd import servers
 from tests.plugins.election_k8s.leases import LoopClock
 from tests.plugins.election_raft.members import stall_free_backend
@@ -121,14 +122,12 @@ def rig(request: pytest.FixtureRequest) -> Rig:
 
 
 @pytest.fixture
-def anyio_backend(
-    rig: Rig, virtual_time: tuple[str, dict[str, Any]], monkeypatch: pytest.MonkeyPatch
-) -> tuple[str, dict[str, Any]]:
-    if rig.is_asyncio_only and virtual_time[0] != "asyncio":
+def anyio_backend(rig: Rig, backend_name: str, monkeypatch: pytest.MonkeyPatch) -> tuple[str, dict[str, Any]]:
+    if rig.is_asyncio_only and backend_name != "asyncio":
         pytest.skip("its library runs on asyncio only")
     if rig is RAFT_RIG:
-        return stall_free_backend(virtual_time[0], monkeypatch)
-    return virtual_time if rig.is_virtual else (virtual_time[0], {})
+        return stall_free_backend(backend_name, monkeypatch)
+    return virtual_time_backend(backend_name) if rig.is_virtual else (backend_name, {})
 
 
 RIGS = [SINGLE_RIG, ANYCAST_RIG, RAFT_RIG, LEASE_RIG, VRRP_RIG]

@@ -49,12 +49,7 @@ from kubevip.testing import (
     make_tenure,
 )
 
-pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
-    return virtual_time
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 
 def opening(service: Any) -> Callable[[], AbstractAsyncContextManager[Any]]:

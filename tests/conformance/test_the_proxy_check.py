@@ -21,10 +21,10 @@ from kubevip_testing._checks.exchange import GONE
 pytestmark = [pytest.mark.anyio, pytest.mark.process]
 
 
-@pytest.fixture(params=["asyncio", "trio"])
-def anyio_backend(request):
+@pytest.fixture
+def anyio_backend(backend_name):
     """The proxies run in this process and have one second to obey, so a stall of the process must not count."""
-    return StallFreeClock().backend(request.param)
+    return StallFreeClock().backend(backend_name)
 
 
 IP_FREEBIND = 15

@@ -30,12 +30,7 @@ from kubevip import (
 )
 from kubevip.testing import FakeAnnouncer, ManualElection, Recorder, running_app
 
-pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
-    return virtual_time
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 
 @frozen

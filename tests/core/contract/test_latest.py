@@ -10,12 +10,7 @@ from anyio.lowlevel import checkpoint
 
 from kubevip import Latest
 
-pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
-    return virtual_time
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 
 async def test_new_reader_gets_the_value_of_now() -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-from typing import Any
 
 import pytest
 from anyio import create_task_group, current_time, sleep
@@ -11,14 +10,9 @@ from anyio import create_task_group, current_time, sleep
 from kubevip import Candidacy, Following, Latest, Leading, Lease, Placement, Tenure
 from kubevip._runtime.leadership.campaign import Campaign
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 GROUPS = [f"g{number}" for number in range(100)]
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
-    return virtual_time
 
 
 class SharingElection:

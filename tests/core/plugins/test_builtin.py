@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 from anyio import create_task_group, current_time, sleep
 
@@ -14,12 +12,7 @@ from kubevip._runtime.leadership.campaign import Campaign
 from kubevip.abc import SupportsFitness, SupportsLoad
 from kubevip.testing import check_plugin
 
-pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
-    return virtual_time
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 
 @pytest.mark.process

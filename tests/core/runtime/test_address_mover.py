@@ -8,7 +8,6 @@ from contextlib import asynccontextmanager
 from ipaddress import ip_address
 from random import Random
 from types import SimpleNamespace
-from typing import Any
 
 import pytest
 from anyio import create_task_group, current_time, get_running_tasks, sleep
@@ -27,14 +26,9 @@ from kubevip.abc import Announcer
 from kubevip.testing import FakeAnnouncer, FakeStandbyProxy, ManualElection, Recorder
 from kubevip_daemon._process.events.move_logs import logging_moves
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 COUNT = 50
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
-    return virtual_time
 
 
 class BatchingAnnouncer(FakeAnnouncer):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pytest
 from anyio import CancelScope, create_task_group, current_time, sleep, sleep_forever, to_thread
@@ -21,12 +21,7 @@ from kubevip.testing import ManualElection, Recorder
 if TYPE_CHECKING:
     from kubevip import Candidacy
 
-pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
-    return virtual_time
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 
 async def stand(campaign: Campaign, election: ManualElection) -> None:

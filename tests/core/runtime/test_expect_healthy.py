@@ -10,12 +10,7 @@ from kubevip.status import problems_of
 from kubevip.testing import FakeAnnouncer, ManualElection, Recorder, running_app
 from kubevip_daemon._process.status import status_of
 
-pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend(virtual_time):
-    return virtual_time
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 
 @pytest.mark.parametrize(

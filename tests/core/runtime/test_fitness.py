@@ -15,16 +15,11 @@ from kubevip import Cause, Health, Latest, Level, Tenure
 from kubevip._runtime.leadership.delays import MAX_RISE_SECONDS, RISE_SECONDS, STEADY_SECONDS
 from kubevip._runtime.leadership.fitness import Fitness
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 PARTLY_FIT = 46  # one address or port is lost
 
 GOOD, DEGRADED, FAILED = (Health(level=level, reason=level.name.lower()) for level in reversed(Level))
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
-    return virtual_time
 
 
 @asynccontextmanager

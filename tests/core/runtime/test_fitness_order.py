@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 from itertools import permutations
-from typing import Any
 
 import pytest
 from anyio import create_task_group, sleep
@@ -15,7 +14,7 @@ from kubevip import Health, Kind, Latest, Level, Tenure
 from kubevip._runtime.leadership.fitness import Fitness
 from kubevip.testing import FakeAnnouncer
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 GONE = Health(level=Level.FAILED, reason="eth1 is gone")
 CANNOT_SEND = Health(level=Level.DEGRADED, reason="no frame can be sent")
@@ -40,11 +39,6 @@ FACTS = {
     "many holders": lambda it, tenure: setattr(it, "has_many_holders", True),
     "holder": lambda it, tenure: tenure.set(Tenure("api", 1, math.inf)),
 }
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
-    return virtual_time
 
 
 @pytest.mark.parametrize(

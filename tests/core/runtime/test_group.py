@@ -18,14 +18,9 @@ from kubevip._runtime.status_store import StatusStore
 from kubevip.abc import Announcer, Election
 from kubevip.testing import FakeAnnouncer, ManualElection, Recorder
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 FAILED = Health(level=Level.FAILED, reason="no such device")
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
-    return virtual_time
 
 
 class Eager(ManualElection):

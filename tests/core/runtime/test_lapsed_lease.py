@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import asynccontextmanager
-from typing import Any
 
 import pytest
 from anyio import Event, move_on_after, sleep
@@ -12,12 +11,7 @@ from tests.core.runtime.node_rig import API, BOUND, Rig
 from kubevip import Kind
 from kubevip.testing import FakeStandbyProxy
 
-pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
-    return virtual_time
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 
 class SlowToClose(FakeStandbyProxy):

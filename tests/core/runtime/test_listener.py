@@ -21,15 +21,10 @@ from kubevip.abc import Proxy
 from kubevip.errors import ProxyError
 from kubevip.testing import FakeProxy, Recorder, make_tenure
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 SHOP = LoadBalancer(name="shop", protocol="tcp", proxy="tcp", port=80, backends=(Backend(address="192.0.2.8", port=1),))
 PROBLEM = ListenerHealth(problem="no backend answers")
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
-    return virtual_time
 
 
 class DrainingProxy:

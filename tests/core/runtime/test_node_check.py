@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from random import Random
-from typing import Any
 
 import pytest
 from anyio import create_task_group, current_time, sleep, sleep_forever
@@ -22,15 +21,10 @@ from kubevip._runtime.status_store import StatusStore
 from kubevip.abc import Check, Election
 from kubevip.testing import ManualElection
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 GOOD = CheckResult(is_good=True)
 BAD = CheckResult(is_good=False, reason="/readyz: 500")
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
-    return virtual_time
 
 
 async def good() -> CheckResult:

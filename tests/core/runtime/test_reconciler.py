@@ -5,7 +5,6 @@ from __future__ import annotations
 from ipaddress import IPv4Address
 from itertools import pairwise
 from pathlib import Path
-from typing import Any
 
 import pytest
 from anyio import current_time, sleep
@@ -32,12 +31,7 @@ from kubevip._runtime.reconciler import TRANSFER_SECONDS
 from kubevip._runtime.resolved import ResolvedInstance
 from kubevip._runtime.unit_tasks import STOP_DRAIN_SECONDS
 
-pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
-    return virtual_time
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 
 @pytest.fixture

@@ -42,12 +42,7 @@ from kubevip._runtime.leadership.delays import RISE_SECONDS
 from kubevip._runtime.resolved import Resolved, ResolvedInstance
 from kubevip.errors import AnnounceError, ProxyError
 
-pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
-    return virtual_time
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 
 @pytest.fixture

@@ -14,16 +14,11 @@ from kubevip import Kind, Place, Places
 from kubevip._runtime.leadership.stalls import STALL_SECONDS
 from kubevip._runtime.reconciler import REGROUP_SECONDS
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 SECOND = evolve(WEB, group="api")
 IN_FILE = Places(root=Place(file="config.yaml", line=7))
 RENAMED = evolve(API, name="new", group="new", places=IN_FILE)
-
-
-@pytest.fixture
-def anyio_backend(virtual_time):
-    return virtual_time
 
 
 @pytest.fixture

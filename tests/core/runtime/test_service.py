@@ -21,12 +21,7 @@ from kubevip._runtime.slot import Slot
 from kubevip._runtime.status_store import StatusStore
 from kubevip.testing import Recorder, make_host
 
-pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
-    return virtual_time
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 
 @frozen

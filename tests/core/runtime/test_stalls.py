@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 from contextlib import asynccontextmanager
-from typing import Any
 
 import pytest
 from anyio import sleep, sleep_forever
@@ -15,16 +14,11 @@ from kubevip import Kind
 from kubevip.errors import ProxyError
 from kubevip.testing import FakeAnnouncer, FakeProxy, ManualElection
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 ANNOUNCER = "vip api: one of its announcers (address, arp) has neither started nor failed within 4 s"
 LISTENER = "vip api: its listener apiserver has neither started nor failed within 4 s"
 BOTH = evolve(API, announcers=("address", "arp"))
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
-    return virtual_time
 
 
 class HangsInPrepare(FakeAnnouncer):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from ipaddress import IPv4Address
 from itertools import pairwise
-from typing import Any
 
 import pytest
 from anyio import create_task_group, current_time, sleep
@@ -13,12 +12,7 @@ from kubevip import Snapshot
 from kubevip._contract.snapshot import GroupStatus, ServiceStatus, VipStatus
 from kubevip._runtime.status_store import PUBLISH_SECONDS, StatusStore
 
-pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
-    return virtual_time
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 
 def make_board() -> StatusStore:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 from itertools import pairwise
 from random import Random
-from typing import Any
 
 import pytest
 from anyio import CancelScope, create_task_group, current_time, move_on_after, sleep, sleep_forever
@@ -13,12 +12,7 @@ from anyio import CancelScope, create_task_group, current_time, move_on_after, s
 from kubevip._runtime.supervise import causes, describe_error, is_permanent, supervise
 from kubevip.errors import AnnounceError, Awaited, ConfigError, NotPermittedError, Permanent, ProxyError
 
-pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
-    return virtual_time
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 
 class Refused(Permanent, AnnounceError):

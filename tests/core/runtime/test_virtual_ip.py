@@ -29,7 +29,7 @@ from kubevip.abc import Announcer, Proxy
 from kubevip.errors import AnnounceError, Permanent, ProxyError
 from kubevip.testing import FakeAnnouncer, FakeProxy, FakeStandbyProxy, ManualElection, Recorder
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 API = VirtualIP(name="api", address=IPv4Address("192.0.2.1"), group="api", announcers=("address", "arp"))
 PORT = LoadBalancer(name="port", protocol="tcp", proxy="tcp", port=6443, bind_to=("api",))
@@ -40,11 +40,6 @@ COUNTERPART = {
     "address announce api": "address withdraw api",
     "arp announce api": "arp withdraw api",
 }
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
-    return virtual_time
 
 
 class Rig:

@@ -10,12 +10,7 @@ from kubevip._contract.snapshot import ListenerStatus
 from kubevip._runtime.status_store import Rows
 from kubevip_daemon._process.events.backends import watch_backends
 
-pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend(virtual_time):
-    return virtual_time
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 
 async def test_balancers_without_backends_share_two_records():

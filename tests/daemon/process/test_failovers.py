@@ -13,14 +13,9 @@ from kubevip import Cause, Desired, Following, Group
 from kubevip._runtime.reports.moves import Loss
 from kubevip.testing import FakeAnnouncer, ManualElection, Recorder, running_app
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 SILENT = Cause(why="n1 is silent", kind="lost", silent_since=1.0)
-
-
-@pytest.fixture
-def anyio_backend(virtual_time):
-    return virtual_time
 
 
 @asynccontextmanager

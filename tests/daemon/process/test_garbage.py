@@ -14,6 +14,8 @@ from anyio import create_task_group, move_on_after, sleep
 from kubevip_daemon._process.scheduling import garbage as module
 from kubevip_daemon._process.scheduling.garbage import GarbageCollection, resident_bytes
 
+pytestmark = pytest.mark.virtual_time
+
 
 class Node:
     """An object that refers to itself, so that only a collection frees it."""
@@ -109,11 +111,6 @@ def test_collector_measures_from_its_last_full_look() -> None:
     memory.megabytes = 300
     garbage.settle()
     assert node() is not None
-
-
-@pytest.fixture
-def anyio_backend(virtual_time):
-    return virtual_time
 
 
 @pytest.mark.anyio

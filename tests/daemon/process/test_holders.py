@@ -14,15 +14,10 @@ from kubevip._runtime.reports import pauses
 from kubevip.errors import AddressInUse
 from kubevip.testing import FakeAnnouncer, ManualElection, Recorder, running_app
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 DOWN = Health(down_reason="no machine answers on eth0")
 FIRST = Cause(why="first", kind="first")
-
-
-@pytest.fixture
-def anyio_backend(virtual_time):
-    return virtual_time
 
 
 class Watching(FakeAnnouncer):

@@ -8,16 +8,15 @@ from kubevip.errors import ControlError
 from kubevip_daemon._process import pair_move
 from kubevip_daemon._process.pair_move import PairMove
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 
-@pytest.fixture
-def anyio_backend(virtual_time, monkeypatch):
+@pytest.fixture(autouse=True)
+def without_threads(monkeypatch):
     async def run_here(work):  # virtual time does not wait for a thread
         return work()
 
     monkeypatch.setattr(pair_move, "in_background", run_here)
-    return virtual_time
 
 
 class Pair:

@@ -30,12 +30,7 @@ from kubevip_daemon._process.control_socket import Request
 from kubevip_daemon._process.node_drain import NodeDrain
 from kubevip_daemon._process.requests import Requests
 
-pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
-    return virtual_time
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 
 @frozen

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from typing import Any
 
 import pytest
 from anyio import sleep
@@ -12,14 +11,9 @@ from tests.daemon.process.holder_rig import logging_holders
 from kubevip._runtime.reports.moves import Loss
 from kubevip._runtime.reports.vacancies import LOST_SECONDS, UNKNOWN_SECONDS
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 ADDRESSES = {"api": ["192.168.0.75"], "web": ["192.168.0.76", "192.168.0.77"]}
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
-    return virtual_time
 
 
 def lose(log, group, explain, cause=""):

@@ -20,7 +20,7 @@ from kubevip_daemon._process.control_socket import Request
 from kubevip_daemon._process.requests import Requests
 from kubevip_daemon._process.wiring import Core
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 BACKENDS = (Backend(address="192.0.2.8", port=80, weight=3), Backend(address="192.0.2.9", port=80))
 HELD = Desired(
@@ -29,11 +29,6 @@ HELD = Desired(
 UNBOUND = evolve(SHOP, backends=BACKENDS)
 FLAT = evolve(HELD, load_balancers=(*HELD.load_balancers, UNBOUND))
 IN_PARTS = Desired(load_balancers=(UNBOUND,), parts=PersistentMap().with_item("api", HELD))
-
-
-@pytest.fixture
-def anyio_backend(virtual_time):
-    return virtual_time
 
 
 class WeighingProxy(FakeProxy):

@@ -14,12 +14,7 @@ from kubevip_dataplane.options import BackendTls
 from kubevip_proxy_envoy.plugin import ENVOY
 from kubevip_proxy_http.plugin import HTTP
 
-pytestmark = [pytest.mark.anyio, pytest.mark.process]
-
-
-@pytest.fixture
-def anyio_backend():
-    return "asyncio"  # the code under test runs in the workers
+pytestmark = [pytest.mark.anyio, pytest.mark.process, pytest.mark.on_asyncio]  # the code under test runs in the workers
 
 
 class Page(BaseHTTPRequestHandler):

@@ -26,7 +26,7 @@ from kubevip_proxy_http._config import Headers, Route
 from kubevip_proxy_http.plugin import HTTP
 from kubevip_proxy_tcp.plugin import TCP
 
-pytestmark = [pytest.mark.anyio, pytest.mark.process]
+pytestmark = [pytest.mark.anyio, pytest.mark.process, pytest.mark.on_asyncio]
 
 _needs_envoy = pytest.mark.skipif(find_spec("envoy") is None, reason="there is no Envoy for this machine")
 _OWN, _ENVOY = [pytest.param(it, id=it.name) for it in (TCP, HTTP)], pytest.param(ENVOY, id="envoy", marks=_needs_envoy)
@@ -36,11 +36,6 @@ every_http_proxy = pytest.mark.parametrize("provider", [_OWN[1], _ENVOY])
 
 #: Each backend is asked once, so a result that is forgotten cannot come back unnoticed.
 ONCE = BackendCheck(type="http", path="/primary", interval=3600, timeout=20)
-
-
-@pytest.fixture
-def anyio_backend():
-    return "asyncio"
 
 
 class Rig:

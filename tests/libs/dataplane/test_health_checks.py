@@ -20,12 +20,7 @@ from kubevip_proxy_tcp.plugin import TCP
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator
 
-pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend() -> str:
-    return "asyncio"  # the code under test runs in the workers
+pytestmark = [pytest.mark.anyio, pytest.mark.on_asyncio]  # the code under test runs in the workers
 
 
 CHECK = BackendCheck(type="http", path="/healthz", interval=Duration(0.3), timeout=Duration(0.3), rise=1, fall=2)

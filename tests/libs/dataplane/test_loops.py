@@ -15,10 +15,7 @@ from kubevip_proxy_http._config import wire_options
 from kubevip_proxy_http.plugin import HTTP
 from kubevip_proxy_tcp.plugin import TCP
 
-
-@pytest.fixture
-def anyio_backend():
-    return "asyncio"
+pytestmark = pytest.mark.on_asyncio
 
 
 @pytest.fixture

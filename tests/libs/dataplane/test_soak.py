@@ -30,16 +30,15 @@ if TYPE_CHECKING:
 SECONDS = float(os.environ.get("KUBEVIP_SOAK_SECONDS", "4"))
 CLIENTS = 20
 
-pytestmark = [pytest.mark.anyio, pytest.mark.timeout(SECONDS + 60)]
+pytestmark = [
+    pytest.mark.anyio,
+    pytest.mark.timeout(SECONDS + 60),
+    pytest.mark.on_asyncio,  # the code under test runs in the worker
+]
 
 BODY = bytes(200_000)
 ANSWER = b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % len(BODY) + BODY
 GONE = (OSError, anyio.EndOfStream, anyio.BrokenResourceError, anyio.ClosedResourceError)
-
-
-@pytest.fixture
-def anyio_backend() -> str:
-    return "asyncio"  # the code under test runs in the worker
 
 
 def reset(stream: SocketStream) -> None:

@@ -21,14 +21,9 @@ if TYPE_CHECKING:
 
     from kubevip_k8s import Change, JsonObject
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.on_asyncio]  # aiohttp runs on nothing else
 
 SECONDS = 60.0
-
-
-@pytest.fixture
-def anyio_backend() -> str:
-    return "asyncio"  # aiohttp runs on nothing else
 
 
 class Interrupted:

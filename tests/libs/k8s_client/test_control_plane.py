@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
-from typing import Any
 
 import pytest
 from anyio import sleep
@@ -13,12 +12,7 @@ from anyio import sleep
 from kubevip_k8s import Access, Api, Forbidden, JsonObject, NoAccess, NotFound, open_control_plane_api, own_server
 from kubevip_k8s._control_plane import REFUSED_SECONDS
 
-pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
-    return virtual_time
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 
 class Node:

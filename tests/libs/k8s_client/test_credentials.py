@@ -24,12 +24,7 @@ from kubevip_k8s.testing.http import write_kubeconfig
 if TYPE_CHECKING:
     from pathlib import Path
 
-pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend() -> str:
-    return "asyncio"  # aiohttp runs on nothing else
+pytestmark = [pytest.mark.anyio, pytest.mark.on_asyncio]  # aiohttp runs on nothing else
 
 
 async def refusal(file: Path) -> str:

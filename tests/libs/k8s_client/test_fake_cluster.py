@@ -38,14 +38,9 @@ from kubevip_k8s.testing import (
     Stall,
 )
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 PATH = CONFIG_MAPS.path("default", "a")
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
-    return virtual_time
 
 
 @pytest.fixture

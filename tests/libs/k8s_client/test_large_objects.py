@@ -13,13 +13,10 @@ from tests.waiting import until
 from kubevip_k8s import CONFIG_MAPS, EVENT_BURST, NAMESPACES, Notice, Reflector, open_api
 from kubevip_k8s._events import EventLimit
 
+pytestmark = pytest.mark.on_asyncio  # aiohttp runs on nothing else
+
 #: etcd takes 1.5 MiB, and the server's JSON writes each of these characters as six bytes.
 OWNER = {"apiVersion": "v1", "kind": "Note", "uid": "1", "name": "<" * 1_500_000}
-
-
-@pytest.fixture
-def anyio_backend():
-    return "asyncio"  # aiohttp runs on nothing else
 
 
 @pytest.mark.anyio

@@ -29,12 +29,7 @@ if TYPE_CHECKING:
 
     from kubevip_k8s import ApiError, Change, JsonObject
 
-pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
-    return virtual_time
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 
 def thing(name: str, version: int) -> dict[str, Any]:

@@ -11,12 +11,7 @@ from kubevip.testing import make_host
 from kubevip_observing import changes
 from kubevip_observing.changes import CLOSE_SECONDS, UPGRADE_SECONDS, DeliveryError, GroupChanges
 
-pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend(virtual_time):
-    return virtual_time
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 
 class Node:

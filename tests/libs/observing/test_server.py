@@ -9,13 +9,12 @@ from typing import Any
 
 import pytest
 from anyio import Event, sleep, sleep_forever, to_thread
-from tests.event_loops import on_asyncio
 
 from kubevip.testing import free_port
 from kubevip_observing import server
 from kubevip_observing.server import Answer, Request
 
-pytestmark = [pytest.mark.anyio, on_asyncio]
+pytestmark = [pytest.mark.anyio, pytest.mark.on_asyncio]
 
 GET = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
 

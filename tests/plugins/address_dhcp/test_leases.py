@@ -25,14 +25,11 @@ from kubevip_k8s import SERVICES
 from kubevip_k8s.pools import LEASED, condition_of, leased_address
 from kubevip_k8s.testing import Fail
 
+pytestmark = pytest.mark.virtual_time
+
 IDENTITY = Identity(hardware_address="02:00:00:00:00:01", host_name="web")
 FIRST, SECOND = "192.168.0.50", "192.168.0.51"
 LEASE_SECONDS = 600
-
-
-@pytest.fixture
-def anyio_backend(virtual_time):
-    return virtual_time
 
 
 class Server:

@@ -14,7 +14,6 @@ import anyio
 import pytest
 from anyio import sleep
 from anyio.to_thread import run_sync
-from tests.event_loops import on_asyncio
 from tests.plugins.announce_arp.address_rig import (
     QUIET,
     VIP4,
@@ -41,7 +40,7 @@ if TYPE_CHECKING:
 
     from kubevip_announce_arp._address.assigning.addresses import Placement
 
-pytestmark = [pytest.mark.netns, pytest.mark.anyio, on_asyncio]
+pytestmark = [pytest.mark.netns, pytest.mark.anyio, pytest.mark.on_asyncio]
 
 
 async def test_fence_returns_within_a_second_after_a_flush(wire: Wire, shell: Shell, tmp_path: Path) -> None:

@@ -12,7 +12,6 @@ import attrs
 import pytest
 from anyio import create_task_group, sleep
 from anyio.to_thread import run_sync
-from tests.event_loops import on_asyncio
 from tests.links import wait_for_link
 from tests.plugins.announce_arp.address_rig import (
     QUIET,
@@ -40,7 +39,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-pytestmark = [pytest.mark.netns, pytest.mark.anyio, on_asyncio]
+pytestmark = [pytest.mark.netns, pytest.mark.anyio, pytest.mark.on_asyncio]
 
 
 async def test_address_has_a_lifetime_no_label_and_is_never_a_source(wire: Wire, shell: Shell, tmp_path: Path) -> None:

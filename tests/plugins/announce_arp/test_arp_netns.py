@@ -12,7 +12,6 @@ import anyio
 import attrs
 import pytest
 from anyio import sleep
-from tests.event_loops import on_asyncio
 from tests.links import wait_for_link
 from tests.waiting import until
 
@@ -27,7 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-pytestmark = [pytest.mark.netns, pytest.mark.anyio, on_asyncio]
+pytestmark = [pytest.mark.netns, pytest.mark.anyio, pytest.mark.on_asyncio]
 
 VIP4 = VirtualIP(name="api4", address=ip_address("10.9.0.100"), group="api")
 VIP6 = VirtualIP(name="api6", address=ip_address("2001:db8:9::100"), group="api")

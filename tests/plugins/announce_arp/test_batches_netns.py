@@ -29,18 +29,13 @@ from kubevip_announce_arp._netlink import devices
 from kubevip_announce_arp.plugin import ADDRESS, ARP
 from kubevip_netfilter.devices import AddressEvent, Device
 
-pytestmark = [pytest.mark.anyio, pytest.mark.netns, pytest.mark.quick]
+pytestmark = [pytest.mark.anyio, pytest.mark.netns, pytest.mark.quick, pytest.mark.on_asyncio]
 
 COUNT = 300
 VIPS = tuple(
     VirtualIP(name=f"v{number}", address=ip_address("10.9.1.0") + number, group=f"g{number % 3}", interface="e0")
     for number in range(COUNT)
 )
-
-
-@pytest.fixture
-def anyio_backend() -> str:
-    return "asyncio"
 
 
 async def on_device(shell: Any) -> int:

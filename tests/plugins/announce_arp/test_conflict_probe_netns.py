@@ -14,7 +14,6 @@ import pytest
 from anyio import create_task_group, current_time, fail_after, move_on_after, sleep
 from anyio.to_thread import run_sync
 from attrs import evolve
-from tests.event_loops import on_asyncio
 from tests.waiting import until
 
 from kubevip import Duration, Health, Latest, VirtualIP
@@ -31,7 +30,7 @@ if TYPE_CHECKING:
 
     from kubevip import Host
 
-pytestmark = [pytest.mark.netns, pytest.mark.anyio, on_asyncio]
+pytestmark = [pytest.mark.netns, pytest.mark.anyio, pytest.mark.on_asyncio]
 
 VIP4 = VirtualIP(name="api4", address=ip_address("10.9.0.100"), group="api")
 VIP6 = VirtualIP(name="api6", address=ip_address("2001:db8:9::100"), group="api")

@@ -15,14 +15,9 @@ from kubevip import Lease, Tenure
 from kubevip.errors import AnnounceError
 from kubevip_announce_arp._address.assigning.held_groups import HeldGroups
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 GROUPS, LEASE_SECONDS = "abcd", 0.15
-
-
-@pytest.fixture
-def anyio_backend(virtual_time):
-    return virtual_time
 
 
 class ModelThread:

@@ -11,7 +11,6 @@ import attrs
 import pytest
 from anyio import create_task_group, fail_after, sleep, sleep_forever
 from anyio.to_thread import run_sync
-from tests.event_loops import on_asyncio
 from tests.waiting import until
 
 from kubevip import VirtualIP
@@ -27,7 +26,7 @@ if TYPE_CHECKING:
     from kubevip import Health
     from kubevip.abc import Announcer
 
-pytestmark = [pytest.mark.netns, pytest.mark.anyio, on_asyncio]
+pytestmark = [pytest.mark.netns, pytest.mark.anyio, pytest.mark.on_asyncio]
 
 VIP4 = VirtualIP(name="api4", address=ip_address("10.9.0.100"), group="api")
 VIP6 = VirtualIP(name="api6", address=ip_address("2001:db8:9::100"), group="api")

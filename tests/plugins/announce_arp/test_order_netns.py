@@ -8,7 +8,6 @@ from ipaddress import ip_address, ip_network
 import anyio
 import pytest
 from anyio import sleep
-from tests.event_loops import on_asyncio
 from tests.plugins.announce_arp.address_rig import VIP4, Recorded, addresses, holding, routes
 
 from kubevip import Level, VirtualIP
@@ -39,7 +38,7 @@ async def wait_until_first(shell, own, count):
             await sleep(0.05)
 
 
-@on_asyncio
+@pytest.mark.on_asyncio
 @pytest.mark.netns
 @pytest.mark.parametrize("change", CHANGES)
 async def test_own_address_is_first_again(wire, shell, tmp_path, change) -> None:
@@ -52,7 +51,7 @@ async def test_own_address_is_first_again(wire, shell, tmp_path, change) -> None
         assert "arp" in await anyio.to_thread.run_sync(wire.answers, str(VIP4.address), 2) or change == "leased"
 
 
-@on_asyncio
+@pytest.mark.on_asyncio
 @pytest.mark.netns
 async def test_connection_and_route_outlive_the_move(wire, shell, tmp_path) -> None:
     subnet = ip_network("10.7.0.0/24")
@@ -69,7 +68,7 @@ async def test_connection_and_route_outlive_the_move(wire, shell, tmp_path) -> N
 
 
 @pytest.mark.long
-@on_asyncio
+@pytest.mark.on_asyncio
 @pytest.mark.netns
 async def test_own_address_overtakes_a_thousand(wire, shell, tmp_path) -> None:
     first = ip_address("10.9.4.0")
@@ -79,7 +78,7 @@ async def test_own_address_overtakes_a_thousand(wire, shell, tmp_path) -> None:
         await wait_until_first(shell, "10.9.0.1", len(vips))
 
 
-@on_asyncio
+@pytest.mark.on_asyncio
 @pytest.mark.netns
 async def test_two_instances_do_not_overtake_each_other(wire, shell, tmp_path) -> None:
     other = VirtualIP(name="other", address=VIP4.address + 1, group="api")

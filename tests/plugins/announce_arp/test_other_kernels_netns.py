@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from anyio.to_thread import run_sync
-from tests.event_loops import on_asyncio
 from tests.plugins.announce_arp.address_rig import QUIET, VIP4, Recorded, Shell, Wire, addresses
 from tests.plugins.announce_arp.test_lost_netns import Server, is_ended
 from tests.waiting import until
@@ -25,7 +24,7 @@ from kubevip_netfilter import sock_diag
 if TYPE_CHECKING:
     from pathlib import Path
 
-pytestmark = [pytest.mark.netns, pytest.mark.anyio, on_asyncio]
+pytestmark = [pytest.mark.netns, pytest.mark.anyio, pytest.mark.on_asyncio]
 
 
 def remove_arp_family(monkeypatch: pytest.MonkeyPatch) -> None:

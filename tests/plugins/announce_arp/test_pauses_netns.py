@@ -8,7 +8,6 @@ from contextlib import asynccontextmanager
 import attrs
 import pytest
 from anyio import fail_after, sleep
-from tests.event_loops import on_asyncio
 from tests.plugins.announce_arp.test_arp_netns import RIVAL, VIP4, taken
 from tests.waiting import until
 
@@ -19,7 +18,7 @@ from kubevip_announce_arp._config import ArpConfig, ArpOptions
 from kubevip_announce_arp.plugin import ARP
 from kubevip_netfilter.frames import announcement, mark_of
 
-pytestmark = [pytest.mark.netns, pytest.mark.anyio, on_asyncio]
+pytestmark = [pytest.mark.netns, pytest.mark.anyio, pytest.mark.on_asyncio]
 
 SIGNS = ("successor", "hardware clock", "wall clock")
 

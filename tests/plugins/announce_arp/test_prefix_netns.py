@@ -9,7 +9,6 @@ from ipaddress import ip_address, ip_interface
 import pytest
 from anyio import sleep
 from attrs import evolve
-from tests.event_loops import on_asyncio
 from tests.plugins.announce_arp.address_rig import QUIET, VIP4, VIP6, Recorded, addresses, holding, routes
 from tests.waiting import until
 
@@ -22,7 +21,7 @@ from kubevip_announce_arp.plugin import ADDRESS
 from kubevip_netfilter.devices import NETLINK_ROUTE
 from kubevip_netfilter.netlink_socket import NetlinkSocket
 
-pytestmark = [pytest.mark.netns, pytest.mark.anyio, on_asyncio]
+pytestmark = [pytest.mark.netns, pytest.mark.anyio, pytest.mark.on_asyncio]
 
 FOUR = evolve(VIP4, address=ip_address("10.7.0.100"), prefix_length=24, interface="e0")
 SIX = evolve(VIP6, address=ip_address("2001:db8:7::100"), prefix_length=64, interface="e0")

@@ -10,12 +10,7 @@ from anyio import create_task_group, current_time, sleep
 from kubevip_announce_arp._address.assigning.reports import TRANSIENT_SECONDS, Reports
 from kubevip_announce_arp._sizes import CHUNK_SIZE
 
-pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend(virtual_time):
-    return virtual_time
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 
 class Address:

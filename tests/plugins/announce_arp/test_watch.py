@@ -25,7 +25,7 @@ from kubevip_netfilter import frames
 from kubevip_netfilter.devices import Device
 from kubevip_netfilter.neighbours import NeighbourSockets
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 VIP = ip_address("10.0.0.100")
 GATEWAY = ip_address("10.0.0.254")
@@ -42,11 +42,6 @@ def round_seconds(nodes):
 
 def vip_in(vlan):
     return ip_address(f"10.{vlan}.0.100")
-
-
-@pytest.fixture
-def anyio_backend(virtual_time):
-    return virtual_time
 
 
 class Neighbour:

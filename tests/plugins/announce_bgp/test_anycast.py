@@ -27,12 +27,7 @@ from kubevip.testing import FakeProxy, Recorder, make_host, running_app
 from kubevip_announce_bgp._config import AnycastConfig, WhenUnfit
 from kubevip_announce_bgp.plugin import ANYCAST
 
-pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend(virtual_time):
-    return virtual_time
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 
 @asynccontextmanager

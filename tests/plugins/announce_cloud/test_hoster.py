@@ -6,7 +6,6 @@ import shutil
 import subprocess
 
 import pytest
-from tests.event_loops import on_asyncio
 from tests.packaging.test_documentation import blocks
 from tests.plugins.announce_cloud.isolation import OWN, isolated, run, served
 from tests.plugins.announce_cloud.nodes import find_faults, make_outlook, make_vip, open_node, read_keys
@@ -32,7 +31,7 @@ def commands(folder):
 
 @pytest.mark.process
 @pytest.mark.anyio
-@on_asyncio
+@pytest.mark.on_asyncio
 async def test_hoster_keeps_the_duties_of_an_announcer(tmp_path):
     async def is_here():
         return (tmp_path / VIP).read_text() == "n1\n"
@@ -48,7 +47,7 @@ async def test_hoster_keeps_the_duties_of_an_announcer(tmp_path):
 
 @pytest.mark.process
 @pytest.mark.anyio
-@on_asyncio
+@pytest.mark.on_asyncio
 @pytest.mark.parametrize(
     ("key", "script", "reason"),
     [
@@ -108,7 +107,7 @@ async def test_doctor_names_the_local_route_of_a_guest_agent():
 
 @pytest.mark.process
 @pytest.mark.anyio
-@on_asyncio
+@pytest.mark.on_asyncio
 async def test_doctor_examines_the_addresses_of_the_daemon(tmp_path):
     status = {"services": [{"kind": "announcer", "provider": "hoster", "detail": {"addresses": [VIP]}}]}
     findings = await HOSTER.examine(read_keys(HOSTER, commands(tmp_path)), make_outlook(status=status))

@@ -5,7 +5,6 @@ import os
 import anyio
 import pytest
 from attrs import evolve
-from tests.event_loops import on_asyncio
 from tests.ipv6 import has_ipv6_loopback
 from tests.plugins.announce_cloud.nodes import make_vip, open_node, prepared, read_keys
 
@@ -13,7 +12,7 @@ from kubevip.testing import Wire, check_announcer, free_port, make_host
 from kubevip_announce_cloud.plugin import PROBE
 from kubevip_observing.server import ServingError
 
-pytestmark = [pytest.mark.anyio, on_asyncio]
+pytestmark = [pytest.mark.anyio, pytest.mark.on_asyncio]
 
 FIRST = "203.0.113.5"
 SECOND = "2001:db8::5"

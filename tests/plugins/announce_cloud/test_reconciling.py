@@ -17,18 +17,13 @@ from kubevip_announce_cloud._reconciling.announcer import CloudAnnouncer
 from kubevip_announce_cloud._reconciling.locations import UNUSED_SECONDS, Locations, load
 from kubevip_announce_cloud._reconciling.rules import CONTESTED, MAX_PAUSE_SECONDS, PATIENCE_SECONDS
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 VIP = "203.0.113.5"
 OTHER = "203.0.113.6"
 ADDRESS = ip_address(VIP)
 READ_SECONDS = 0.1
 MOVE_SECONDS = 1.0
-
-
-@pytest.fixture
-def anyio_backend(virtual_time):
-    return virtual_time
 
 
 class Cloud:

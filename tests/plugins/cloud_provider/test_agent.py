@@ -22,14 +22,9 @@ from kubevip_k8s import CONFIG_MAPS, EVENTS, NODES, SERVICES
 from kubevip_k8s.testing import Delay, Drop, Fail
 from kubevip_source_k8s._objects.entries import read_entries
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 TWO_PORTS = [{"name": "web", "port": 80, "protocol": "TCP"}, {"name": "dns", "port": 53, "protocol": "UDP"}]
-
-
-@pytest.fixture
-def anyio_backend(virtual_time):
-    return virtual_time
 
 
 def entries(cluster, namespace):

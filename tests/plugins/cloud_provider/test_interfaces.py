@@ -9,14 +9,9 @@ from kubevip_k8s.options import POOL_INTERFACE
 from kubevip_source_k8s._objects.service import Rules, request_of
 from kubevip_source_k8s._objects.status import WRITTEN
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 POOL = {"range_global": "10.0.0.1-10.0.0.9"}
-
-
-@pytest.fixture
-def anyio_backend(virtual_time):
-    return virtual_time
 
 
 def list_interfaces(cluster, *names):

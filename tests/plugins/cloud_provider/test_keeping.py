@@ -24,15 +24,10 @@ from kubevip_source_k8s._objects.kept import kept_service
 from kubevip_source_k8s._objects.service import Rules as SourceRules
 from kubevip_source_k8s._objects.service import request_of
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 POOL = "192.168.0.200/30"
 UDP = [{"port": 80, "protocol": "UDP"}]
-
-
-@pytest.fixture
-def anyio_backend(virtual_time):
-    return virtual_time
 
 
 async def report_in_use(cluster, name):

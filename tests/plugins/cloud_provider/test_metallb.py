@@ -14,10 +14,7 @@ from kubevip_k8s import EVENTS, NAMESPACES
 from kubevip_k8s.pools import LastValid, Route, read_pools
 from kubevip_k8s.testing import Fail
 
-
-@pytest.fixture
-def anyio_backend(virtual_time):
-    return virtual_time
+pytestmark = pytest.mark.virtual_time
 
 
 def other(kind, name, **data):

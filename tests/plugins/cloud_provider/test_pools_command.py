@@ -15,12 +15,7 @@ from kubevip_cloud_provider._config import CloudProviderConfig
 from kubevip_daemon._cli.main import main
 from kubevip_k8s import NODES
 
-pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend(virtual_time):
-    return virtual_time
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 
 async def overview_of(cluster):

@@ -21,18 +21,13 @@ from kubevip_k8s.testing import Fail
 from kubevip_source_k8s._config import K8sGroupConfig
 from kubevip_source_k8s._group.agent import GroupAgent
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 POOL = ("--pool", "global=192.168.0.200/29")
 #: `manifest daemonset --services` with `POOL`, as it was released.
 RELEASED = Path(__file__).with_name("released.yaml")
 RESOURCES = {**KINDS, "ConfigMap": CONFIG_MAPS, "Secret": SECRETS}
 LEASE = "plndr-svcs-lock"
-
-
-@pytest.fixture
-def anyio_backend(virtual_time):
-    return virtual_time
 
 
 class Recording:

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from tests.apiserver.servers import ApiServer
 
-pytestmark = [pytest.mark.anyio, pytest.mark.apiserver]
+pytestmark = [pytest.mark.anyio, pytest.mark.apiserver, pytest.mark.on_asyncio]  # aiohttp runs on nothing else
 
 NAMESPACE = "shop"
 #: The server's authorizer follows roles by watches of its own.
@@ -38,11 +38,6 @@ NOT_GRANTED = (
     Call(verb="update", resource=LEASES, namespace="kube-system", name="kube-controller-manager"),
     Call(verb="create", resource=ROLES, namespace=NAMESPACE),
 )
-
-
-@pytest.fixture
-def anyio_backend() -> str:
-    return "asyncio"  # aiohttp runs on nothing else
 
 
 def path_of(it: dict[str, Any], *, named: bool) -> str:

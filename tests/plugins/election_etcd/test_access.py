@@ -23,6 +23,7 @@ pytestmark = [
     pytest.mark.etcd,
     # asyncio leaves the transport of a failed TLS handshake to the collector
     pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning"),
+    pytest.mark.on_asyncio,
 ]
 
 USER, PASSWORD = "kubevip", "tell nobody"

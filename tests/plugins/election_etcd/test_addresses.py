@@ -21,6 +21,8 @@ from kubevip_election_etcd._election.keys import AddressSubject
 from kubevip_election_etcd._election.participant import Join, Leave
 from kubevip_election_etcd._election.table import GroupTable
 
+pytestmark = pytest.mark.on_asyncio
+
 GROUPS = ("web", "www", "db")
 ADDRESSES = ("10.0.0.5", "fd00::5")
 

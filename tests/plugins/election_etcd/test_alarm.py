@@ -14,7 +14,7 @@ from kubevip import Placement
 from kubevip.errors import ElectionError
 from kubevip_election_etcd._driver import alarm
 
-pytestmark = [pytest.mark.anyio, pytest.mark.etcd]
+pytestmark = [pytest.mark.anyio, pytest.mark.etcd, pytest.mark.on_asyncio]
 
 
 @pytest.fixture(scope="module")

@@ -18,7 +18,7 @@ from kubevip_election_etcd._client.endpoint import parse_endpoint
 from kubevip_election_etcd._client.errors import CompactedError, EtcdError, LeaseNotFoundError
 from kubevip_election_etcd._client.values import Delete, Deleted, KeyValue, Put
 
-pytestmark = [pytest.mark.anyio, pytest.mark.etcd]
+pytestmark = [pytest.mark.anyio, pytest.mark.etcd, pytest.mark.on_asyncio]
 
 
 @asynccontextmanager

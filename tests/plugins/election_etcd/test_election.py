@@ -17,7 +17,7 @@ from kubevip import Duration, Following, Leading, Placement
 from kubevip.abc import SupportsFitness, SupportsMarks, SupportsPlacement, SupportsStatus
 from kubevip.errors import ElectionError
 
-pytestmark = [pytest.mark.anyio, pytest.mark.etcd]
+pytestmark = [pytest.mark.anyio, pytest.mark.etcd, pytest.mark.on_asyncio]
 
 
 @pytest.mark.timed

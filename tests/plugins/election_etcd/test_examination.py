@@ -8,12 +8,7 @@ from kubevip.testing import free_port
 from kubevip_election_etcd._config import EtcdConfig
 from kubevip_election_etcd._examination import examine
 
-pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend() -> str:
-    return "asyncio"
+pytestmark = [pytest.mark.anyio, pytest.mark.on_asyncio]
 
 
 async def test_doctor_tells_of_each_endpoint_that_is_silent() -> None:

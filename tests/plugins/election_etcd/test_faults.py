@@ -13,7 +13,7 @@ from tests.plugins.election_etcd.nodes import standing
 from tests.plugins.election_etcd.servers import Member, running
 from tests.waiting import until
 
-pytestmark = [pytest.mark.anyio, pytest.mark.etcd]
+pytestmark = [pytest.mark.anyio, pytest.mark.etcd, pytest.mark.on_asyncio]
 
 
 @pytest.fixture

@@ -23,7 +23,7 @@ from kubevip_election_etcd._election.keys import Keys
 from kubevip_election_etcd._election.table import GroupTable
 from kubevip_election_etcd._election.timing import Timing
 
-pytestmark = [pytest.mark.anyio, pytest.mark.etcd]
+pytestmark = [pytest.mark.anyio, pytest.mark.etcd, pytest.mark.on_asyncio]
 
 
 class Late:

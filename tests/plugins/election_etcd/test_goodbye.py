@@ -23,7 +23,7 @@ from kubevip_election_etcd._driver.election import open_instance
 from kubevip_election_etcd._will import goodbye
 from kubevip_keeper._wills import FIRST_NOTICE
 
-pytestmark = [pytest.mark.anyio, pytest.mark.etcd]
+pytestmark = [pytest.mark.anyio, pytest.mark.etcd, pytest.mark.on_asyncio]
 
 Wills = dict[tuple[int, str], bytes | None]
 

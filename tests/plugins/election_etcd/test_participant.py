@@ -27,6 +27,8 @@ from kubevip_election_etcd._election.participant import (
 from kubevip_election_etcd._election.queue import Candidate
 from kubevip_election_etcd._election.table import GroupTable
 
+pytestmark = pytest.mark.on_asyncio
+
 KEYS = Keys(prefix="/kubevip")
 LEASES = {f"n{number}": number for number in range(1, 10)}
 

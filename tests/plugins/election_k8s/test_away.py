@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from contextlib import AsyncExitStack
 from pathlib import Path
-from typing import Any
 
 import pytest
 from anyio import current_time, fail_after, move_on_after, sleep
@@ -13,14 +12,9 @@ from tests.plugins.election_k8s.nodes import held_and_followed, led, opened, run
 
 from kubevip import Following
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 LEASE = "lock"
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
-    return virtual_time
 
 
 @pytest.mark.parametrize("seconds", [0.5, 1.5, 1.9])

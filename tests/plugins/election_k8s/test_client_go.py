@@ -32,12 +32,8 @@ pytestmark = [
     pytest.mark.anyio,
     pytest.mark.apiserver,
     pytest.mark.skipif(ELECTOR is None, reason="no elector of client-go: `make apiserver` builds it"),
+    pytest.mark.on_asyncio,  # the client's only one
 ]
-
-
-@pytest.fixture
-def anyio_backend() -> str:
-    return "asyncio"  # the client's only one
 
 
 class Elector:

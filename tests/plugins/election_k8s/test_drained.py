@@ -8,12 +8,7 @@ import pytest
 from anyio import sleep
 from tests.plugins.election_k8s.nodes import held_and_followed
 
-pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend(virtual_time):
-    return virtual_time
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 
 async def test_follower_tells_the_holder_which_keeps_its_lease(server, tmp_path) -> None:

@@ -28,7 +28,7 @@ from kubevip.abc import Announcer, Election
 from kubevip.errors import AnnounceError
 from kubevip_election_k8s._config import LeaseConfig
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 LEASE = "lock"
 TEN_MINUTES = 600.0
@@ -37,11 +37,6 @@ VIPS = tuple(
     VirtualIP(name=name, address=IPv4Address(f"192.0.2.{last}"), group="g", announcers=("fake",))
     for last, name in enumerate(("a", "b", "c"), 1)
 )
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
-    return virtual_time
 
 
 @pytest.fixture

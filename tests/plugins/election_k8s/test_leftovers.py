@@ -17,15 +17,10 @@ from kubevip_election_k8s._config import Scope
 from kubevip_election_k8s._lease.leftovers import FORGOTTEN_SECONDS
 from kubevip_k8s import Forbidden
 
-pytestmark = [pytest.mark.anyio, pytest.mark.computing]
+pytestmark = [pytest.mark.anyio, pytest.mark.computing, pytest.mark.virtual_time]
 
 EACH = evolve(CONFIG, scope=Scope.SERVICE)
 A_WHILE = FORGOTTEN_SECONDS + 150
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
-    return virtual_time
 
 
 async def test_other_node_deletes_the_lease_of_a_gone_group(server: Leases, tmp_path: Path) -> None:

@@ -4,18 +4,12 @@ from __future__ import annotations
 
 from contextlib import AsyncExitStack
 from pathlib import Path
-from typing import Any
 
 import pytest
 from tests.plugins.election_k8s.leases import Leases
 from tests.plugins.election_k8s.nodes import held_and_followed, opened
 
-pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
-    return virtual_time
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 
 async def test_nodes_share_the_uid_of_their_lease_as_mark(server: Leases, tmp_path: Path) -> None:

@@ -16,12 +16,7 @@ from kubevip_election_k8s._election.instance import open_election
 from kubevip_k8s import LEASES, NAMESPACES
 from kubevip_k8s.testing import FakeCluster
 
-pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend(virtual_time):
-    return virtual_time
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 
 BOTH = "192.0.2.1@other/kubevip-b,shop/kubevip-a"

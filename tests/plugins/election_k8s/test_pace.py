@@ -18,14 +18,9 @@ from kubevip_election_k8s._election import election
 from kubevip_election_k8s._election.rate_limit import BURST, GROWTH_PER_SECOND, MAX_AT_ONCE, MAX_PER_SECOND, RateLimiter
 from kubevip_k8s.leases import LeaseName
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 MANY = evolve(CONFIG, scope=Scope.SERVICE)
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
-    return virtual_time
 
 
 @pytest.mark.computing

@@ -17,14 +17,9 @@ from kubevip.abc import SupportsPlacement
 from kubevip.errors import ElectionError
 from kubevip_election_k8s._config import Scope
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 LEASE = "lock"
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
-    return virtual_time
 
 
 async def three(stack: AsyncExitStack, server: Leases, folder: Path, **more: Any) -> tuple[list[Node], list[Stand]]:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from contextlib import AsyncExitStack
 from pathlib import Path
-from typing import Any
 
 import pytest
 from anyio import current_time, fail_after, sleep
@@ -16,14 +15,9 @@ from tests.plugins.election_k8s.nodes import CONFIG, held_and_followed, opened, 
 from kubevip import Following
 from kubevip_election_k8s._config import Scope
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 LEASE = "lock"
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
-    return virtual_time
 
 
 async def test_holder_writes_a_deleted_lease_again(server: Leases, tmp_path: Path) -> None:

@@ -1,14 +1,11 @@
 """Asynchronous tests of raft run on a clock that leaves out stalls, so a busy machine costs no lease."""
 
-from __future__ import annotations
-
-from typing import Any
-
 import pytest
+from tests.plugins.election_raft.members import stall_free_backend
 
-from .members import stall_free_backend
 
-
-@pytest.fixture(params=["asyncio", "trio"])
-def anyio_backend(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> tuple[str, dict[str, Any]]:
-    return stall_free_backend(request.param, monkeypatch)
+@pytest.fixture
+def anyio_backend(request, anyio_backend, backend_name, monkeypatch):
+    if request.node.get_closest_marker("virtual_time"):
+        return anyio_backend
+    return stall_free_backend(backend_name, monkeypatch)

@@ -7,7 +7,7 @@ from shutil import copytree
 
 import pytest
 from attrs import evolve
-from tests.plugins.election_raft.members import TIMING, host, stall_free_backend
+from tests.plugins.election_raft.members import TIMING, host
 from tests.plugins.election_raft.test_membership import VIP, machine
 from tests.waiting import until
 
@@ -24,6 +24,8 @@ from kubevip_election_raft._membership.start_state import find_saved_address
 from kubevip_election_raft._tls.key_store import KeyStore
 from kubevip_election_raft.plugin import RAFT
 from kubevip_netfilter.devices import VIRTUAL_IP_METRIC, AddressEvent, Route
+
+pytestmark = pytest.mark.on_asyncio
 
 OLD = "192.168.0.70"
 
@@ -115,11 +117,6 @@ def test_replacement_reports_its_own_address():
 
 
 # Whole members on loopback
-
-
-@pytest.fixture
-def anyio_backend(monkeypatch):
-    return stall_free_backend("asyncio", monkeypatch)
 
 
 class Members:

@@ -10,12 +10,7 @@ from kubevip_election_raft._candidates import Candidates
 
 from .group import Group
 
-pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend(virtual_time):
-    return virtual_time
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 
 async def test_only_a_renewal_extends_the_lease():

@@ -11,6 +11,8 @@ from kubevip_election_raft._candidates import Candidates, _cause_of, _decode_cau
 from .group import Group
 from .simulator import World
 
+pytestmark = pytest.mark.virtual_time
+
 
 @pytest.mark.parametrize(
     ("why", "kind"),
@@ -40,11 +42,6 @@ def test_every_reason_of_the_simulator_has_a_kind():
         world.checks_readiness = False  # these seeds have every kind without those messages
         world.run()
     assert {"first", "unfit", "lost", "restarted", "returned"} <= {*kinds.values()} <= {*Cause.KINDS} - {"other"}
-
-
-@pytest.fixture
-def anyio_backend(virtual_time):
-    return virtual_time
 
 
 @pytest.mark.anyio

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 from anyio import create_task_group, current_time, sleep
 
@@ -12,12 +10,7 @@ from kubevip_election_raft._candidates import LEADERLESS_SECONDS, follow_contact
 from kubevip_election_raft._consensus.values.entries import GroupState
 from kubevip_election_raft._consensus.values.ready import Role, SoftState
 
-pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
-    return virtual_time
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 
 def led_by(leader: str | None) -> SoftState:

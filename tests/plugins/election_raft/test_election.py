@@ -11,7 +11,6 @@ from typing import Any
 import pytest
 from anyio import create_task_group, current_time, fail_after, sleep
 from attrs import evolve
-from tests.event_loops import on_asyncio
 from tests.waiting import until
 
 from kubevip import Following, Leading, Placement
@@ -28,7 +27,7 @@ from kubevip_election_raft.plugin import RAFT
 
 from .members import TIMING, Rig, Stand, ask_one_that_dies, config, host, knows_all
 
-pytestmark = [pytest.mark.anyio, on_asyncio, pytest.mark.process]
+pytestmark = [pytest.mark.anyio, pytest.mark.on_asyncio, pytest.mark.process]
 
 
 async def test_three_members_have_one_holder_that_all_know(tmp_path: Path) -> None:

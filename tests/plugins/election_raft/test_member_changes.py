@@ -11,7 +11,6 @@ from typing import Any
 import pytest
 from anyio import Event, create_task_group, fail_after, sleep
 from attrs import evolve
-from tests.event_loops import on_asyncio
 from tests.waiting import until
 
 from kubevip import Latest
@@ -32,7 +31,7 @@ from kubevip_netfilter.clock import Clock
 from .certificates import make_keys
 from .members import TIMING, Rig, Stand, ask_one_that_dies, config, host, knows_all, membership_of, moved
 
-pytestmark = [pytest.mark.anyio, on_asyncio]
+pytestmark = [pytest.mark.anyio, pytest.mark.on_asyncio]
 
 
 @pytest.mark.process

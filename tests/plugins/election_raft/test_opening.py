@@ -11,7 +11,6 @@ from typing import Any
 import pytest
 from anyio import create_task_group, current_time, sleep
 from attrs import evolve
-from tests.event_loops import on_asyncio
 from tests.waiting import until
 
 from kubevip import Duration, __version__
@@ -26,7 +25,7 @@ from kubevip_election_raft.plugin import RAFT
 
 from .members import Stand, config, host
 
-pytestmark = [pytest.mark.anyio, on_asyncio]
+pytestmark = [pytest.mark.anyio, pytest.mark.on_asyncio]
 
 
 @pytest.mark.process

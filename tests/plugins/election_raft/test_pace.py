@@ -13,12 +13,7 @@ from kubevip_election_raft._machine.calibration import Calibration, measure_late
 if TYPE_CHECKING:
     from kubevip_election_raft._disk.storage import Storage
 
-pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
-    return virtual_time
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 
 class Disk:

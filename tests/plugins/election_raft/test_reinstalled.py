@@ -7,7 +7,6 @@ from random import Random
 import pytest
 from anyio import CancelScope, Event, create_task_group, sleep
 from attrs import evolve
-from tests.event_loops import on_asyncio
 from tests.waiting import until
 
 from kubevip.errors import ElectionError
@@ -20,7 +19,7 @@ from kubevip_election_raft.plugin import RAFT
 from .certificates import make_keys
 from .members import Stand, config, host, knows_all, moved
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow, on_asyncio]
+pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.on_asyncio]
 
 NAMES = ("n1", "n2", "n3")
 

@@ -7,12 +7,7 @@ from anyio import create_task_group, sleep, sleep_forever
 
 from kubevip_election_raft._releases import Releases
 
-pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend(virtual_time):
-    return virtual_time
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 
 @pytest.mark.parametrize("stuck", [0, 1, 40])

@@ -10,7 +10,6 @@ from ipaddress import ip_address
 import pytest
 from anyio import create_task_group, sleep
 from attrs import evolve
-from tests.event_loops import on_asyncio
 from tests.waiting import until
 
 from kubevip import DrainedBackends, Duration, Machine, Outlook
@@ -23,7 +22,7 @@ from kubevip_election_raft.plugin import RAFT
 
 from .members import Stand, config, host, knows_all
 
-pytestmark = [pytest.mark.anyio, on_asyncio]
+pytestmark = [pytest.mark.anyio, pytest.mark.on_asyncio]
 
 #: No busy machine lets a lease lapse.
 CALM = TimingConfig(heartbeat=Duration(0.05), promise=Duration(1.2))

@@ -14,21 +14,15 @@ from tests.plugins.election_vrrp.segment import VIP, config_of, open_segment
 
 from kubevip import Following, Leading
 from kubevip.errors import ElectionError
-from kubevip.testing import VirtualTimeLoop
 from kubevip_election_vrrp._protocol.advertisement import MULTICAST, Advertisement, Packet, decode, encode
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time, pytest.mark.on_asyncio]
 
 MEMBERS = [{"name": "n1", "priority": 150}, {"name": "n2", "priority": 100}]
 PAIR = config_of(id=51, members=MEMBERS)
 TAKEOVER = 0.3 + 156 / 256 * 0.1  # of priority 100
 STRANGER = ip_address("10.0.0.9")
 ADVERT = Advertisement(version=3, router_id=51, priority=200, interval_seconds=0.1, addresses=(VIP.address.packed,))
-
-
-@pytest.fixture
-def anyio_backend():
-    return "asyncio", {"loop_factory": VirtualTimeLoop}
 
 
 async def start_pair(segment, config=PAIR, **placement):

@@ -11,15 +11,9 @@ from tests.plugins.election_vrrp.segment import config_of, open_segment
 from tests.plugins.election_vrrp.test_election import ADVERT, MEMBERS, STRANGER, deliver, start_pair
 
 from kubevip import Leading
-from kubevip.testing import VirtualTimeLoop
 from kubevip_election_vrrp._protocol.advertisement import MULTICAST, Packet, encode
 
-pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend():
-    return "asyncio", {"loop_factory": VirtualTimeLoop}
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time, pytest.mark.on_asyncio]
 
 
 def vacant_seconds(node) -> float:

@@ -6,12 +6,7 @@ from tests.plugins.election_vrrp.segment import config_of, open_segment
 from tests.plugins.election_vrrp.test_election import MEMBERS, PAIR, start_pair
 from tests.waiting import until
 
-pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend(virtual_time):
-    return virtual_time
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 
 @pytest.mark.parametrize("event", ["stop", "drain", "fault"])

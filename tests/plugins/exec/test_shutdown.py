@@ -5,14 +5,13 @@ import math
 import pytest
 from anyio import current_time, move_on_after, sleep
 from attrs import evolve
-from tests.libs.observing.test_changes import anyio_backend as anyio_backend
 from tests.libs.observing.test_changes import node as node
 
 from kubevip import Section, structure
 from kubevip_exec import _running
 from kubevip_exec.plugin import OBSERVER
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 
 @pytest.fixture

@@ -28,17 +28,12 @@ from kubevip_manager._node import source as source_module
 from kubevip_manager._node.objects import HAS_IP
 from kubevip_manager._node.source import ManagerSource
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 API = "192.168.0.75"
 WEB = "192.168.0.80"
 CONTROL_PLANE = {"group": "api", "leases": ["kube-system/lock"]}
 ROLE = {"node-role.kubernetes.io/control-plane": ""}
-
-
-@pytest.fixture
-def anyio_backend(virtual_time):
-    return virtual_time
 
 
 @pytest.fixture

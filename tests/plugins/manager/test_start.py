@@ -9,7 +9,7 @@ from kubevip_k8s.testing import CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ROLE_BINDI
 from kubevip_manager._command.memory import MIB, check_memory_limit, find_memory_limit
 from kubevip_manager._command.rights import find_missing_rights
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 GROUPS = {"leases": "coordination.k8s.io", "endpointslices": "discovery.k8s.io"}
 ELECT = ["get leases", "update leases", "create leases"]
@@ -19,11 +19,6 @@ EACH = {"svc_election": "true"}
 LABELS = {"enable_node_labeling": "true"}
 LOCAL = service(policy="Local")
 EGRESS = service(annotations={"egress": "true"})
-
-
-@pytest.fixture
-def anyio_backend(virtual_time):
-    return virtual_time
 
 
 def cluster_with(rights, *services, in_shop=()):

@@ -15,7 +15,6 @@ import pytest
 from anyio import to_thread
 from attrs import frozen
 from prometheus_client.parser import text_string_to_metric_families as parse
-from tests.event_loops import on_asyncio
 
 from kubevip import Desired, Group, Host, Instance, Kind, Provider, Section, VirtualIP
 from kubevip.testing import FakeAnnouncer, Recorder, RunningApp, free_port, running_app
@@ -23,7 +22,7 @@ from kubevip_metrics._observer import Pages
 from kubevip_metrics.plugin import METRICS
 from kubevip_observing import server
 
-pytestmark = [pytest.mark.anyio, on_asyncio]
+pytestmark = [pytest.mark.anyio, pytest.mark.on_asyncio]
 
 
 @pytest.fixture(autouse=True)

@@ -19,14 +19,9 @@ from kubevip_proxy_envoy._config import EnvoyOptions
 pytest.importorskip("envoy", reason="there is no Envoy for this machine")
 from . import http3  # needs aioquic, which the same machines lack
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.on_asyncio]  # aiohttp and aioquic run on nothing else
 
 OPTIONS = EnvoyOptions(tls=FrontTls(automatic_certificates=True), http3=True)
-
-
-@pytest.fixture
-def anyio_backend():
-    return "asyncio"  # aiohttp and aioquic run on nothing else
 
 
 @pytest.fixture

@@ -13,15 +13,10 @@ from kubevip_proxy_envoy._config import EnvoyOptions
 
 pytest.importorskip("envoy", reason="there is no Envoy for this machine")
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.on_asyncio]  # aiohttp runs on nothing else
 
 OPTIONS = EnvoyOptions(compression=True)
 OF_BROWSER = "gzip, deflate, br, zstd"
-
-
-@pytest.fixture
-def anyio_backend():
-    return "asyncio"  # aiohttp runs on nothing else
 
 
 @pytest.fixture

@@ -39,18 +39,13 @@ if TYPE_CHECKING:
 pytest.importorskip("envoy", reason="there is no Envoy for this machine")
 from . import http3  # needs aioquic, which the same machines lack
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.on_asyncio]  # grpclib runs on nothing else
 
 #: The errors of grpclib when a connection ends; the last one if it ends at once.
 GONE = (GRPCError, StreamTerminatedError, OSError, AttributeError)
 
 CHECK = BackendCheck(type="tcp", interval=Duration(0.3), timeout=Duration(0.3), rise=1, fall=1)
 OPTIONS = EnvoyOptions(http2=True)
-
-
-@pytest.fixture
-def anyio_backend() -> str:
-    return "asyncio"  # grpclib runs on nothing else
 
 
 class Plain(CodecBase):

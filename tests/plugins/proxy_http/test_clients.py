@@ -26,12 +26,7 @@ from kubevip_proxy_http.plugin import HTTP
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator
 
-pytestmark = [pytest.mark.anyio, pytest.mark.process]
-
-
-@pytest.fixture
-def anyio_backend() -> str:
-    return "asyncio"  # aiohttp runs on nothing else
+pytestmark = [pytest.mark.anyio, pytest.mark.process, pytest.mark.on_asyncio]  # aiohttp runs on nothing else
 
 
 async def _digest(request: web.Request) -> web.Response:

@@ -23,14 +23,14 @@ from .authority import Authority
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-pytestmark = [pytest.mark.anyio, pytest.mark.apiserver, pytest.mark.kubectl]
+pytestmark = [
+    pytest.mark.anyio,
+    pytest.mark.apiserver,
+    pytest.mark.kubectl,
+    pytest.mark.on_asyncio,  # the code under test runs in the worker
+]
 
 NAME = "api.example.org"
-
-
-@pytest.fixture
-def anyio_backend() -> str:
-    return "asyncio"  # the code under test runs in the worker
 
 
 async def test_kubectl_works_through_the_proxy(api_server: ApiServer, tmp_path: Path) -> None:

@@ -24,12 +24,9 @@ from kubevip_proxy_http._message.grammar import Refused
 from kubevip_proxy_http._relay.settings import HttpSettings
 from kubevip_proxy_http.plugin import HTTP
 
+pytestmark = pytest.mark.on_asyncio
+
 OFFICE = {"sourceRanges": ["192.168.7.0/24"]}
-
-
-@pytest.fixture
-def anyio_backend():
-    return "asyncio"
 
 
 def read(**keys):

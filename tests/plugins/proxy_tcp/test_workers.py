@@ -169,7 +169,7 @@ anyio.run(main)
 """
 
 
-@pytest.mark.parametrize("anyio_backend", ["asyncio"])
+@pytest.mark.on_asyncio
 async def test_workers_end_when_the_control_process_is_killed(server: Server) -> None:
     """This includes a stopped worker, which would not read the end of its connection."""
     port = free_port("127.0.0.1")
@@ -224,7 +224,7 @@ async def _accepted(server: Server) -> bool:
     return True
 
 
-@pytest.mark.parametrize("anyio_backend", ["asyncio"])  # only the worker has them
+@pytest.mark.on_asyncio  # only the worker has them
 async def test_listener_keeps_a_thousand_idle_connections(proxy: Proxy, server: Server) -> None:
     listener, reports = _listener(server), Reports()
     async with proxy.serve(listener, reports):

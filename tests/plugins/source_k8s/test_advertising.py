@@ -19,16 +19,11 @@ from kubevip_k8s.testing import Fail
 from kubevip_source_k8s._config import Balance
 from kubevip_source_k8s._objects.quorum.subnets import Subnets
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 ADDRESS = "192.168.0.80"
 POOL, ROUTER = pool("p", "192.168.0.80/28"), make("BGPPeer", "r", **PEER)
 METALLB = {"pools": PoolPlaces(metallb=NAMESPACE)}
-
-
-@pytest.fixture
-def anyio_backend(virtual_time):
-    return virtual_time
 
 
 def cluster_of(*objects, **more):

@@ -17,15 +17,10 @@ from kubevip_k8s.testing import Fail, FakeCluster
 from kubevip_source_k8s._config import Mode
 from kubevip_source_k8s._objects.status import WRITTEN, ingress_of
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 WEB = {"vip": "192.168.0.80", "port": 80, "type": "TCP", "uid": "u1", "serviceName": "web"}
 OTHER = {"vip": "192.168.0.81", "port": 80, "type": "TCP", "uid": "u2", "serviceName": "other"}
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
-    return virtual_time
 
 
 @pytest.fixture

@@ -33,18 +33,13 @@ from kubevip_source_k8s._config import K8sSourceConfig
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 LEASE = "kube-system/plndr-svcs-lock"
 CHANGED = {"election": "raft", "former_lease": LEASE}
 TAKES_PART = Snapshot(services=(ServiceStatus(kind="election", name="raft", provider="raft", state="open"),))
 STARTED = datetime(2026, 1, 1, tzinfo=UTC)
 SHARED, LOCAL = "192.168.0.80", "192.168.0.81"
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: Any) -> Any:
-    return virtual_time
 
 
 @pytest.fixture

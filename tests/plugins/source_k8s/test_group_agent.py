@@ -21,14 +21,9 @@ from kubevip_k8s.testing import SECRETS, Delay, Fail, FakeCluster
 from kubevip_source_k8s._config import K8sGroupConfig
 from kubevip_source_k8s._group.agent import GroupAgent
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 ADDRESSES = {"n1": "192.168.0.70", "n2": "192.168.0.71", "n3": "192.168.0.72"}
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: Any) -> Any:
-    return virtual_time
 
 
 def cluster_of(*names: str) -> FakeCluster:

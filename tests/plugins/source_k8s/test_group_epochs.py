@@ -18,12 +18,7 @@ from kubevip_source_k8s._objects.node import DELETION_TAINTS, OUT_OF_SERVICE_TAI
 from kubevip_source_k8s._objects.quorum.epoch import EPOCH_STEP, EpochRecord, EpochRules, MemberReport, Nodes
 from kubevip_source_k8s._objects.quorum.group import RECORD, record_of, record_patch
 
-pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend(virtual_time):
-    return virtual_time
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 
 @pytest.fixture(autouse=True)

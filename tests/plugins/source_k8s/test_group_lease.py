@@ -14,9 +14,8 @@ from kubevip_source_k8s._objects.quorum.api_lease import ABSENCE_SECONDS, CONTAC
 from kubevip_source_k8s._objects.quorum.epoch import EpochRules
 from kubevip_source_k8s._objects.quorum.record import EpochRecord, MemberReport, Nodes
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
-anyio_backend = test_group_epochs.anyio_backend
 cluster = test_group_epochs.cluster
 files_without_threads = test_group_epochs.files_without_threads
 

@@ -19,15 +19,10 @@ from kubevip_source_k8s._objects.node import EXCLUDED
 from kubevip_source_k8s._objects.quorum.subnets import Subnets
 from kubevip_source_k8s._objects.service import MAX_PORTS
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 A, B, C = "192.168.0.80", "192.168.0.81", "10.0.0.80"
 UDP = [{"name": "dns", "port": 53, "protocol": "UDP"}]
-
-
-@pytest.fixture
-def anyio_backend(virtual_time):
-    return virtual_time
 
 
 def cluster_of(*services):

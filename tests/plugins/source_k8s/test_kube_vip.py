@@ -19,12 +19,7 @@ from kubevip_source_k8s._config import Balance, EndpointsFrom, PrefixLengths, Sh
 from kubevip_source_k8s._objects.service import Rules, request_of
 from kubevip_source_k8s._objects.status import apply_patch
 
-pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend(virtual_time):
-    return virtual_time
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 
 A, B = "192.168.0.80", "192.168.0.81"

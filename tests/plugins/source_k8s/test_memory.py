@@ -27,14 +27,9 @@ from kubevip_source_k8s._objects.node import NodeInfo
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 AWAY = {"when": lambda request: True, "times": 10_000}
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: Any) -> Any:
-    return virtual_time
 
 
 @pytest.fixture

@@ -13,14 +13,9 @@ from kubevip_k8s.testing import Delay, Drop, Fail, FakeCluster
 from kubevip_source_k8s._config import K8sSourceConfig, Mode, NodeState
 from kubevip_source_k8s._objects.node import EXCLUDED
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 BOTH = tuple(NodeState)
-
-
-@pytest.fixture
-def anyio_backend(virtual_time):
-    return virtual_time
 
 
 @pytest.fixture

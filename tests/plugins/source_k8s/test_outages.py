@@ -17,14 +17,9 @@ from kubevip_k8s.testing import FakeCluster
 from kubevip_source_k8s._config import NodeState
 from kubevip_source_k8s._objects.node import EXCLUDED
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 VIP = "192.168.0.80"
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: Any) -> Any:
-    return virtual_time
 
 
 @pytest.fixture

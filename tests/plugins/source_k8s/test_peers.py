@@ -11,15 +11,10 @@ from kubevip_k8s.testing import FakeCluster
 from kubevip_source_k8s._config import K8sSourceConfig, NodeState
 from kubevip_source_k8s._objects.node import EXCLUDED
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 RACKS = [{"name": f"rack{it}", "address": f"10.0.{it}.1", "asn": 1, "nodeSelector": {"rack": it}} for it in "12"]
 SETTINGS = {"election": "anycast", "announce": ("address", "bgp"), "bgp": {"asn": 65001, "peers": RACKS}}
-
-
-@pytest.fixture
-def anyio_backend(virtual_time):
-    return virtual_time
 
 
 def put_node(cluster, labels=None, **annotations):

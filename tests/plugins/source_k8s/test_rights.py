@@ -22,14 +22,9 @@ if TYPE_CHECKING:
 
     from kubevip_k8s import Api, JsonObject
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 CONFIG_MAP_RIGHTS = config_map_rights("plndr")
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
-    return virtual_time
 
 
 class Noting:

@@ -19,12 +19,7 @@ from kubevip_source_k8s._config import Balance
 if TYPE_CHECKING:
     from kubevip_k8s.testing import Request
 
-pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
-    return virtual_time
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 
 @pytest.fixture

@@ -16,15 +16,10 @@ from kubevip_k8s.testing import FakeCluster
 from kubevip_source_k8s._objects.quorum.subnets import Subnets
 from kubevip_source_k8s._objects.service import SOURCES_ANNOTATION
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 VIP = "192.168.0.80"
 FEW_AND_MANY = [30, pytest.param(1000, marks=[pytest.mark.computing, pytest.mark.long])]
-
-
-@pytest.fixture
-def anyio_backend(virtual_time):
-    return virtual_time
 
 
 @pytest.fixture

@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 from anyio import to_thread
-from tests.event_loops import on_asyncio
 from tests.plugins.web.browser import PROGRAM, Browser, open_browser
 from tests.plugins.web.states import DOWN, NOW, backend, election, listener, member, status, vip
 
@@ -21,7 +20,7 @@ from kubevip_web._site import Site
 
 pytestmark = [
     pytest.mark.anyio,
-    on_asyncio,
+    pytest.mark.on_asyncio,
     pytest.mark.skipif(PROGRAM is None, reason="chromium is not installed"),
     pytest.mark.process,
 ]

@@ -14,7 +14,6 @@ from urllib.parse import urlencode
 
 import pytest
 from anyio import to_thread
-from tests.event_loops import on_asyncio
 from tests.plugins.web.states import NOW, listener, member, status, vip
 
 from kubevip import Desired, Group, Host, Instance, Kind, Provider, Section, VirtualIP
@@ -25,7 +24,7 @@ from kubevip_web._facts.history import History
 from kubevip_web._site import Site
 from kubevip_web.plugin import WEB
 
-pytestmark = [pytest.mark.anyio, on_asyncio]
+pytestmark = [pytest.mark.anyio, pytest.mark.on_asyncio]
 
 TOKEN = "0123456789abcdef"
 
