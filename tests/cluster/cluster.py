@@ -34,6 +34,8 @@ BIRD_PEER = """protocol bgp {node} {{ local as 65000; neighbor {address} as 6500
 
 eventually = partial(looking.eventually, seconds=240.0)
 
+MANIFESTS = "/etc/kubernetes/manifests"
+
 
 class CommandError(OSError):
     """A command failed; for `eventually` that means not yet."""
@@ -168,3 +170,15 @@ class Cluster:
 
 def is_ready(pod):
     return any(it["type"] == "Ready" and it["status"] == "True" for it in pod["status"].get("conditions", ()))
+
+
+#: These tests probe by ping, which the closed ports would drop.
+QUICK_START = documented("how-to/install/kubernetes.md", "kubevip manifest daemonset --services --pool").replace(
+    " --only-service-ports", ""
+)
+
+
+def remove_static_pod(cluster):
+    cluster.sh("n1", f"rm -f {MANIFESTS}/kubevip.yaml")
+    eventually(lambda: not cluster.holders(VIP), "the end of the Pod")
+    eventually(lambda: "kubevip-n1" not in cluster.kubectl("-n kube-system get pods"), "its removal")

@@ -4,12 +4,7 @@ import re
 from datetime import datetime
 
 import pytest
-from tests.cluster.cluster import CLIENT, SERVICES_STATE, VIP, documented, eventually, is_ready
-
-#: These tests probe by ping, which the closed ports would drop.
-QUICK_START = documented("how-to/install/kubernetes.md", "kubevip manifest daemonset --services --pool").replace(
-    " --only-service-ports", ""
-)
+from tests.cluster.cluster import CLIENT, QUICK_START, SERVICES_STATE, VIP, documented, eventually, is_ready
 
 
 @pytest.fixture(scope="module")

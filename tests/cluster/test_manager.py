@@ -5,8 +5,7 @@ import sys
 
 import pytest
 import yaml
-from tests.cluster.cluster import CLIENT, TOOL, VIP, eventually
-from tests.cluster.test_recipes import MANIFESTS, remove_static_pod
+from tests.cluster.cluster import CLIENT, MANIFESTS, TOOL, VIP, eventually, remove_static_pod
 
 from kubevip_control_plane._manifest.wanted import DEFAULT_IMAGE
 

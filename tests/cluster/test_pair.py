@@ -2,7 +2,7 @@
 
 import pytest
 from tests.cluster.cluster import eventually
-from tests.cluster.test_upgrade import SERVICES, import_release, released
+from tests.cluster.last_release import SERVICES, import_release, released
 
 #: The time in which a pair replaces a node, according to the manual.
 FAILOVER_SECONDS = 15

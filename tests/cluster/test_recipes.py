@@ -5,12 +5,11 @@ Its API server refuses anonymous requests, as theirs do. The kubelet cannot prob
 
 import pytest
 import yaml
-from tests.cluster.cluster import VIP, documented, eventually
+from tests.cluster.cluster import MANIFESTS, VIP, documented, eventually, remove_static_pod
 
 from kubevip_control_plane._installers import INSTALLERS
 from kubevip_control_plane._manifest.wanted import DEFAULT_IMAGE
 
-MANIFESTS = "/etc/kubernetes/manifests"
 PKI = "/etc/kubernetes/pki"
 
 
@@ -27,12 +26,6 @@ def run_static_pod(cluster, options):
     remove_static_pod(cluster)
     cluster.sh("n1", f"rm -rf /var/lib/kubevip; kubevip manifest pod --vip {VIP} {options} >/root/kubevip.yaml")
     cluster.sh("n1", f"mv /root/kubevip.yaml {MANIFESTS}")
-
-
-def remove_static_pod(cluster):
-    cluster.sh("n1", f"rm -f {MANIFESTS}/kubevip.yaml")
-    eventually(lambda: not cluster.holders(VIP), "the end of the Pod")
-    eventually(lambda: "kubevip-n1" not in cluster.kubectl("-n kube-system get pods"), "its removal")
 
 
 def wait_until_well(cluster):

@@ -3,8 +3,7 @@
 import time
 
 import pytest
-from tests.cluster.cluster import SERVICES_STATE, VIP, documented, eventually
-from tests.cluster.test_guides import QUICK_START
+from tests.cluster.cluster import QUICK_START, SERVICES_STATE, VIP, documented, eventually
 
 GUIDE = "how-to/install/control-plane.md"
 

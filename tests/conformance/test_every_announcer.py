@@ -12,8 +12,8 @@ import struct
 import subprocess
 import sys
 import tempfile
-from collections.abc import AsyncGenerator, Callable
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager
 from ipaddress import IPv4Address
 from pathlib import Path
 
@@ -21,13 +21,12 @@ import anyio
 import pytest
 from attrs import evolve
 from tests.checkout import ROOT
+from tests.conformance.announcer_rigs import RIGS
 from tests.links import wait_for_link
 
-from kubevip import Duration, Health, Tenure, VirtualIP
+from kubevip import VirtualIP
 from kubevip.abc import Announcer
-from kubevip.testing import FakeAnnouncer, Recorder, Wire, check_announcer, make_host
-from kubevip_announce_arp._config import AddressConfig, ArpConfig
-from kubevip_announce_arp.plugin import ADDRESS, ARP
+from kubevip.testing import FakeAnnouncer, Recorder, Wire, check_announcer
 
 CLONE_NEWNET = 0x40000000
 MAC, PEER_MAC = bytes.fromhex("02000000aa01"), bytes.fromhex("02000000aa02")
@@ -92,40 +91,6 @@ def _drain(sock: socket.socket) -> list[bytes]:
             found.append(sock.recv(65536))
         except BlockingIOError:
             return found
-
-
-class Stack:
-    """Announcers one inside the other, as the core stacks them."""
-
-    def __init__(self, *announcers: Announcer) -> None:
-        self._announcers = announcers
-
-    @asynccontextmanager
-    async def announce(self, vip: VirtualIP, tenure: Tenure, report: Callable[[Health], None]) -> AsyncGenerator[None]:
-        async with AsyncExitStack() as stack:
-            for announcer in self._announcers:
-                await stack.enter_async_context(announcer.announce(vip, tenure, report))
-            yield
-
-
-@asynccontextmanager
-async def open_address(folder: Path) -> AsyncGenerator[Announcer]:
-    config = AddressConfig(lifetime=Duration(2.0), renew=Duration(0.3))
-    async with ADDRESS.open(config, make_host(folder)) as address:
-        yield address
-
-
-@asynccontextmanager
-async def open_both(folder: Path) -> AsyncGenerator[Announcer]:
-    config = ArpConfig(interval=Duration(0.3))
-    async with open_address(folder) as address, ARP.open(config, make_host(folder)) as arp:
-        yield Stack(address, arp)
-
-
-RIGS: dict[str, Callable[[Path], AbstractAsyncContextManager[Announcer]]] = {
-    "address": open_address,
-    "address+arp": open_both,
-}
 
 
 async def inside(name: str) -> None:

@@ -9,10 +9,10 @@ from time import monotonic
 from attrs import evolve, frozen
 from tests.integration import test_first_node
 from tests.integration.looking import eventually
-from tests.integration.test_kubernetes import status
-from tests.integration.test_nodes_come_and_go import open_nodes
+from tests.integration.services.nodes import open_nodes
 from tests.plugins.election_raft import test_epoch_simulation as simulation
 from tests.plugins.election_raft.epochs import InKubernetes
+from tests.support.k8s.lab_cluster import status
 
 from kubevip_k8s import NODES
 from kubevip_lab._network import sandbox

@@ -10,10 +10,10 @@ import threading  # noqa: TID251 -- the test is synchronous
 from contextlib import suppress
 from types import SimpleNamespace
 
-from tests.integration.test_kubernetes import Kubectl
 from tests.plugins.announce_bgp.network import Node, ip, open_network
 from tests.plugins.announce_bgp.routers import NODE_AS, ROUTER_AS, Bird, Neighbor, open_router
 from tests.plugins.election_etcd import servers
+from tests.support.k8s.lab_cluster import Kubectl
 
 from kubevip_k8s import NAMESPACES
 from kubevip_lab._network.daemon import find_program

@@ -12,9 +12,9 @@ from attrs import evolve
 from tests.integration import looking
 from tests.integration.kube_proxy import kube_proxies
 from tests.integration.looking import eventually
-from tests.integration.test_kubernetes import Kubectl
 from tests.ipv6 import wait_for_local_routes
 from tests.plugins.announce_bgp.network import run
+from tests.support.k8s.lab_cluster import Kubectl
 
 from kubevip_k8s import ENDPOINT_SLICES, ENDPOINTS, LEASES, NAMESPACES, SERVICES
 from kubevip_lab._network import sandbox

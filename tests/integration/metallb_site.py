@@ -17,9 +17,9 @@ from pathlib import Path
 
 import pytest
 from tests.integration import looking
-from tests.integration.test_kubernetes import cluster_of, manifests, run_daemonset, slice_of, status
-from tests.integration.test_metallb import define
+from tests.integration.metallb.resources import define
 from tests.plugins.cloud_provider.metallb import NAMESPACE, RESOURCES, make
+from tests.support.k8s.lab_cluster import cluster_of, manifests, run_daemonset, slice_of, status
 
 from kubevip_k8s import ENDPOINT_SLICES, NAMESPACES, NODES, SERVICES
 from kubevip_lab._network import sandbox

@@ -15,7 +15,7 @@ import pytest
 from tests.integration import looking
 from tests.integration.looking import eventually
 from tests.integration.spoilt_api import SpoiltApi, open_spoilt_api
-from tests.integration.test_kubernetes import OTHER_VIP, VIP, addresses, service, slice_of
+from tests.support.k8s.lab_cluster import OTHER_VIP, VIP, addresses, service, slice_of
 
 from kubevip.control import Client
 from kubevip.errors import KubevipError

@@ -7,71 +7,35 @@ The checks of databases meet the real ones, where these are installed.
 from __future__ import annotations
 
 import os
-import re
 import shutil
 import socket
 import subprocess
 import sys
 import threading  # noqa: TID251 -- servers beside clients that block
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from functools import partial
-from glob import glob
 from http.client import HTTPConnection, HTTPException
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from pathlib import Path
-from tempfile import TemporaryDirectory
 
 import pytest
 import yaml
+from tests.integration.backends import serve
+from tests.integration.databases import ROOT, check_from_guide, database, run_check
 from tests.plugins.proxy_http.authority import Authority
 from tests.waiting import wait_until
 
-from kubevip import BackendCheck, Section, structure
 from kubevip.control import Client
 from kubevip.status import problems_of, read_status
 from kubevip.testing import free_port
-from kubevip_dataplane.options import wire_check
-from kubevip_dataplane.worker import Loop, Probe, ProbeSettings, Target
 from kubevip_import._command import convert
 from kubevip_import._files import File
 from kubevip_lab._network import sandbox
 from kubevip_lab._network.daemon import Daemon
 from kubevip_lab._network.network import SUBNET, open_network
 
-ROOT = Path(__file__).parents[2]
 VIP, BACKENDS = "10.77.0.75", ("10.77.0.81", "10.77.0.82", "10.77.0.83")
 
 
 until = partial(wait_until, ignoring=(OSError, HTTPException))
-
-
-def serve(address, port, answer, context=None):
-    """Answer each request with the status and text that `answer(address, request)` returns."""
-
-    class Handler(BaseHTTPRequestHandler):
-        protocol_version = "HTTP/1.1"
-
-        def do_GET(self):
-            status, text = answer(address, self)
-            self.send_response(status)
-            self.send_header("Content-Length", str(len(text)))
-            self.end_headers()
-            self.wfile.write(text.encode())
-
-        do_LIST = do_GET  # noqa: N815
-
-        def log_message(self, *_): ...
-
-    class Server(ThreadingHTTPServer):
-        def server_bind(self):  # without a lookup of its own name
-            self.socket.bind(self.server_address)
-
-        def handle_error(self, *_): ...
-
-    server = Server((address, port), Handler)
-    if context is not None:
-        server.socket = context.wrap_socket(server.socket, server_side=True, do_handshake_on_connect=False)
-    threading.Thread(target=server.serve_forever, daemon=True).start()
 
 
 def connect(port, authority=None, name=None):
@@ -227,47 +191,10 @@ def test_site_redirects_routes_and_edits(tmp_path):
 # Databases
 
 
-def check_from_guide(heading, port):
-    """Return the result of the check that the guide has under `heading`: "" if it passes."""
-    block = re.search(
-        rf"(?s)### {heading}\n.*?```yaml\n(.*?)```", (ROOT / "docs/how-to/serve/load-balancing.md").read_text()
-    )[1]
-    return run_check(yaml.safe_load(block)["healthCheck"], port)
-
-
-def run_check(keys, port):
-    check = structure(Section(provider="test", data=keys), BackendCheck)
-    loop, results = Loop(), []
-    Probe(loop, ProbeSettings(wire_check(check)), Target("db", "127.0.0.1", port), results.append).begin()
-    while not results:
-        loop.turn(0.1)
-    return results[0]
-
-
 def check_from_haproxy(option, port):
     """Run the import of one of HAProxy's checks once, and return its result."""
     text = f"listen a\nbind :80\noption {option}\ntimeout check 20s\nserver a 127.0.0.1:{port} check"
     return run_check(convert([File(name="a", text=text)]).sections["loadBalancers"]["a"]["healthCheck"], port)
-
-
-def find_server(name):
-    """Return a program's path, also in the directories where Debian keeps servers; skip the test without it."""
-    folders = [os.environ.get("PATH", ""), "/usr/sbin", *sorted(glob("/usr/lib/postgresql/*/bin"), reverse=True)]
-    return shutil.which(name, path=os.pathsep.join(folders)) or pytest.skip(f"{name} is not installed")
-
-
-@contextmanager
-def database(*commands):
-    """Run the commands in a new directory, and leave the last one running; PostgreSQL and MySQL refuse to be root."""
-    commands = [[find_server(command[0]), *command[1:]] for command in commands]
-    with TemporaryDirectory() as folder, ExitStack() as stack:
-        os.chmod(folder, 0o777)
-        how = {"cwd": folder, "user": "nobody" if os.geteuid() == 0 else None}
-        *before, last = [[word.replace("FOLDER", folder) for word in command] for command in commands]
-        for command in before:
-            subprocess.run(command, check=True, **how)
-        stack.callback(stack.enter_context(subprocess.Popen(last, **how)).terminate)
-        yield
 
 
 @pytest.mark.process

@@ -1,6 +1,5 @@
 """The machines of a cluster from `kubevip init` change their addresses, are replaced, and are restored from backups."""
 
-import json
 import re
 import socket
 from concurrent.futures import ThreadPoolExecutor
@@ -8,7 +7,18 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from tests.checkout import ROOT
 from tests.integration.how_to.machines import into_lab, open_machines
-from tests.integration.test_init_and_join import CONFIG, RELAXED, VIP, open_cluster, read_config, start
+from tests.integration.membership.clusters import (
+    CONFIG,
+    NODES,
+    RELAXED,
+    VIP,
+    open_cluster,
+    read_config,
+    read_status,
+    restore_all,
+    start,
+    wait_for_three_voters,
+)
 from tests.waiting import wait_until
 
 from kubevip_lab._network import sandbox
@@ -17,16 +27,6 @@ from kubevip_lab._network.network import SUBNET
 pytestmark = [pytest.mark.netns, pytest.mark.slow]
 
 NEW_VIP = "10.77.0.76"
-NODES = ("n1", "n2", "n3")
-
-
-def read_status(machines, name):
-    return json.loads(machines.check(name, "kubevip status --json"))
-
-
-def wait_for_three_voters(machines):
-    for name in NODES:
-        wait_until(lambda: [it.get("quorum") for it in read_status(machines, name)["elections"]], ["3/3"])  # noqa: B023
 
 
 def wait_for_ping(machines, address=VIP):
@@ -44,17 +44,6 @@ def replace(machines, name, number, via):
 
 def change_virtual_ip(machines):
     machines.check("n1", f"sed 's/address: {VIP}/address: {NEW_VIP}/' {CONFIG} >new.yaml; kubevip apply new.yaml")
-
-
-def restore_all(machines, names):
-    """Leave the machines nothing but /etc/kubevip, give them other addresses, and start them."""
-    for name in names:
-        machines.power_off(name)
-    for name in names:
-        machines.check(name, "rm -r state")
-        machines.power_on(name)
-        machines.network.change_address(name, machines.network.hosts[name].address + 30)
-        machines.check(name, "systemctl start kubevip")
 
 
 def test_quorum_of_a_moved_member_and_a_replacement():

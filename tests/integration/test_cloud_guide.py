@@ -9,14 +9,13 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
+from tests.integration.backends import serve
 from tests.integration.how_to.machines import open_machines
-from tests.integration.test_balancing_examples import serve
-from tests.integration.test_changing_machines import restore_all, wait_for_three_voters
-from tests.integration.test_init_and_join import list_written, refuse, start
-from tests.packaging.test_documentation import blocks, text_of
+from tests.integration.membership.clusters import list_written, refuse, restore_all, start, wait_for_three_voters
 from tests.plugins.announce_cloud import aws
 from tests.plugins.announce_cloud.hetzner import FakeHetzner
 from tests.plugins.announce_cloud.isolation import TOKEN, isolated, run, served
+from tests.support.manual import blocks, text_of
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.slow

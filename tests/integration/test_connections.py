@@ -6,7 +6,7 @@ from contextlib import closing, contextmanager
 from time import monotonic, sleep  # noqa: TID251 -- plain code that waits for real daemons
 
 import pytest
-from tests.plugins.lab.test_kubevip import lab as run_lab
+from tests.support.lab_command import lab as run_lab
 
 from kubevip.control import Client
 from kubevip.errors import KubevipError

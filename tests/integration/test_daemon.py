@@ -12,27 +12,21 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Generator
-from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
 from tests.integration import looking
+from tests.integration.failover.daemons import VIP, holders, lab_of, status
 from tests.integration.looking import eventually
 from tests.waiting import wait_until
 
-from kubevip.control import Client
 from kubevip_lab._network import sandbox
 from kubevip_lab._network.daemon import Daemon
 from kubevip_lab._network.host import DEVICE, Host
-from kubevip_lab._network.lab import BACKEND_PORT, VIP_PORT, Lab, open_lab
-from kubevip_lab._network.lab import plan as lab_plan
-from kubevip_lab._subjects.kubevip import Kubevip, prepare_kubevip
+from kubevip_lab._network.lab import BACKEND_PORT, VIP_PORT
 
 pytestmark = [pytest.mark.netns, pytest.mark.slow]
-
-VIP = "10.77.0.100"
 
 
 def get(host: Host, port: int, address: str = VIP) -> str:
@@ -49,37 +43,6 @@ def ask(connection: socket.socket) -> str:
             break
         answer += data
     return answer.partition(b"\r\n\r\n")[2].decode().strip()
-
-
-def holders(lab: Lab) -> list[str]:
-    return [name for name in lab.nodes if VIP in looking.addresses(lab.network.hosts[name])]
-
-
-def single(directory: Path, text: str) -> Callable[[Any, Any], Kubevip]:
-    """One node with `text` as its file, which can be rewritten while it runs."""
-
-    def make(network: Any, plan: Any) -> Kubevip:
-        (directory / "config.yaml").write_text(text)
-        return prepare_kubevip(network, plan, directory, config=directory / "config.yaml")
-
-    return make
-
-
-@contextmanager
-def lab_of(nodes: int, directory: Path, text: str = "") -> Generator[tuple[Lab, Kubevip]]:
-    subject: list[Kubevip] = []
-
-    def make(network: Any, plan: Any) -> Kubevip:
-        made = single(directory, text)(network, plan) if text else prepare_kubevip(network, plan, directory)
-        subject.append(made)
-        return made
-
-    with open_lab(lab_plan(nodes=nodes, backends=2), make) as lab:
-        yield lab, subject[0]
-
-
-def status(subject: Kubevip, node: str = "n1") -> Any:
-    return Client(subject.state[node]).request("status")
 
 
 def balancer(name: str, port: int, *backends: int) -> str:

@@ -1,17 +1,16 @@
 """Addresses from dnsmasq: for a file, and for Services."""
 
-import os
-import shutil
 import sys
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from functools import partial
 from ipaddress import IPv4Address
 
 import pytest
 import yaml
 from tests.integration import looking
+from tests.integration.dhcp_server import DNSMASQ, serving
 from tests.integration.looking import eventually
-from tests.integration.test_kubernetes import BACKENDS, cluster_of, get, manifests, run_daemonset, service, status
+from tests.support.k8s.lab_cluster import BACKENDS, cluster_of, get, manifests, run_daemonset, service, status
 from tests.waiting import wait_until
 
 from kubevip.control import Client
@@ -23,28 +22,9 @@ from kubevip_lab._network.host import DEVICE
 from kubevip_lab._network.lab import BACKEND_PORT, open_lab, plan
 from kubevip_lab._subjects.kubevip import Kubevip
 
-DNSMASQ = shutil.which("dnsmasq", path=f"{os.environ.get('PATH', '')}:/usr/sbin")
 pytestmark = [pytest.mark.netns, pytest.mark.slow, pytest.mark.skipif(not DNSMASQ, reason="dnsmasq is not installed")]
 
 FIRST, SECOND = "10.77.0.150", "10.77.0.160"
-
-
-@contextmanager
-def serving(host, folder, address):
-    """Run a server that has one address to give, and asks for a renewal every 2 s; yield its file of leases."""
-    options = ["--no-daemon", "--conf-file=/dev/null", "--port=0", "--no-ping", "--dhcp-authoritative"]
-    options += [
-        f"--dhcp-range={address},{address},1h",
-        "--dhcp-option=option:T1,3",
-        f"--dhcp-leasefile={folder}/leases",
-    ]
-    with (folder / "dnsmasq.log").open("ab") as log:
-        process = host.start([DNSMASQ, *options], output=log)
-    try:
-        yield folder / "leases"
-    finally:
-        process.kill()
-        process.wait()
 
 
 def run_nodes(folder, network, lab_plan):

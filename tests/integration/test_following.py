@@ -10,9 +10,8 @@ from contextlib import ExitStack
 import anyio
 import pytest
 from tests.checkout import ROOT
+from tests.integration.failover.daemons import RAFT, SINGLE, VIP, holders, holding
 from tests.integration.looking import eventually
-from tests.integration.test_daemon import VIP, holders
-from tests.integration.test_serving import RAFT, SINGLE, holding
 
 from kubevip import control
 from kubevip_lab._network import sandbox

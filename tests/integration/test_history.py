@@ -6,12 +6,11 @@ from functools import partial
 
 import pytest
 from attrs import evolve
+from tests.integration.failover.daemons import kubevip
+from tests.integration.failover.history import CATCH_UP_SECONDS, find_failover
 from tests.integration.looking import eventually
-from tests.integration.test_serving import kubevip
 
-from kubevip._runtime.reports import pauses
 from kubevip.control import Client
-from kubevip_commands._history.file import FILE_NAME, read_records
 from kubevip_lab._network import sandbox
 from kubevip_lab._network.lab import open_lab, plan
 from kubevip_lab._rounds.faults import FAULTS, Fault
@@ -20,9 +19,6 @@ from kubevip_lab._subjects.nginx import open_nginx
 
 pytestmark = [pytest.mark.netns, pytest.mark.slow, pytest.mark.timeout(300)]
 
-#: A node states no length for an outage that begins soon after a pause of its event loop. On a busy machine, the start
-#: of a node is such a pause. `POLL_SECONDS` is a margin, because the outage is dated from the last heartbeat.
-CATCH_UP_SECONDS = pauses._CATCH_UP_SECONDS + pauses.POLL_SECONDS
 
 DRAIN = Fault(
     name="drain",
@@ -53,12 +49,6 @@ def find_ready_holder(lab):
     groups = [lab.subject.read_status(node).groups for node in lab.nodes]
     is_ready = not lab.subject.trouble() and all(it.fitness == 100 for own in groups for it in own)
     return is_ready and groups[0][0].leader
-
-
-def find_failover(lab, previous, since):
-    """Return the new holder's record."""
-    records = ((node, it) for node in lab.nodes for it in read_records(lab.subject.state[node] / FILE_NAME))
-    return next((it for node, it in records if it.holder == node and it.previous == previous and it.time > since), None)
 
 
 @pytest.mark.skipif(shutil.which("nginx") is None, reason="needs nginx")

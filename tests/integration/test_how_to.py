@@ -1,21 +1,17 @@
 """The tutorial and the guides work as they are written, one after another on one cluster."""
 
-from contextlib import contextmanager
-
 import pytest
+from tests.integration.databases import find_server
 from tests.integration.how_to.guide import Reader
-from tests.integration.how_to.machines import open_machines
 from tests.integration.how_to.site import open_site
 from tests.integration.how_to.steps import HTTP, STEPS, TUTORIAL, VIP, take
-from tests.integration.test_balancing_examples import find_server
+from tests.integration.membership.clusters import LIST, open_listed_cluster
 from tests.plugins.acme.pebble import find_pebble
 from tests.waiting import wait_until
 
 from kubevip_lab._network import sandbox
 
 pytestmark = [pytest.mark.netns, pytest.mark.slow]
-
-LIST = "docs/how-to/install/list-of-members.md"
 
 
 def test_reader_makes_a_cluster_and_serves_https():
@@ -43,15 +39,6 @@ def test_reader_follows_all_guides_on_one_cluster():
                 take(site, page, steps)
 
     sandbox.call(body)
-
-
-@contextmanager
-def open_listed_cluster():
-    """Yield three running nodes with a list of members, of which n1 holds the address."""
-    with open_machines() as machines:
-        steps = ["1. Write the configuration", "2. Create the certificates", "3. Start kubevip", "4. Check the cluster"]
-        Reader(machines).follow(LIST, *steps)
-        yield machines
 
 
 def check_member_serves(reader, name):

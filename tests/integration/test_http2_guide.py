@@ -8,10 +8,10 @@ import pytest
 import yaml
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+from tests.integration.databases import find_server
 from tests.integration.how_to.guide import read_block
 from tests.integration.how_to.site import open_site
 from tests.integration.how_to.steps import ENVOY_IN_FRONT, HTTP2, TUTORIAL, VIP
-from tests.integration.test_balancing_examples import find_server
 from tests.plugins.web.browser import PROGRAM, open_browser
 from tests.waiting import wait_until
 

@@ -4,12 +4,21 @@ import json
 import re
 import signal
 import subprocess
-from contextlib import contextmanager
 
 import pytest
-from tests.integration.how_to.machines import open_machines
-from tests.integration.test_balancing_examples import serve
-from tests.integration.test_how_to import open_listed_cluster
+from tests.integration.backends import serve
+from tests.integration.membership.clusters import (
+    BACKEND,
+    CONFIG,
+    RELAXED,
+    VIP,
+    join,
+    list_written,
+    open_cluster,
+    open_listed_cluster,
+    read_config,
+    refuse,
+)
 from tests.plugins.proxy_http.authority import Authority
 from tests.waiting import wait_until
 
@@ -17,48 +26,10 @@ from kubevip_lab._network import sandbox
 
 pytestmark = [pytest.mark.netns, pytest.mark.slow]
 
-VIP = "10.77.0.75"
-BACKEND = "10.77.0.50"
-CONFIG = "/etc/kubevip/config.yaml"
-RELAXED = "--timing relaxed"
 SITE = f"""apiVersion: kubevip/v1
 loadBalancers:
 - {{name: site, type: tcp, port: 80, bindTo: [web], backends: ['{BACKEND}:8080']}}
 """
-
-
-def start(machines, name, command):
-    """Run `init` or `join`, start the daemon, and return what the command says when it is run again."""
-    assert "Start kubevip with" in machines.check(name, command)
-    machines.check(name, "systemctl start kubevip")
-    return machines.check(name, command)
-
-
-def join(machines, name, options="", via="n1"):
-    token = machines.check(via, "kubevip token").strip()
-    return start(machines, name, f"echo {token} | kubevip join {VIP} --token - {options}")
-
-
-@contextmanager
-def open_cluster(init_options=RELAXED, **members):
-    """Yield machines of which n1 has run `init`, and `members` have joined with their options. admin is a backend."""
-    with open_machines() as machines:
-        with machines.network.hosts["admin"].entered():
-            serve(BACKEND, 8080, lambda *_: (200, "hello"))
-        machines.said = {"n1": start(machines, "n1", f"kubevip init {VIP} {init_options}")}
-        for name, options in members.items():
-            machines.said[name] = join(machines, name, options)
-        yield machines
-
-
-def refuse(machines, name, command):
-    result = machines.run(name, command)
-    assert result.returncode, result.stdout
-    return result.stdout
-
-
-def read_config(machines, name):
-    return (machines.directory / name / "etc/kubevip/config.yaml").read_text()
 
 
 def write_site(machines, name, port, more=""):
@@ -74,10 +45,6 @@ def wait_for_page(machines, url, options=""):
 
 def wait_for_holder(machines, *names):
     return wait_until(lambda: [it for it in [machines.list_holders(VIP)] if len(it) == 1 and it[0] in names])[0][0]
-
-
-def list_written(machines, name):
-    return [path for top in ("etc/kubevip", "state") for path in (machines.directory / name / top).rglob("*")]
 
 
 def test_machines_join_serve_https_and_fail_over():

@@ -12,18 +12,8 @@ import pytest
 from tests.integration import looking
 from tests.integration.kube_proxy import kube_proxies
 from tests.integration.looking import eventually
-from tests.integration.test_kubernetes import (
-    BACKENDS,
-    VIP,
-    Kubectl,
-    cluster_of,
-    get,
-    service,
-    slice_of,
-    status,
-    stop,
-)
-from tests.integration.test_pools import POOL, make_daemonset
+from tests.integration.services.pool import POOL, make_daemonset
+from tests.support.k8s.lab_cluster import BACKENDS, VIP, Kubectl, cluster_of, get, service, slice_of, status, stop
 
 from kubevip_k8s import ENDPOINT_SLICES, ENDPOINTS, SERVICES
 from kubevip_lab._network import sandbox

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 from tests.integration import looking
+from tests.integration.dhcp_server import DNSMASQ
+from tests.integration.kube_vip.roles import NODE_RULES
 from tests.integration.kube_vip_cluster import ANSWER, NODES, POD_NETWORKS, play, rule
 from tests.integration.looking import eventually
-from tests.integration.test_dhcp import DNSMASQ
-from tests.integration.test_manager import NODE_RULES
 from tests.plugins.announce_bgp.network import run
 
 from kubevip_k8s import LEASES, NAMESPACES, SERVICES

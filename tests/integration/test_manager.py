@@ -13,16 +13,16 @@ from pathlib import Path
 
 import pytest
 from tests.integration import looking
+from tests.integration.kube_vip.roles import NODE_RULES, ROUTED_API, ROUTED_WEB
 from tests.integration.looking import eventually
-from tests.integration.test_kubernetes import OTHER_VIP, VIP, addresses, cluster_of, get, run_pods, service
 from tests.plugins.announce_bgp.network import kernel_routes, run
 from tests.plugins.announce_bgp.routers import Bird
+from tests.support.k8s.lab_cluster import OTHER_VIP, VIP, addresses, cluster_of, get, run_pods, service
 
 from kubevip.control import Client
 from kubevip_k8s import ENDPOINT_SLICES, LEASES, NODES, SERVICES
 from kubevip_lab._network import sandbox
 from kubevip_lab._network.host import DEVICE
-from kubevip_lab._subjects import api_server
 from kubevip_lab._subjects.bird import NODE_AS, ROUTER, ROUTER_ADDRESS, ROUTER_AS, make_bird, open_router
 
 pytestmark = [pytest.mark.netns, pytest.mark.slow]
@@ -142,7 +142,6 @@ def test_manager_takes_over_from_a_killed_kube_vip(tmp_path: Path) -> None:
     ] == []
 
 
-ROUTED_API, ROUTED_WEB = "192.0.2.100", "192.0.2.101"
 ROUTING = {
     "bgp": {
         "bgp_enable": "true",
@@ -159,14 +158,6 @@ protocol kernel {{ kernel table 198; learn; ipv4 {{ import all; }}; }}
 protocol bgp {{
   local as {NODE_AS}; neighbor {ROUTER_ADDRESS} as {ROUTER_AS}; connect delay time 1;
   ipv4 {{ import none; export all; }};
-}}
-"""
-#: kube-proxy's rule for the Service, and a way from 127.0.0.1 to the API server, as if the node had its own.
-NODE_RULES = f"""
-table ip proxy {{ chain services {{ type nat hook prerouting priority -100; ip daddr {ROUTED_WEB} redirect; }}; }}
-table ip apiserver {{
-  chain there {{ type nat hook output priority -100; ip daddr 127.0.0.1 tcp dport 6443 dnat to {api_server.ADDRESS}; }}
-  chain back {{ type nat hook postrouting priority 100; ip saddr 127.0.0.1 oifname {DEVICE} masquerade; }}
 }}
 """
 

@@ -7,10 +7,11 @@ from functools import partial
 import pytest
 from tests.integration import looking
 from tests.integration.looking import eventually
-from tests.integration.test_kubernetes import bad, cluster_of, manifests, run_daemonset, service, status
+from tests.integration.metallb.resources import create, define
 from tests.plugins.announce_bgp.routers import NODE_AS, ROUTER_AS, Bird, Neighbor, open_router
 from tests.plugins.cloud_provider.metallb import NAMESPACE, RESOURCES, make, pool, selecting
 from tests.stages import long_except
+from tests.support.k8s.lab_cluster import bad, cluster_of, manifests, run_daemonset, service, status
 
 from kubevip_k8s import NAMESPACES, NODES, SERVICES
 from kubevip_lab._network import sandbox
@@ -19,25 +20,6 @@ pytestmark = [pytest.mark.netns, pytest.mark.slow]
 
 SHARED, NEW, MANUAL, SILENT, ROUTED = "10.77.0.96", "10.77.0.97", "10.77.0.110", "10.77.0.120", "192.0.2.10"
 BEFORE = {("shop", "web"): SHARED, ("blog", "web"): SHARED, ("shop", "manual"): MANUAL}
-
-
-def define(kubectl, resource):
-    """Install a definition that takes any fields."""
-    schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
-    spec = {
-        "group": resource.group,
-        "scope": "Namespaced",
-        "names": {"plural": resource.plural, "kind": resource.kind},
-        "versions": [{"name": resource.version, "served": True, "storage": True, "schema": schema}],
-    }
-    path, name = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", f"{resource.plural}.{resource.group}"
-    kubectl.ask("POST", path, {"metadata": {"name": name}, "spec": spec})
-    eventually(lambda: "'Established', 'status': 'True'" in str(kubectl.ask("GET", f"{path}/{name}")), "a definition")
-
-
-def create(kubectl, *objects):
-    for it in objects:
-        kubectl.create(RESOURCES[it["kind"]], NAMESPACE, it)
 
 
 def arrive(folder, is_fake, network, plan, kubectl):

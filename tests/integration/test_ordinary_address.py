@@ -18,7 +18,7 @@ import pytest
 from tests.checkout import ROOT
 from tests.integration import looking
 from tests.integration.pair import find_program, open_pair
-from tests.integration.test_upgrade import install, use
+from tests.support.installations import install, use
 from tests.waiting import wait_until
 
 from kubevip_lab._network.daemon import Daemon

@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 from attrs import evolve
-from tests.integration.test_history import CATCH_UP_SECONDS, find_failover
+from tests.integration.failover.history import CATCH_UP_SECONDS, find_failover
 
 from kubevip_lab._chaos.audit import find_outages
 from kubevip_lab._network import sandbox

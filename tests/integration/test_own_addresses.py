@@ -5,7 +5,7 @@ import socket
 from contextlib import closing
 
 import pytest
-from tests.integration.test_upgrade_of_balancers import request, running, upgrade
+from tests.integration.loopback_daemon import request, running, upgrade
 from tests.integration.traffic import Connection, backend
 from tests.waiting import wait_until
 

@@ -9,7 +9,7 @@ import pytest
 from tests.integration import looking
 from tests.integration.kube_proxy import kube_proxies
 from tests.integration.looking import eventually
-from tests.integration.test_kubernetes import (
+from tests.support.k8s.lab_cluster import (
     BACKENDS,
     OTHER_VIP,
     VIP,

@@ -9,14 +9,13 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from tests.integration import looking
 from tests.integration.looking import eventually
-from tests.integration.test_kubernetes import (
+from tests.integration.services.pool import POOL, make_daemonset
+from tests.support.k8s.lab_cluster import (
     BACKENDS,
     Kubectl,
     bad,
     cluster_of,
     get,
-    manifests,
-    run_daemonset,
     service,
     slice_of,
     status,
@@ -30,21 +29,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 pytestmark = [pytest.mark.netns, pytest.mark.slow]
-
-POOL = ("10.77.0.96", "10.77.0.97")
-
-
-def make_daemonset(directory: Path, *options: str) -> Callable[[Any, Any, Kubectl], Kubevip]:
-    """Apply what the manifest prints, and run its Pods."""
-
-    def make(network: Any, plan: Any, kubectl: Kubectl) -> Kubevip:
-        printed = manifests("daemonset", "--services", "--pool", f"shop={POOL[0]}/31", "--balance", "kubevip", *options)
-        for node in plan.nodes:
-            with network.hosts[node].entered():
-                Path("/proc/sys/net/ipv4/ip_forward").write_text("1")  # as on every node of a cluster
-        return run_daemonset(network, plan, directory, kubectl, printed)
-
-    return make
 
 
 def test_service_has_an_address_that_answers(tmp_path: Path) -> None:

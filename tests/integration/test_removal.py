@@ -13,10 +13,10 @@ import pytest
 import yaml
 from tests.apiserver.servers import find_kubectl
 from tests.integration import looking
-from tests.integration.test_kubernetes import bad, cluster_of, configure, manifests, run_pods, service, stop
-from tests.integration.test_metallb import create, define
+from tests.integration.metallb.resources import create, define
 from tests.packaging.helm import helm_command, needs_helm, write_chart
 from tests.plugins.cloud_provider.metallb import NAMESPACE, RESOURCES, make, pool
+from tests.support.k8s.lab_cluster import bad, cluster_of, configure, manifests, run_pods, service, stop
 
 from kubevip_k8s import CONFIG_MAPS, LEASES, NAMESPACES, NODES, SECRETS, SERVICES, Resource
 from kubevip_k8s.testing import SERVICE_ACCOUNTS

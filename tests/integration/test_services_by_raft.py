@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 import yaml
 from tests.integration.looking import eventually
-from tests.integration.test_kubernetes import (
+from tests.support.k8s.lab_cluster import (
     OTHER_VIP,
     VIP,
     Kubectl,

@@ -2,15 +2,12 @@
 
 import os
 import signal
-import subprocess
-import sys
-from contextlib import contextmanager
 from functools import partial
 
 import pytest
 from tests.integration import looking
+from tests.integration.failover.daemons import RAFT, SINGLE, VIP, holders, holding, kubevip, lab_of, status
 from tests.integration.looking import eventually
-from tests.integration.test_daemon import VIP, holders, lab_of, status
 
 from kubevip.control import Client
 from kubevip_daemon._cli.status import degraded
@@ -18,29 +15,6 @@ from kubevip_lab._network import sandbox
 from kubevip_lab._network.host import DEVICE
 
 pytestmark = [pytest.mark.netns, pytest.mark.slow]
-
-
-SINGLE = f"apiVersion: kubevip/v1\nelections: {{single: {{}}}}\nvirtualIPs: [{{name: web, address: {VIP}}}]\n"
-RAFT = """\
-apiVersion: kubevip/v1
-elections:
-  raft:
-    timing: relaxed
-    members: [{name: n1, address: 10.77.0.11}, {name: n2, address: 10.77.0.12}, {name: n3, address: 10.77.0.13}]
-"""
-
-
-def kubevip(subject, node, *arguments, **environment):
-    command = [sys.executable, "-P", "-m", "kubevip", *arguments, "--state-dir", str(subject.state[node])]
-    return subprocess.run(command, capture_output=True, text=True, timeout=100, env=os.environ | environment)
-
-
-@contextmanager
-def holding(nodes, directory, text):
-    """Yield the lab, its subject, and the holder, when all nodes know it."""
-    with lab_of(nodes, directory, text) as (lab, subject):
-        eventually(lambda: not subject.trouble(), "a holder")
-        yield lab, subject, holders(lab)[0]
 
 
 def test_node_survives_a_typo_and_a_crash(tmp_path):

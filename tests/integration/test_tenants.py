@@ -8,8 +8,8 @@ from random import Random
 import pytest
 from tests.integration import looking
 from tests.integration.looking import eventually
-from tests.integration.test_kubernetes import BACKENDS, cluster_of, get, service, slice_of, status
-from tests.integration.test_pools import POOL, make_daemonset
+from tests.integration.services.pool import POOL, make_daemonset
+from tests.support.k8s.lab_cluster import BACKENDS, cluster_of, get, service, slice_of, status
 
 from kubevip_k8s import ENDPOINT_SLICES, NAMESPACES, SERVICES
 from kubevip_lab._network import sandbox

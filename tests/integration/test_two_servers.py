@@ -4,8 +4,8 @@ import pytest
 from tests.integration.how_to.guide import Reader
 from tests.integration.how_to.machines import open_machines
 from tests.integration.how_to.steps import PAIR_STEPS, TWO_SERVERS, take
+from tests.integration.membership.clusters import CONFIG, VIP, open_cluster, refuse
 from tests.integration.pair import find_program
-from tests.integration.test_init_and_join import CONFIG, VIP, open_cluster, refuse
 from tests.waiting import wait_until
 
 from kubevip_lab._network import sandbox

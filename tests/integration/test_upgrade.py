@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.checkout import PARTS, list_sources
 from tests.integration import looking
 from tests.integration.looking import eventually
+from tests.support.installations import install, use
 from tests.waiting import wait_until
 
 from kubevip.control import Client
@@ -42,25 +42,6 @@ KEPT = 10
 LONGEST_SILENCE_SECONDS = 5.0
 #: The pause of an upgrade outlasts a lease of the relaxed timing, which no stall of a busy machine does.
 SLOW_START_SECONDS = 1.5
-
-
-def install(directory: Path, version: str, pause_seconds: float = 0.0) -> None:
-    """Have every package of kubevip in a directory, as pip would put it there.
-
-    An upgrade to this version takes `pause_seconds` longer.
-    """
-    for source in (source for part in PARTS for source in list_sources(part)):
-        shutil.copytree(source, directory, dirs_exist_ok=True)
-    with (directory / "kubevip" / "_version.py").open("a") as module:
-        module.write(f'__version__ = "{version}"\n')
-        if pause_seconds:
-            module.write(f"import os, time\nif {HANDOVER_VARIABLE!r} in os.environ:\n    time.sleep({pause_seconds})\n")
-
-
-def use(current: Path, directory: Path) -> None:
-    """Have daemons and commands that look there find another version."""
-    current.with_suffix(".new").symlink_to(directory)
-    current.with_suffix(".new").replace(current)
 
 
 def reload(lab: Lab, subject: Kubevip, node: str) -> subprocess.CompletedProcess[str]:

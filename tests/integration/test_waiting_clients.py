@@ -9,8 +9,19 @@ import pytest
 from anyio.to_thread import run_sync
 from attrs import evolve
 from tests.ipv6 import wait_for_local_routes
-from tests.plugins.proxy_nft.kernels import PORT, VIPS, ignore, listener, play, run, say, scene
-from tests.plugins.proxy_nft.test_direct_netns import address_of, is_reset, until_reset
+from tests.plugins.proxy_nft.kernels import (
+    PORT,
+    VIPS,
+    address_of,
+    ignore,
+    is_reset,
+    listener,
+    play,
+    run,
+    say,
+    scene,
+    until_reset,
+)
 from tests.waiting import until
 
 from kubevip import Notes, VirtualIP

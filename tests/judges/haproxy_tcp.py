@@ -13,7 +13,7 @@ from random import Random
 
 from tests.judges import haproxy, haproxy_servers
 from tests.judges.haproxy_files import Port, Written
-from tests.plugins.proxy_tcp.test_routes import hello_for
+from tests.support.samples.client_hello import hello_for
 from tests.waiting import wait_until
 
 from kubevip_lab._network import kernel

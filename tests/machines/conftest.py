@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from tests.machines.fleet import LATER, Fleet, build_copy, build_packages, build_released_package, only
 from tests.machines.machines import MEMBERS, Machines
-from tests.packaging.conftest import copy_as_release
+from tests.support.builds import copy_as_release
 
 from kubevip import __version__
 

@@ -16,7 +16,7 @@ from contextlib import contextmanager
 
 from tests.checkout import ROOT
 from tests.machines.machines import CLIENT, TIMING, VIP, Machines, eventually
-from tests.packaging.conftest import copy_as_release
+from tests.support.builds import copy_as_release
 
 NODES = {"n1": "192.168.0.70", "n2": "192.168.0.71", "n3": "192.168.0.72"}
 #: The version to which tests upgrade.

@@ -7,6 +7,7 @@ import pytest
 from tests.checkout import ROOT
 from tests.machines.fleet import NODES
 from tests.machines.machines import CLIENT, VIP, CommandError, documented, eventually
+from tests.machines.steps import copy_package, join, say, wait_until_healthy
 from tests.plugins.proxy_http.authority import Authority
 
 pytestmark = pytest.mark.packaging
@@ -27,29 +28,9 @@ loadBalancers:
 """
 
 
-def say(fleet, node, command):
-    """Run a command, and return its output. `pytest --capture no` shows the session."""
-    output = fleet.sh(node, f"{command} 2>&1")
-    print(f"{node}# {command}\n{output}")
-    return output
-
-
-def copy_package(fleet, node, package):
-    fleet.offer(package)
-    fleet.at_desk(f"scp dist/*.deb root@{node}:")
-
-
-def join(fleet, node, *, member):
-    return say(fleet, node, f"kubevip join {VIP} --token {fleet.sh(member, 'kubevip token').strip()}")
-
-
 def wait_for_site(fleet):
     curl = f"curl --silent --fail --max-time 5 --noproxy '*' --cacert {fleet.folder}/ca.pem https://{VIP}/page"
     eventually(lambda: fleet.sh("client", curl) == "hello", "the site")
-
-
-def wait_until_healthy(fleet, node):
-    eventually(partial(fleet.sh, node, "kubevip status --check"), f"a healthy cluster on {node}")
 
 
 def check_site_survives_power_cut(fleet, node):

@@ -1,14 +1,20 @@
 """A cluster that the last release has made is upgraded, gets a new machine and a new key, while a client pings."""
 
-import re
-from contextlib import contextmanager
 from functools import partial
 
 import pytest
 from tests.machines.fleet import NODES
-from tests.machines.machines import TIMING, VIP, eventually
-from tests.machines.test_first_day import join, say, wait_until_healthy
-from tests.machines.test_package import KEEPER_PYTHON, install
+from tests.machines.machines import VIP, eventually
+from tests.machines.steps import (
+    KEEPER_PYTHON,
+    check_apply,
+    form_released_cluster,
+    install,
+    join,
+    say,
+    under_pings,
+    wait_until_healthy,
+)
 
 pytestmark = pytest.mark.packaging
 
@@ -16,49 +22,10 @@ NEW_ADDRESS = "192.168.0.92"
 READ_KEYS = "sha256sum /etc/kubevip/cluster.key /etc/kubevip/pki/ca.crt"
 
 
-@contextmanager
-def under_pings(fleet):
-    """Fail if a ping to the virtual IP is lost during the block."""
-    log = fleet.folder / "ping.log"
-
-    def list_answered():
-        return [int(number) for number in re.findall(r"icmp_seq=(\d+) ttl", log.read_text())]
-
-    fleet.start("client", f"sh -c 'echo $$ >ping.pid; exec ping -n -i 0.05 {VIP}'", log.name)
-    try:
-        eventually(list_answered, "the first answer")
-        yield
-        count = len(list_answered())
-        eventually(lambda: len(list_answered()) > count, "a further answer")
-    finally:
-        fleet.sh("client", f"kill $(cat {fleet.folder}/ping.pid)")
-    answered = list_answered()
-    assert answered == list(range(1, len(answered) + 1))
-    print(f"the client sent {len(answered)} pings, and lost none")
-
-
 def change_package(fleet, node, package):
     before = fleet.sh(node, KEEPER_PYTHON)
     assert "NOT upgraded" not in install(fleet, node, package)
     assert fleet.sh(node, KEEPER_PYTHON) != before
-    fleet.wait_for_three_members()
-
-
-def check_apply(fleet, node, comment):
-    fleet.sh(node, "cat /etc/kubevip/config.yaml - >site.yaml", f"# {comment}\n")
-    say(fleet, node, "kubevip apply site.yaml")
-    for member in NODES:
-        assert comment in fleet.sh(member, "cat /etc/kubevip/config.yaml")
-
-
-def form_released_cluster(fleet):
-    """Form a cluster with the timing `steady`, which `init` of the last release does not offer."""
-    say(fleet, "n1", f"kubevip init {VIP} --timing relaxed")
-    fleet.sh("n1", f"sed 's/timing: relaxed/timing: {TIMING}/' /etc/kubevip/config.yaml >site.yaml")
-    say(fleet, "n1", "kubevip apply site.yaml")
-    for node in ("n2", "n3"):
-        join(fleet, node, member="n1")
-        assert TIMING in fleet.sh(node, "cat /etc/kubevip/config.yaml")
     fleet.wait_for_three_members()
 
 

@@ -7,19 +7,11 @@ import pytest
 from tests.checkout import ROOT
 from tests.machines.fleet import BALANCER, LATER, NODES, with_steady_timing
 from tests.machines.machines import LISTED, VIP, CommandError, documented, eventually
+from tests.machines.steps import KEEPER_PYTHON, install
 
 from kubevip import __version__
 
 pytestmark = pytest.mark.packaging
-
-KEEPER_PYTHON = "readlink /proc/$(systemctl show --value --property MainPID kubevip)/exe"
-
-
-def install(fleet, node, package):
-    fleet.offer(package)
-    return fleet.at_desk(
-        f"scp dist/*.deb root@{node}:; ssh root@{node} apt-get install -y --allow-downgrades ./{package.name} 2>&1"
-    )
 
 
 def set_up_by_the_manual(fleet, package):

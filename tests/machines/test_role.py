@@ -6,17 +6,13 @@ import time
 from itertools import pairwise
 
 import pytest
-from tests.checkout import ROOT
-from tests.machines.fleet import BALANCER, LATER, NODES, with_steady_timing
-from tests.machines.machines import LISTED, VIP, CommandError
+from tests.machines.fleet import LATER, NODES
+from tests.machines.machines import VIP, CommandError
+from tests.machines.playbook import CONFIG, PLAY
 
 from kubevip import __version__
 
 pytestmark = pytest.mark.packaging
-
-GUIDE = (ROOT / "docs/how-to/install/bare-metal.md").read_text()
-PLAY = re.search(r"^\$ (ansible-playbook .*)", GUIDE, re.MULTILINE)[1]
-CONFIG = with_steady_timing(LISTED) + BALANCER
 
 
 def play(fleet, options=""):

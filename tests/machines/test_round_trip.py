@@ -8,10 +8,8 @@ import pytest
 from tests.machines.conftest import fresh
 from tests.machines.fleet import BALANCER, NODES, Fleet, copy_last_release
 from tests.machines.machines import documented, eventually
-from tests.machines.test_first_day import wait_until_healthy
-from tests.machines.test_later_days import check_apply, form_released_cluster, under_pings
-from tests.machines.test_package import install
-from tests.packaging.conftest import copy_as_release
+from tests.machines.steps import check_apply, form_released_cluster, install, under_pings, wait_until_healthy
+from tests.support.builds import copy_as_release
 
 from kubevip import __version__
 

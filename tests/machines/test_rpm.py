@@ -5,7 +5,7 @@ import re
 import pytest
 from tests.machines.fleet import LATER, NODES, only
 from tests.machines.machines import VIP
-from tests.machines.test_role import CONFIG, PLAY
+from tests.machines.playbook import CONFIG, PLAY
 
 from kubevip import __version__
 

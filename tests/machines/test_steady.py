@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 from tests.machines.fleet import BALANCER, FIRST_KIND, NODES
 from tests.machines.machines import CLIENT, VIP, eventually
-from tests.machines.test_first_day import copy_package, join, say, wait_until_healthy
+from tests.machines.steps import copy_package, join, say, wait_until_healthy
 
 pytestmark = pytest.mark.packaging
 

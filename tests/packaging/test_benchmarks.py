@@ -8,8 +8,7 @@ import sys
 from contextlib import ExitStack
 
 import pytest
-
-from .conftest import ROOT
+from tests.support.builds import ROOT
 
 MAP_FILE = """
 import mmap, sys

@@ -7,8 +7,7 @@ import sys
 from xml.etree import ElementTree
 
 import pytest
-
-from .conftest import ROOT, run
+from tests.support.builds import ROOT, run
 
 
 def row(case, subject, median, ratio=None):

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 import attrs
 import pytest
+from tests.support.manual import _FENCED, ROOT, blocks, text_of
 
 from kubevip import Desired, Provider, hookspecs
 from kubevip._structuring.scalars import key_of
@@ -28,19 +29,9 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 
-ROOT = Path(__file__).parents[2]
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("examples/*.md")])
 
-_FENCED = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 _LINK = re.compile(r"(?<!!)\[[^\]]*\]\(([^)\s]+)\)")
-
-
-def text_of(page: str) -> str:
-    return (ROOT / page).read_text()
-
-
-def blocks(page: str, language: str) -> list[str]:
-    return [body for found, body in _FENCED.findall(text_of(page)) if found == language]
 
 
 def anchors(page: Path) -> set[str]:

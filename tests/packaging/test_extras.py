@@ -11,10 +11,9 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 from packaging.version import Version
+from tests.support.builds import ROOT, install_by_uv, run, third_party
 
 from kubevip_k8s_testing.real import find_program
-
-from .conftest import ROOT, install_by_uv, run, third_party
 
 pytestmark = [pytest.mark.packaging, pytest.mark.slow, pytest.mark.netns, pytest.mark.timeout(700)]
 

@@ -9,13 +9,12 @@ import pytest
 import yaml
 from packaging.requirements import Requirement
 from tests.checkout import PARTS
+from tests.support.builds import ROOT
 
 from kubevip._plugins.registry import PluginRegistry
 from kubevip_daemon._cli.main import main
 from kubevip_daemon._config.resolve import resolve
 from kubevip_source_file._reading import read_configuration
-
-from .conftest import ROOT
 
 FILES = tuple(folder / "pyproject.toml" for folder in (ROOT, *PARTS))
 PROJECTS = {it["name"]: it for it in (tomllib.loads(file.read_text())["project"] for file in FILES)}

@@ -10,10 +10,9 @@ from typing import TYPE_CHECKING
 
 import pytest
 from tests.stages import long_except
+from tests.support.builds import ROOT, run
 
 from kubevip._version import CORE_VERSION
-
-from .conftest import ROOT, run
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

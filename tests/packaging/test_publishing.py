@@ -15,13 +15,12 @@ from types import SimpleNamespace
 import httpx
 import pytest
 from tests.checkout import PARTS
+from tests.packaging.helm import HELM
+from tests.support.builds import ROOT, copy_as_release, run
 from tests.waiting import wait_until
 
 from kubevip import __version__
 from kubevip.testing import free_port
-
-from .conftest import ROOT, copy_as_release, run
-from .helm import HELM
 
 pytestmark = [pytest.mark.packaging, pytest.mark.slow, pytest.mark.timeout(900)]
 

@@ -16,11 +16,10 @@ from pathlib import Path
 import pytest
 import yaml
 from tests.checkout import PARTS
+from tests.packaging.in_root import fail_over
+from tests.support.builds import LATER_CORE, ROOT, copy_as_release, run
 
 from kubevip_control_plane._manifest.pod import CAPABILITIES
-
-from .conftest import LATER_CORE, ROOT, copy_as_release, run
-from .in_root import fail_over
 
 VERSION, URL, REGISTRY = "7.8.9", "https://example.org/kubevip", "registry.example/team"
 WORKFLOW = ROOT / ".github/workflows/release.yml"

@@ -10,8 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
-
-from .conftest import copy_checkout
+from tests.support.builds import copy_checkout
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

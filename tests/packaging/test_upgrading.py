@@ -8,10 +8,9 @@ import sys
 from pathlib import Path
 
 import pytest
+from tests.support.builds import LATER_CORE, ROOT, copy_as_release, install_by_uv, run
 
 from kubevip import __version__
-
-from .conftest import LATER_CORE, ROOT, copy_as_release, install_by_uv, run
 
 pytestmark = [pytest.mark.packaging, pytest.mark.slow, pytest.mark.timeout(700)]
 

@@ -16,11 +16,10 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from packaging.requirements import Requirement
 from tests.checkout import CORE, PARTS, list_sources
+from tests.support.builds import install_by_uv, run
 
 from kubevip import __version__ as VERSION  # noqa: N812
 from kubevip._version import CORE_VERSION
-
-from .conftest import install_by_uv, run
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager
 from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Any
 
 import pytest
 from anyio import current_time, sleep
-from attrs import evolve, frozen
+from attrs import evolve
+from tests.support.providers import NoConfig, providing
 
 from kubevip import (
     Cause,
@@ -31,20 +32,6 @@ from kubevip import (
 from kubevip.testing import FakeAnnouncer, ManualElection, Recorder, running_app
 
 pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
-
-
-@frozen
-class NoConfig:
-    pass
-
-
-def providing(name: str, service: Any) -> Provider[NoConfig, Any]:
-    @asynccontextmanager
-    async def open_it(config: NoConfig, host: Host) -> AsyncGenerator[Any]:
-        yield service
-
-    opening: Callable[[NoConfig, Host], AbstractAsyncContextManager[Any]] = open_it
-    return Provider(name=name, summary="A fake", config=NoConfig, open=opening)
 
 
 API = VirtualIP(name="api", address=IPv4Address("192.0.2.1"), group="api", announcers=("bgp",))

@@ -3,7 +3,7 @@
 import pytest
 from anyio import sleep
 from tests.core.runtime.node_rig import API, FakeCheck
-from tests.testkit.test_running_app import providing
+from tests.support.providers import providing
 
 from kubevip import Desired, Group, NodeCheck
 from kubevip.status import problems_of

@@ -8,7 +8,7 @@ import subprocess
 from typing import TYPE_CHECKING
 
 import pytest
-from tests.daemon.cli.test_cli import VERSION_LINE
+from tests.daemon.cli.samples import VERSION_LINE
 from tests.users import needs_other_users
 
 from kubevip._plugins.registry import how_to_configure

@@ -2,7 +2,6 @@ from __future__ import annotations
 
 import io
 import os
-import re
 import signal
 import subprocess
 import sys
@@ -15,9 +14,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
+from tests.daemon.cli.samples import VERSION_LINE
 from tests.users import outside_user_namespace
 
-from kubevip import Command, Interface, Machine, __version__
+from kubevip import Command, Interface, Machine
 from kubevip._plugins.registry import PluginRegistry
 from kubevip.control import Client
 from kubevip.errors import (
@@ -38,8 +38,6 @@ if TYPE_CHECKING:
     from kubevip_daemon._config.options import Options
 
 EXAMPLES = Path(__file__).parents[3] / "examples"
-
-VERSION_LINE = re.compile(rf"kubevip {re.escape(__version__)}( \(commit [0-9a-f]{{8,}}\))?\n")
 
 
 @pytest.fixture(autouse=True)

@@ -4,7 +4,7 @@ import json
 
 import pytest
 from hypothesis import given
-from tests.daemon.cli.test_status_text import JSON, sample
+from tests.daemon.cli.samples import JSON, sample
 
 from kubevip import status as rows
 from kubevip.status import ElectionRow, MissingRow, Status, VipRow, list_some, read_row, read_status, row_to_json

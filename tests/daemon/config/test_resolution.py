@@ -11,7 +11,7 @@ import pytest
 from anyio import create_task_group
 from anyio.lowlevel import checkpoint
 from attrs import evolve
-from tests.daemon.config.test_resolve import TCP, provider
+from tests.daemon.config.providers import TCP, provider
 
 from kubevip import Desired, Group, Instance, Kind, LoadBalancer, Member, Section, VirtualIP
 from kubevip._contract.toolbox.persistent_map import PersistentMap

@@ -1,11 +1,11 @@
 from __future__ import annotations
 
-from contextlib import asynccontextmanager
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
 
 import pytest
-from attrs import evolve, field, frozen
+from attrs import evolve, frozen
+from tests.daemon.config.providers import TCP, Config, provider
 
 from kubevip import (
     AgentItem,
@@ -33,16 +33,10 @@ from kubevip._plugins.registry import PluginRegistry
 from kubevip_daemon._config.resolve import Resolved, resolve
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Iterator
+    from collections.abc import Iterator
 
-    from kubevip import Host
 
 ADVICE = "check the name, or install its plugin; a running daemon then needs `kubevip reload --upgrade`"
-
-
-@frozen(kw_only=True)
-class Config:
-    interval: Duration = field(default=Duration(1.0))
 
 
 @frozen(kw_only=True)
@@ -50,21 +44,11 @@ class Options:
     communities: tuple[str, ...] = ()
 
 
-@asynccontextmanager
-async def open_nothing(config: Config, host: Host) -> AsyncGenerator[Any]:
-    yield None
-
-
-def provider(name: str, **fields: Any) -> Provider[Any, Any]:
-    return Provider(name=name, summary=name, config=Config, open=open_nothing, **fields)
-
-
 def registry_of(*providers: tuple[Kind, Provider[Any, Any]]) -> PluginRegistry:
     origin = Origin(name="fake", distribution="fake", load=lambda: None)
     return PluginRegistry([Plugin(origin=origin, providers=providers)])
 
 
-TCP = provider("tcp", protocols=("tcp",))
 REGISTRY = registry_of(
     (Kind.ELECTION, provider("raft")),
     (Kind.ELECTION, provider("k8s")),

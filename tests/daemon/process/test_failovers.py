@@ -7,7 +7,7 @@ import pytest
 from anyio import current_time, sleep
 from tests.core.runtime.node_rig import API
 from tests.daemon.process.holder_rig import logging_holders
-from tests.testkit.test_running_app import providing
+from tests.support.providers import providing
 
 from kubevip import Cause, Desired, Following, Group
 from kubevip._runtime.reports.moves import Loss

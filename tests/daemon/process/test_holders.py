@@ -7,7 +7,7 @@ import pytest
 from anyio import create_task_group, current_time, sleep
 from attrs import evolve
 from tests.core.runtime.node_rig import API
-from tests.testkit.test_running_app import providing
+from tests.support.providers import providing
 
 from kubevip import Cause, Desired, Following, Group, Health, Instance, Kind, Latest, Leading, Section
 from kubevip._runtime.reports import pauses

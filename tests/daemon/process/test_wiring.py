@@ -6,7 +6,7 @@ import pytest
 from anyio import create_task_group, sleep
 from attrs import evolve
 from tests.core.runtime.node_rig import API, BOUND, SHOP
-from tests.testkit.test_running_app import providing
+from tests.support.providers import providing
 
 from kubevip import Backend, Desired, Group, Instance, Kind, PersistentMap, Section
 from kubevip._contract.drained import DrainedBackends

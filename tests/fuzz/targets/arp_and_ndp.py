@@ -2,7 +2,7 @@
 
 from tests.fuzz.cases import Case, collect_bytes, make_seed
 from tests.libs.netfilter import test_frames
-from tests.libs.netfilter.test_frames import A4, A6, MAC, RIVAL
+from tests.support.samples.arp_and_ndp import A4, A6, MAC, RIVAL
 
 from kubevip_netfilter import frames
 

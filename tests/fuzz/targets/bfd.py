@@ -2,7 +2,7 @@
 
 from scapy.contrib.bfd import BFD
 from tests.fuzz.cases import Case, make_seed
-from tests.plugins.announce_bgp.test_bfd import SETTINGS, from_router, make_session
+from tests.support.samples.bfd import SETTINGS, from_router, make_session
 
 from kubevip_announce_bgp._protocol import bfd
 from kubevip_announce_bgp._protocol.bfd import State

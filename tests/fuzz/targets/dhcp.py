@@ -5,7 +5,7 @@ from ipaddress import IPv4Address
 import pyroute2.dhcp.dhcp4msg
 import pyroute2.protocols
 from tests.fuzz.cases import Case, make_seed
-from tests.plugins.address_dhcp.test_leases import IDENTITY, make_answer
+from tests.support.samples.dhcp import IDENTITY, make_answer
 
 from kubevip import why_unusable
 from kubevip_address_dhcp import _messages, _network

@@ -6,7 +6,7 @@ from unittest.mock import patch
 
 from tests.fuzz.cases import Case, collect_bytes, make_seed
 from tests.plugins.election_raft import test_notes
-from tests.plugins.election_raft.test_goodbye import ONE, SECRET
+from tests.support.samples.raft_notes import ONE, SECRET
 
 from kubevip import Notes
 from kubevip_election_raft._wire import death_notices, note_frames

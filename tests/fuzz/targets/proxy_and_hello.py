@@ -5,8 +5,8 @@ from ipaddress import ip_address
 
 from tests.fuzz.cases import Case, collect_bytes, make_seed
 from tests.libs.dataplane import test_proxy_protocol
-from tests.libs.dataplane.test_proxy_protocol import TARGET, V4, V6
-from tests.plugins.proxy_tcp.test_routes import hello_for
+from tests.support.samples.client_hello import hello_for
+from tests.support.samples.proxy_protocol import TARGET, V4, V6
 
 from kubevip_dataplane._tcp import routed
 from kubevip_dataplane._worker.admission import proxy_protocol

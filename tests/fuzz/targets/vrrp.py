@@ -4,7 +4,7 @@ from ipaddress import ip_address
 
 from attrs import evolve
 from tests.fuzz.cases import Case, make_seed
-from tests.plugins.election_vrrp.test_protocol import PEER, SECRET, SOURCE, V2, V3
+from tests.support.samples.vrrp import PEER, SECRET, SOURCE, V2, V3
 
 from kubevip_election_vrrp._protocol import advertisement, mismatch
 from kubevip_election_vrrp._protocol.advertisement import MULTICAST, Malformed, Packet, decode, encode

@@ -3,7 +3,7 @@
 import subprocess
 
 import pytest
-from tests.integration.test_balancing_examples import check_from_guide, database, find_server
+from tests.integration.databases import check_from_guide, database, find_server
 from tests.waiting import wait_until
 
 from kubevip.testing import free_port

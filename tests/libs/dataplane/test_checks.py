@@ -9,14 +9,13 @@ from itertools import pairwise
 from typing import Any
 
 import pytest
+from tests.libs.dataplane.bench import Server, SilentServer, is_readable
 
 from kubevip import BackendCheck, CheckStep
 from kubevip_dataplane._worker.checks import PROBES_PER_SECOND, Checker, RateLimiter
 from kubevip_dataplane._worker.probe import ExpectedResponse
 from kubevip_dataplane.options import wire_check
 from kubevip_dataplane.worker import Loop, ProbeSettings, Target
-
-from .bench import Server, SilentServer, is_readable
 
 
 class CheckBench:

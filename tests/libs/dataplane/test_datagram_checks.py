@@ -5,6 +5,7 @@ import subprocess
 
 import pytest
 from tests.integration.pair import find_program
+from tests.libs.dataplane.bench import is_readable
 from tests.waiting import wait_until
 
 from kubevip import BackendCheck
@@ -12,8 +13,6 @@ from kubevip.testing import free_port
 from kubevip_dataplane._worker.checks import Checker, RateLimiter
 from kubevip_dataplane.options import wire_check
 from kubevip_dataplane.worker import Loop, Target
-
-from .bench import is_readable
 
 
 def probe(port, respond=lambda: None, **keys):

@@ -8,6 +8,7 @@ from collections.abc import Callable, Generator, Sequence
 
 import pytest
 from tests.libs.dataplane.bench import Bench, Server, is_readable, reset
+from tests.libs.dataplane.clients import answer, ask
 from tests.plugins.proxy_http.bench import GET, OK, HttpBench
 from tests.plugins.proxy_tcp.bench import TcpBench
 
@@ -40,23 +41,6 @@ def make(request: pytest.FixtureRequest, benches: list[Bench]) -> Make:
         return bench
 
     return make_bench
-
-
-def ask(bench: Bench) -> socket.socket:
-    client = bench.client()
-    client.send(GET)
-    return client
-
-
-def answer(bench: Bench, client: socket.socket, taken: socket.socket) -> None:
-    """Serve a client and let it leave."""
-    bench.read(taken, len(GET))
-    taken.send(OK)
-    bench.read(client, len(OK))
-    client.close()
-    if isinstance(bench, TcpBench):
-        taken.close()
-    bench.settle()
 
 
 def next_taken(bench: Bench, server: Server, taken: socket.socket) -> socket.socket:

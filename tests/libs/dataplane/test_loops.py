@@ -4,10 +4,9 @@ import socket
 from ipaddress import ip_address
 
 import pytest
-from tests.libs.dataplane.test_edits import ONCE, every_proxy, open_rig
-from tests.plugins.proxy_http.test_route_services import get, read, serving
-from tests.plugins.proxy_nft.kernels import PORT, VIPS, ask, listener, play, run, who
-from tests.plugins.proxy_nft.test_source_address_netns import open_proxy
+from tests.plugins.proxy_nft.kernels import PORT, VIPS, ask, listener, open_proxy, play, run, who
+from tests.support.proxies.every_proxy import ONCE, every_proxy, open_rig
+from tests.support.proxies.http_routes import get, read, serving
 from tests.waiting import until
 
 from kubevip import Backend, BackendCheck

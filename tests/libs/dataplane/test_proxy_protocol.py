@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import pytest
+from tests.support.samples.proxy_protocol import TARGET, V4, V6
 
 from kubevip_dataplane._worker.admission.proxy_protocol import Origin, decode_header, encode_header
-
-V4, V6 = ("192.0.2.7", 40000), ("2001:db8::7", 40000)
-TARGET = ("192.0.2.1", 443)
 
 
 @pytest.mark.parametrize(

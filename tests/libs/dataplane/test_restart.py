@@ -3,7 +3,7 @@
 import pytest
 from attrs import evolve
 from tests.libs.dataplane.bench import Server, own_address, reset
-from tests.libs.dataplane.test_limits import answer, ask
+from tests.libs.dataplane.clients import answer, ask
 from tests.plugins.proxy_http.bench import GET, HttpBench
 from tests.plugins.proxy_tcp.bench import TcpBench
 

@@ -6,7 +6,6 @@ A few seconds by default; KUBEVIP_SOAK_SECONDS=600 suits a change of the relay.
 from __future__ import annotations
 
 import os
-import signal
 import socket
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
@@ -16,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 import anyio
 import pytest
 from anyio.abc import SocketAttribute
+from tests.support.proxies.soak import SECONDS, kill, size
 
 from kubevip import Backend, Listener, ListenerHealth
 from kubevip.testing import free_port, make_host
@@ -27,7 +27,6 @@ from kubevip_proxy_tcp.plugin import TCP
 if TYPE_CHECKING:
     from anyio.abc import SocketStream
 
-SECONDS = float(os.environ.get("KUBEVIP_SOAK_SECONDS", "4"))
 CLIENTS = 20
 
 pytestmark = [
@@ -76,21 +75,6 @@ async def annoy(port: int, rng: Random) -> None:
                         await stream.receive()
                 if rng.random() < 0.5:
                     reset(stream)
-
-
-def size(pid: int) -> tuple[int, int]:
-    """Return how many files a process has open, and its memory in MB."""
-    pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
-    return len(os.listdir(f"/proc/{pid}/fd")), pages * os.sysconf("SC_PAGESIZE") >> 20
-
-
-async def kill(proxy: Any, rng: Random) -> None:
-    """Kill the worker again and again."""
-    while True:
-        await anyio.sleep(rng.uniform(0.2, 2))
-        (pid,) = proxy.status()["workers"]
-        if pid is not None:
-            os.kill(pid, signal.SIGKILL)
 
 
 @pytest.mark.process

@@ -1,6 +1,5 @@
 from __future__ import annotations
 
-from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -15,6 +14,7 @@ from scapy.layers.inet6 import (
     IPv6,
 )
 from scapy.layers.l2 import ARP, Ether
+from tests.support.samples.arp_and_ndp import A4, A6, MAC, RIVAL
 
 from kubevip_netfilter.frames import (
     MARK_BYTES,
@@ -31,8 +31,6 @@ from kubevip_netfilter.frames import (
 if TYPE_CHECKING:
     from kubevip import IPAddress
 
-MAC, RIVAL = bytes.fromhex("0200000000aa"), bytes.fromhex("0200000000bb")
-A4, A6 = ip_address("192.0.2.77"), ip_address("2001:db8:1:2::77:abcd")
 MACS = st.binary(min_size=6, max_size=6)
 
 

@@ -11,6 +11,7 @@ from anyio import create_task_group, current_time, sleep
 from attrs import evolve
 from tests.plugins.cloud_provider.running import change, cluster_with, put_service, service
 from tests.plugins.source_k8s.following import Following
+from tests.support.samples.dhcp import FIRST, IDENTITY, SECOND, make_answer
 
 import kubevip_address_dhcp.plugin
 from kubevip.testing import check_plugin, make_host
@@ -18,7 +19,7 @@ from kubevip_address_dhcp import _agent, _client, _source
 from kubevip_address_dhcp._agent_config import DhcpAgentConfig
 from kubevip_address_dhcp._client import Client
 from kubevip_address_dhcp._config import DhcpSourceConfig, LeasedIPConfig
-from kubevip_address_dhcp._lease import Identity, make_hardware_address, read_lease, write_lease
+from kubevip_address_dhcp._lease import make_hardware_address, read_lease, write_lease
 from kubevip_address_dhcp._messages import Kind, Reply, Request, build_request, peek_xid, read_reply
 from kubevip_daemon._cli.main import main
 from kubevip_k8s import SERVICES
@@ -27,8 +28,6 @@ from kubevip_k8s.testing import Fail
 
 pytestmark = pytest.mark.virtual_time
 
-IDENTITY = Identity(hardware_address="02:00:00:00:00:01", host_name="web")
-FIRST, SECOND = "192.168.0.50", "192.168.0.51"
 LEASE_SECONDS = 600
 
 
@@ -252,13 +251,6 @@ def test_only_the_agent_needs_the_kubernetes_client():
 def test_agent_loads_pyroute2_only_for_a_lease():
     code = "import sys, kubevip_address_dhcp._agent; print('pyroute2' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout == "False\n"
-
-
-def make_answer():
-    frame = bytearray(build_request(Request(kind=Kind.DISCOVER, identity=IDENTITY), 7, bytes(6)))
-    frame[42], frame[58:62] = 2, IPv4Address(FIRST).packed
-    frame[282:] = bytes([53, 1, 5, 54, 4, 192, 168, 0, 1, 51, 4, 255, 255, 255, 255, 255])
-    return frame
 
 
 def test_client_survives_every_damaged_answer():

@@ -13,6 +13,7 @@ import attrs
 import pytest
 from anyio import sleep
 from tests.links import wait_for_link
+from tests.plugins.announce_arp.arp_rig import RIVAL, VIP4, VIP6, Wire, gratuitous, taken
 from tests.waiting import until
 
 from kubevip import Duration, Health, Level, VirtualIP
@@ -28,33 +29,7 @@ if TYPE_CHECKING:
 
 pytestmark = [pytest.mark.netns, pytest.mark.anyio, pytest.mark.on_asyncio]
 
-VIP4 = VirtualIP(name="api4", address=ip_address("10.9.0.100"), group="api")
-VIP6 = VirtualIP(name="api6", address=ip_address("2001:db8:9::100"), group="api")
-RIVAL = bytes.fromhex("02000000bb01")  # of no device of this machine
 Shell = Any  # the function `run` of conftest
-Wire = Any  # the class of conftest
-
-
-def gratuitous(frame: bytes) -> str:
-    """Which announcement of one of the addresses a frame is, with all its fields as they must be; "" for none."""
-    if frame[12:14] == b"\x08\x06" and frame[28:32] == VIP4.address.packed:
-        assert frame[:6] == b"\xff" * 6
-        assert frame[6:12] == frame[22:28]
-        assert frame[38:42] == VIP4.address.packed
-        return {1: "request", 2: "reply"}[frame[21]]
-    if frame[12:14] == b"\x86\xdd" and frame[54] == 136 and frame[62:78] == VIP6.address.packed:
-        assert frame[:6] == bytes.fromhex("333300000001")  # ff02::1
-        assert frame[38:54] == ip_address("ff02::1").packed
-        assert frame[21] == 255  # hop limit
-        assert frame[22:38] == VIP6.address.packed
-        assert frame[78:80] == b"\x02\x01"
-        assert frame[80:86] == frame[6:12]
-        return f"advertisement {frame[58]:02x}"
-    return ""
-
-
-def taken(wire: Wire) -> list[str]:
-    return [kind for frame in wire.heard() if (kind := gratuitous(frame))]
 
 
 async def test_announcer_sends_both_arp_forms_at_once_and_repeats_them(wire: Wire, tmp_path: Path) -> None:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, cast
 import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
-from tests.plugins.announce_arp.test_kernel import Slow
+from tests.plugins.announce_arp.fence_rig import Slow
 
 from kubevip_announce_arp._address.assigning.kernel import Kernel, Work
 from kubevip_announce_arp._address.fence import keys

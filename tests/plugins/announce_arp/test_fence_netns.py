@@ -13,8 +13,9 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
+from tests.plugins.announce_arp.fence_rig import GATE, PACKED, make_fence
 
-from kubevip_announce_arp._address.fence.fence import GATE_NAMES, GROUPS_WITH_CHAINS, Fence
+from kubevip_announce_arp._address.fence.fence import GROUPS_WITH_CHAINS, Fence
 from kubevip_announce_arp._address.fence.keys import Renewal
 from kubevip_announce_arp._address.fence.orders import Orders
 from kubevip_announce_arp._address.fence.tables import GATES, table_name
@@ -26,9 +27,7 @@ pytestmark = pytest.mark.netns
 Wire = Any  # the class of conftest
 Shell = Any  # the function `run` of conftest
 ROUNDS = 12
-GATE = GATE_NAMES[0]
 HOLDER = Path(__file__).with_name("holder.py")
-PACKED = {"10.9.0.100": socket.inet_aton("10.9.0.100"), "2001:db8:9::100": socket.inet_pton(10, "2001:db8:9::100")}
 
 
 class Answer(NamedTuple):
@@ -132,14 +131,6 @@ def test_killed_holder_is_silent_when_its_lease_ends(wire: Wire, tmp_path: Path)
 
 
 with_own_and_shared_chains = pytest.mark.parametrize("others", [0, GROUPS_WITH_CHAINS], ids=["own", "shared"])
-
-
-def make_fence(instance: str = "test", others: int = 0) -> Fence:
-    fence = Fence(WriterSocket(table_name(instance)))
-    fence.install()
-    fence.add((f"other{n}", b"") for n in range(others))
-    fence.add([("api", PACKED["10.9.0.100"]), ("api", PACKED["2001:db8:9::100"])])
-    return fence
 
 
 @pytest.mark.timed

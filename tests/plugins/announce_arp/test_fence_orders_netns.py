@@ -10,7 +10,7 @@ import time
 from contextlib import suppress
 
 import pytest
-from tests.plugins.announce_arp.test_fence_netns import GATE, PACKED, make_fence
+from tests.plugins.announce_arp.fence_rig import GATE, PACKED, make_fence
 from tests.users import needs_other_users
 
 from kubevip_announce_arp._address.assigning import will

@@ -8,13 +8,13 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, cast
 
 import pytest
+from tests.plugins.announce_arp.fence_rig import Slow
 
 from kubevip_announce_arp._address.assigning import kernel
 from kubevip_announce_arp._address.assigning.addresses import MESSAGES_AT_ONCE, Placement
 from kubevip_announce_arp._address.assigning.kernel import Kernel, Work
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
     from pathlib import Path
 
 COUNT = MESSAGES_AT_ONCE + 6
@@ -22,28 +22,6 @@ PLACES = tuple(
     Placement(address=ip_address("10.9.1.0") + number, group="api", index=4, device="e0") for number in range(COUNT)
 )
 FREEZE = 60.0
-
-
-class Slow:
-    """A clock, and a socket whose sends each take `seconds`."""
-
-    def __init__(self) -> None:
-        self.now, self.seconds = 100.0, 0.0
-        self.error = 0
-        self.sent: list[int] = []
-
-    def clock(self) -> float:
-        return self.now
-
-    def add(self, places: Sequence[Placement], lifetime_seconds: int) -> list[int]:
-        self.sent.append(len(places))
-        self.now += self.seconds
-        return [self.error] * len(places)
-
-    renew = add
-
-    def delete(self, places: Sequence[Placement]) -> list[int]:
-        return [self.error] * len(places)
 
 
 @pytest.fixture

@@ -3,63 +3,35 @@
 from __future__ import annotations
 
 import time
-from contextlib import asynccontextmanager
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
 
 import attrs
 import pytest
-from anyio import create_task_group, fail_after, sleep, sleep_forever
+from anyio import create_task_group, fail_after, sleep
 from anyio.to_thread import run_sync
+from tests.plugins.announce_arp.instances import VIP4, VIP6, hold, instance, standing_by, tell
 from tests.waiting import until
 
 from kubevip import VirtualIP
 from kubevip.errors import AnnounceError
-from kubevip.testing import make_host, make_tenure
-from kubevip_announce_arp._config import AddressConfig
-from kubevip_announce_arp.plugin import ADDRESS
+from kubevip.testing import make_tenure
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Callable
+    from collections.abc import Callable
     from pathlib import Path
 
-    from kubevip import Health
-    from kubevip.abc import Announcer
 
 pytestmark = [pytest.mark.netns, pytest.mark.anyio, pytest.mark.on_asyncio]
 
-VIP4 = VirtualIP(name="api4", address=ip_address("10.9.0.100"), group="api")
-VIP6 = VirtualIP(name="api6", address=ip_address("2001:db8:9::100"), group="api")
 BOTH = pytest.mark.parametrize("vip", [VIP4, VIP6], ids=["ipv4", "ipv6"])
 ALL = {4: {"arp", "ping"}, 6: {"ndp", "ping"}}
 Shell = Any  # the function `run` of conftest
 Wire = Any  # the class of conftest
 
 
-@asynccontextmanager
-async def instance(directory: Path, name: str = "test") -> AsyncGenerator[Any]:
-    (directory / name).mkdir()
-    host = attrs.evolve(make_host(directory / name), instance=name)
-    async with ADDRESS.open(AddressConfig(probes=0), host) as announcer:
-        yield announcer
-
-
-def tell(health: Health) -> None:
-    pass
-
-
 def answered(wire: Wire, vip: VirtualIP) -> Callable[[], bool]:
     return lambda: bool(wire.answers(str(vip.address)) == ALL[vip.address.version])
-
-
-async def standing_by(announcer: Any, vip: VirtualIP, *, task_status: Any) -> None:
-    """Stand by for an address, and report its refusal."""
-    try:
-        async with announcer.prepare(vip):
-            task_status.started()
-            await sleep_forever()
-    except AnnounceError as error:
-        announcer.refusal = str(error)
 
 
 async def follow(announcer: Any, vip: VirtualIP, seconds: float = 0.2) -> str:
@@ -70,12 +42,6 @@ async def follow(announcer: Any, vip: VirtualIP, seconds: float = 0.2) -> str:
     except AnnounceError as error:
         return str(error)
     return ""
-
-
-async def hold(announcer: Announcer, vip: VirtualIP, *, task_status: Any) -> None:
-    async with announcer.prepare(vip), announcer.announce(vip, make_tenure(group="api"), tell):
-        task_status.started()
-        await sleep_forever()
 
 
 @BOTH

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from anyio.to_thread import run_sync
 from tests.plugins.announce_arp.address_rig import QUIET, VIP4, Recorded, Shell, Wire, addresses
-from tests.plugins.announce_arp.test_lost_netns import Server, is_ended
+from tests.plugins.announce_arp.connections import Server, is_ended
 from tests.waiting import until
 
 from kubevip.errors import AnnounceError

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from anyio import create_task_group
 from anyio.to_thread import run_sync
-from tests.plugins.announce_arp.test_local_conflicts_netns import VIP4, VIP6, hold, instance, standing_by
+from tests.plugins.announce_arp.instances import VIP4, VIP6, hold, instance, standing_by
 from tests.waiting import until
 
 from kubevip_announce_arp._address.instance import cleanup

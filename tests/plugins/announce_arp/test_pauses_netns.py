@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 import attrs
 import pytest
 from anyio import fail_after, sleep
-from tests.plugins.announce_arp.test_arp_netns import RIVAL, VIP4, taken
+from tests.plugins.announce_arp.arp_rig import RIVAL, VIP4, taken
 from tests.waiting import until
 
 from kubevip import Duration, Level

@@ -4,11 +4,9 @@ import math
 from random import Random
 
 import pytest
+from tests.support.samples.bfd import ROUTER, SETTINGS, from_router, make_session
 
-from kubevip_announce_bgp._protocol.bfd import BfdSession, BfdSettings, State
-
-SETTINGS = BfdSettings(send_microseconds=100_000, receive_microseconds=100_000, multiplier=3)
-ROUTER = 77
+from kubevip_announce_bgp._protocol.bfd import BfdSettings, State
 
 
 @pytest.fixture(scope="module")
@@ -16,10 +14,6 @@ def bfd():
     from scapy.contrib.bfd import BFD
 
     return BFD
-
-
-def make_session(settings=SETTINGS, seed=1):
-    return BfdSession(settings, Random(seed))
 
 
 def converse(one, other, start, end, *, is_cut=False):
@@ -32,12 +26,6 @@ def converse(one, other, start, end, *, is_cut=False):
             for packet, to in () if is_cut else packets:
                 to.receive(packet, 255, now)
     return sent
-
-
-def from_router(bfd, session, state, **fields):
-    yours = bfd(session._packet(0)).my_discriminator
-    usual = {"flags": 0, "detect_mult": 3, "my_discriminator": ROUTER, "your_discriminator": yours}
-    return bytes(bfd(sta=state, **{**usual, "min_tx_interval": 100_000, "min_rx_interval": 100_000, **fields}))
 
 
 def bring_up(bfd, settings=SETTINGS):

@@ -3,9 +3,9 @@
 from ipaddress import ip_address, ip_interface
 
 import pytest
-import yaml
+from tests.plugins.announce_bgp.configs import read, read_peer
 
-from kubevip import Interface, Machine, Outlook, Section, structure
+from kubevip import Interface, Machine, Outlook
 from kubevip._plugins.registry import PluginRegistry
 from kubevip.cli import Options, survey
 from kubevip.errors import AnnounceError, ConfigError
@@ -15,14 +15,6 @@ from kubevip_announce_bgp._control.peers import read_password
 from kubevip_announce_bgp._examination import examine_bgp
 
 PEER = "address: 10.0.0.1, asn: 65000"
-
-
-def read(text, kind=BgpConfig):
-    return structure(Section(provider="bgp", data=yaml.safe_load(text)), kind)
-
-
-def read_peer(text):
-    return read(f"{{asn: 65001, peers: [{{{text}}}]}}").peers[0]
 
 
 @pytest.mark.parametrize(

@@ -5,9 +5,9 @@ from ipaddress import ip_address
 import anyio
 import pytest
 from tests.ipv6 import wait_for_local_routes
+from tests.plugins.announce_bgp.configs import read_peer
 from tests.plugins.announce_bgp.network import Node, ip, open_network, run
 from tests.plugins.announce_bgp.routers import ROUTER_AS, Bird, Neighbor, open_router
-from tests.plugins.announce_bgp.test_config import read_peer
 
 from kubevip import Level, VirtualIP
 from kubevip.testing import make_host

@@ -4,11 +4,11 @@ from contextlib import ExitStack, contextmanager
 from types import SimpleNamespace
 
 import pytest
-from tests.integration.test_kubernetes import Kubectl
 from tests.plugins.announce_bgp.network import Node, cut_off, ip, open_network, run
 from tests.plugins.announce_bgp.routers import NODE_AS, ROUTER_AS, Bird, Neighbor, open_router
 from tests.plugins.election_etcd import servers
 from tests.plugins.source_k8s.objects import endpoint_slice, service
+from tests.support.k8s.lab_cluster import Kubectl
 
 from kubevip_k8s import ENDPOINT_SLICES, LEASES, NAMESPACES, SERVICES
 from kubevip_lab._subjects.api_server import ADDRESS, PORT, open_api_server

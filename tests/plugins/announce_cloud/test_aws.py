@@ -3,13 +3,13 @@
 import json
 import logging
 import os
-from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 
 import pytest
 from anyio import sleep
-from tests.plugins.announce_cloud.aws import REGION, Moto
-from tests.plugins.announce_cloud.isolation import AWS_SECRET, AWS_SESSION, MAC, OWN, isolated, run, served
+from tests.plugins.announce_cloud.accounts import account
+from tests.plugins.announce_cloud.aws import REGION
+from tests.plugins.announce_cloud.isolation import AWS_SECRET, AWS_SESSION, isolated, run
 from tests.plugins.announce_cloud.nodes import find_faults, make_vip, open_node, read_keys
 from tests.waiting import until
 
@@ -21,18 +21,6 @@ pytestmark = pytest.mark.slow
 
 VIP = "203.0.113.5"
 VIP6 = "2001:db8::5"
-
-
-@contextmanager
-def account(*secondary):
-    """Yield an account with this machine's interface and that of another node, and the keys of the announcer."""
-    moto = Moto()
-    with served(moto.answer) as url:
-        moto.connect(url)
-        moto.add_interface(OWN, "02:00:00:00:00:99", subnet=moto.add_vpc()[1])  # the same address in another VPC
-        moto.own = moto.add_interface(OWN, MAC, *secondary)
-        moto.other = moto.add_interface("10.77.0.12", "02:00:00:00:00:12")
-        yield moto, {"region": REGION, "endpoint": url, "poll": "1s", "standbyPoll": "1s"}
 
 
 @isolated

@@ -1,12 +1,12 @@
 """The announcer "hetzner", against a fake API with which Hetzner's SDK works, too."""
 
 import logging
-from contextlib import contextmanager
 from ipaddress import IPv4Address, ip_address
 
 import pytest
 from anyio import create_task_group, sleep
-from tests.plugins.announce_cloud.hetzner import NETWORK, FakeHetzner
+from tests.plugins.announce_cloud.accounts import project
+from tests.plugins.announce_cloud.hetzner import NETWORK
 from tests.plugins.announce_cloud.isolation import MAC, OWN, TOKEN, isolated, run, served
 from tests.plugins.announce_cloud.nodes import find_faults, make_vip, open_node, read_keys
 from tests.waiting import until
@@ -17,17 +17,6 @@ from kubevip_announce_cloud._drivers.opening import open_driver
 from kubevip_announce_cloud.plugin import HETZNER
 
 VIP = "203.0.113.5"
-
-
-@contextmanager
-def project(folder, **own):
-    """Yield a project in which this machine is server 1, and the keys of the announcer."""
-    fake = FakeHetzner()
-    fake.add_server(2, public="198.51.100.2")
-    fake.add_server(1, **own or {"public": OWN})
-    (folder / "token").write_text(f"{TOKEN}\n")
-    with served(fake.answer) as url:
-        yield fake, {"endpoint": f"{url}/v1", "tokenFile": str(folder / "token"), "poll": "1s", "standbyPoll": "1s"}
 
 
 @isolated

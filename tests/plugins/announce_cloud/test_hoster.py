@@ -6,9 +6,10 @@ import shutil
 import subprocess
 
 import pytest
-from tests.packaging.test_documentation import blocks
+from tests.plugins.announce_cloud.accounts import commands
 from tests.plugins.announce_cloud.isolation import OWN, isolated, run, served
 from tests.plugins.announce_cloud.nodes import find_faults, make_outlook, make_vip, open_node, read_keys
+from tests.support.manual import blocks
 from tests.waiting import until
 
 from kubevip.errors import ConfigError
@@ -17,16 +18,6 @@ from kubevip_announce_cloud.plugin import AWS, HETZNER, HOSTER, PROBE
 from kubevip_daemon._cli.main import main
 
 VIP = "203.0.113.5"
-
-
-def commands(folder):
-    """Return the keys for a hoster that keeps the holder of each address in a file."""
-    file = f"{folder}/$KUBEVIP_ADDRESS"
-    return {
-        "isHere": ["sh", "-c", f'grep -qsx "$KUBEVIP_NODE" {file} || exit 10'],
-        "moveHere": ["sh", "-c", f'echo "$KUBEVIP_NODE" > {file}'],
-        "poll": "1s",
-    }
 
 
 @pytest.mark.process

@@ -3,11 +3,9 @@
 from contextlib import contextmanager
 
 import pytest
+from tests.plugins.announce_cloud.accounts import account, commands, project
 from tests.plugins.announce_cloud.isolation import isolated, run
 from tests.plugins.announce_cloud.nodes import open_node
-from tests.plugins.announce_cloud.test_aws import account
-from tests.plugins.announce_cloud.test_hetzner import project
-from tests.plugins.announce_cloud.test_hoster import commands
 from tests.users import outside_user_namespace
 from tests.waiting import until
 

@@ -5,12 +5,10 @@ from ipaddress import ip_address
 
 import pytest
 from anyio import create_task_group
+from tests.plugins.announce_cloud.accounts import account, commands, project
 from tests.plugins.announce_cloud.hetzner import NETWORK
 from tests.plugins.announce_cloud.isolation import OWN, isolated
 from tests.plugins.announce_cloud.nodes import read_keys
-from tests.plugins.announce_cloud.test_aws import account
-from tests.plugins.announce_cloud.test_hetzner import project
-from tests.plugins.announce_cloud.test_hoster import commands
 from tests.users import outside_user_namespace
 
 from kubevip.testing import make_host

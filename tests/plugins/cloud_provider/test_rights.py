@@ -9,9 +9,8 @@ import yaml
 from anyio import create_task_group, sleep
 from tests.plugins.cloud_provider.metallb import NAMESPACE, put
 from tests.plugins.cloud_provider.running import addresses, cluster_with, providing, put_pools, put_service, service
-from tests.plugins.control_plane.test_pools_manifest import manifest
-from tests.plugins.control_plane.test_rights import KINDS, without_one
 from tests.plugins.source_k8s.following import following
+from tests.support.k8s.permissions import KINDS, manifest, without_one
 from tests.waiting import until_thread_is_done
 
 from kubevip import Latest

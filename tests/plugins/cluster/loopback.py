@@ -44,6 +44,8 @@ SITE = (
     "apiVersion: kubevip/v1\nloadBalancers:\n- {name: site, type: tcp, port: 80, bindTo: [web], backends: ['b:80']}\n"
 )
 
+HEARS_N3 = {"elections": [{"members": [{"name": "n3", "address": "127.0.0.13:1", "state": "leader", "heard_ms": 5}]}]}
+
 
 @cache
 def load_registry():
@@ -220,3 +222,16 @@ def open_machines(directory, monkeypatch):
         for machine in machines:
             machine.start()
         yield machines
+
+
+def with_tls(certificate):
+    return SITE.replace("]}", f"], tcp: {{tls: {{certificates: [{{certFile: {certificate}}}]}}}}}}")
+
+
+def shake_hands(server, client):
+    """Do raft's handshake between two keyrings."""
+    serving = server.channel(is_server=True)
+    asking = client.channel(is_server=False)
+    for _ in range(2):
+        asking.shake(serving.outgoing())
+        serving.shake(asking.outgoing())

@@ -10,7 +10,7 @@ import pytest
 import yaml
 from attrs import evolve
 from cryptography import x509
-from tests.plugins.cluster.loopback import SITE, VIP
+from tests.plugins.cluster.loopback import HEARS_N3, SITE, VIP, with_tls
 from tests.plugins.proxy_http.authority import Authority
 from tests.users import outside_user_namespace
 
@@ -25,7 +25,6 @@ from kubevip_cluster._versions.store import Store
 from kubevip_daemon._config.loading import load
 from kubevip_daemon._config.survey import ChangeValidator
 
-HEARS_N3 = {"elections": [{"members": [{"name": "n3", "address": "127.0.0.13:1", "state": "leader", "heard_ms": 5}]}]}
 N3_HOLDS = {"elections": [{"provider": "vrrp"}], "vips": [{"address": VIP, "holder": "127.0.0.13"}]}
 NO_INTERFACE = f"{SITE}virtualIPs: [{{name: web, address: {VIP}, interface: missing0}}]\n"
 
@@ -39,10 +38,6 @@ def refuse(machines, text, *words):
     with pytest.raises(UnchangedError):
         machines[0].apply(text, *words)
     assert [machine.file.read_bytes() for machine in machines] == before
-
-
-def with_tls(certificate):
-    return SITE.replace("]}", f"], tcp: {{tls: {{certificates: [{{certFile: {certificate}}}]}}}}}}")
 
 
 def read_served(machine):

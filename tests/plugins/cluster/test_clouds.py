@@ -7,7 +7,11 @@ import pytest
 import yaml
 from attrs import evolve
 from tests.plugins.cluster.loopback import SITE, VIP
-from tests.plugins.cluster.test_init_and_join_commands import MEMBER, make_status, site  # noqa: F401 -- a fixture
+from tests.plugins.cluster.new_machine import (
+    MEMBER,
+    make_status,
+    site,  # noqa: F401 -- a fixture
+)
 
 from kubevip import Finding
 from kubevip_announce_cloud import _examination

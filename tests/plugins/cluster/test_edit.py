@@ -7,8 +7,7 @@ import sys
 import tempfile
 
 import pytest
-from tests.plugins.cluster.loopback import SITE
-from tests.plugins.cluster.test_apply import with_tls
+from tests.plugins.cluster.loopback import SITE, with_tls
 from tests.plugins.proxy_http.authority import Authority
 
 from kubevip.errors import ControlError, KubevipError

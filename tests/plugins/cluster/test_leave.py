@@ -3,8 +3,7 @@
 from contextlib import suppress
 
 import pytest
-from tests.plugins.cluster.loopback import SITE, VIP, Machine
-from tests.plugins.cluster.test_apply import HEARS_N3, with_tls
+from tests.plugins.cluster.loopback import HEARS_N3, SITE, VIP, Machine, shake_hands, with_tls
 from tests.plugins.proxy_http.authority import Authority
 
 from kubevip.cli import survey
@@ -25,15 +24,6 @@ def refuse(machine, *words):
 
 def assert_untouched(machine):
     assert (bool(machine.member), machine.pki.exists(), len(machine.cluster.voters)) == (True, True, 3)
-
-
-def shake_hands(server, client):
-    """Do raft's handshake between two keyrings."""
-    serving = server.channel(is_server=True)
-    asking = client.channel(is_server=False)
-    for _ in range(2):
-        asking.shake(serving.outgoing())
-        serving.shake(asking.outgoing())
 
 
 def test_leave_removes_all_that_apply_has_brought(machines):

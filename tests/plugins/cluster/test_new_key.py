@@ -8,9 +8,8 @@ from pathlib import Path
 
 import anyio
 import pytest
-from tests.plugins.cluster.loopback import SITE, Machine
+from tests.plugins.cluster.loopback import SITE, Machine, shake_hands
 from tests.plugins.cluster.members import make_keys
-from tests.plugins.cluster.test_leave import shake_hands
 from tests.stages import long_except
 
 from kubevip import save_file

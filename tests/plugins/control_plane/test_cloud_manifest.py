@@ -1,7 +1,7 @@
 """The manifests for the options `--cloud...` of `kubevip manifest`."""
 
 import pytest
-from tests.plugins.control_plane.test_routing_manifest import SERVICES, manifest, resolved
+from tests.plugins.control_plane.manifests import SERVICES, manifest, resolved
 
 from kubevip import Kind
 

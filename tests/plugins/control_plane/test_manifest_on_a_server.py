@@ -11,7 +11,7 @@ from urllib.error import HTTPError
 import pytest
 import yaml
 from tests.apiserver.servers import find_kubectl
-from tests.plugins.control_plane.test_manifest import EVERY, K8S, SERVICES, words
+from tests.plugins.control_plane.command_lines import EVERY, K8S, SERVICES, words
 
 from kubevip_daemon._cli.main import main
 

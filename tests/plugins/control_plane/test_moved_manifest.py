@@ -1,7 +1,7 @@
 """A manifest that a tool has moved to another namespace means the same as one that was printed for it."""
 
 import pytest
-from tests.plugins.control_plane.test_routing_manifest import manifest
+from tests.plugins.control_plane.manifests import manifest
 
 from kubevip import Kind
 from kubevip._plugins.registry import PluginRegistry

@@ -1,14 +1,11 @@
 """`kubevip manifest daemonset --services --pool ...` adds pools, the agents that use them, and their rights."""
 
-import argparse
-
 import pytest
 import yaml
+from tests.support.k8s.permissions import manifest
 
 from kubevip import Kind
 from kubevip._plugins.registry import PluginRegistry
-from kubevip_control_plane._manifest import objects as _objects
-from kubevip_control_plane._manifest.command import configure, read_options
 from kubevip_control_plane._manifest.rights import LIST_RIGHTS, POOL_RIGHTS, rules
 from kubevip_daemon._cli.main import main
 from kubevip_daemon._config.resolve import resolve
@@ -17,14 +14,6 @@ from kubevip_source_file._reading import read_configuration
 
 POOLS = ("--pool", "default=192.168.0.200/29", "--pool", "global=192.168.0.96/27")
 RAFT = ("--vip", "192.168.0.75", "--members", "n1=192.168.0.70,n2=192.168.0.71,n3=192.168.0.72")
-
-
-def manifest(*arguments):
-    """Return the objects by kind and name."""
-    parser = argparse.ArgumentParser()
-    configure(parser)
-    objects = _objects.daemonset(read_options(parser.parse_args(["daemonset", "--services", *arguments])))
-    return {(it["kind"], it["metadata"]["name"]): it for it in objects}
 
 
 def pools_of(*arguments):

@@ -8,7 +8,7 @@ from urllib.error import HTTPError
 
 import pytest
 from anyio import fail_after, move_on_after, sleep
-from tests.plugins.control_plane.test_rights import KINDS, PRINTED, Call, account_of, without_one
+from tests.support.k8s.permissions import KINDS, PRINTED, Call, account_of, without_one
 
 from kubevip_k8s import CONFIG_MAPS, LEASES, NAMESPACES, NODES, SERVICES, Api, open_api
 from kubevip_k8s.testing import ROLES, SECRETS, SERVICE_ACCOUNTS

@@ -9,7 +9,7 @@ from random import Random
 import pytest
 from anyio import Event, create_task_group
 from tests.plugins.election_etcd.nodes import opened
-from tests.plugins.election_etcd.test_simulation import KEYS, Store
+from tests.plugins.election_etcd.store import KEYS, Store
 from tests.stages import two_quick
 from tests.waiting import until
 

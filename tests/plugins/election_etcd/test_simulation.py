@@ -6,37 +6,16 @@ from collections import deque
 from random import Random
 
 import pytest
+from tests.plugins.election_etcd.store import KEYS, Store
 from tests.stages import two_quick
 
 from kubevip import Placement
-from kubevip_election_etcd._client.values import Change, Delete, Deleted, KeyValue, Put, Write
-from kubevip_election_etcd._election.keys import Keys, write_value
+from kubevip_election_etcd._client.values import Change, Delete, Put, Write
+from kubevip_election_etcd._election.keys import write_value
 from kubevip_election_etcd._election.participant import HandOver, Join, Leave
 from kubevip_election_etcd._election.table import GroupTable
 
-KEYS = Keys(prefix="/kubevip")
 NODES = ("n1", "n2", "n3", "n4")
-
-
-class Store:
-    """A model of etcd: it carries out writes one after the other, and reports them to all nodes in that order."""
-
-    def __init__(self) -> None:
-        self.keys: dict[bytes, KeyValue] = {}
-        self.revision = 0
-
-    def write(self, write: Write) -> Change | None:
-        self.revision += 1
-        before = self.keys.get(write.key)
-        if isinstance(write, Put):
-            created = before.created if before is not None else self.revision
-            after = KeyValue(key=write.key, value=write.value, created=created, lease=write.lease)
-            self.keys[write.key] = after
-            return after
-        if before is None or before.created != write.created:
-            return None
-        del self.keys[write.key]
-        return Deleted(key=write.key)
 
 
 class Node:

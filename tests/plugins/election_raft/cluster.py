@@ -10,6 +10,9 @@ from random import Random
 from typing import Any
 
 from attrs import evolve
+from tests.plugins.election_raft.group import initial_cluster, receive
+from tests.plugins.election_raft.invariants import Invariants
+from tests.plugins.election_raft.weather import Machine, RecklessNode, Weather, draw_weather
 
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.promise.readiness import PROBE_INTERVAL_SECONDS
@@ -25,10 +28,6 @@ from kubevip_election_raft._consensus.values.messages import (
 from kubevip_election_raft._consensus.values.ready import Outgoing, Ready, SoftState
 from kubevip_election_raft._consensus.values.timing import FAST, RELAXED, Timing
 from kubevip_election_raft._membership.quorum_watch import RETRY_SECONDS
-
-from .group import initial_cluster, receive
-from .invariants import Invariants
-from .weather import Machine, RecklessNode, Weather, draw_weather
 
 #: The largest error of the conversion between real and local time.
 ROUNDING_SECONDS = 1e-8

@@ -16,18 +16,17 @@ from random import Random
 from types import SimpleNamespace
 
 from attrs import evolve
+from tests.plugins.election_raft.cluster import lost_connection, read_close
+from tests.plugins.election_raft.group import initial_cluster
+from tests.plugins.election_raft.liveness import Liveness
+from tests.plugins.election_raft.simulator import World, main
+from tests.plugins.election_raft.weather import draw_weather
 
 from kubevip_election_raft._consensus.resets import COPY_SECONDS
 from kubevip_election_raft._consensus.state.runs import RUNNING_SECONDS
 from kubevip_election_raft._consensus.values.entries import OPENINGS_PER_PROCESS
 from kubevip_election_raft._membership import start_state
 from kubevip_election_raft._wire.transport import PING_SECONDS
-
-from .cluster import lost_connection, read_close
-from .group import initial_cluster
-from .liveness import Liveness
-from .simulator import World, main
-from .weather import draw_weather
 
 EPISODES = ("roll_back", "clone_stopped", "clone_running", "return_late")
 

@@ -14,12 +14,11 @@ from collections import defaultdict
 from functools import partial
 
 from attrs import evolve
+from tests.plugins.election_raft.faults import World
+from tests.plugins.election_raft.simulator import main
 
 from kubevip._runtime.reconciler import REGROUP_SECONDS
 from kubevip_election_raft._consensus.values.messages import Offer
-
-from .faults import World
-from .simulator import main
 
 GROUPS = ("g1", "g2", "g3", "g4")
 ADDRESSES = ("a", "b", "c", "d")

@@ -18,6 +18,11 @@ from pathlib import Path
 from random import Random
 from tempfile import mkdtemp
 
+from tests.plugins.election_raft.faults import World
+from tests.plugins.election_raft.pods import Pod, PodLoop
+from tests.plugins.election_raft.simulator import main
+from tests.plugins.election_raft.weather import Weather
+
 from kubevip_election_raft._consensus.choices.quorum import Delays
 from kubevip_election_raft._consensus.values.initial_cluster import InitialCluster
 from kubevip_election_raft._membership.lookup import FoundCluster, NoCluster
@@ -26,11 +31,6 @@ from kubevip_k8s.testing import FakeCluster
 from kubevip_source_k8s._objects.node import CONTROL_PLANE_LABEL, OUT_OF_SERVICE_TAINT
 from kubevip_source_k8s._objects.quorum.group import SEED_BYTES, new_founding, new_secret, record_of
 from kubevip_source_k8s._objects.quorum.record import EpochRecord
-
-from .faults import World
-from .pods import Pod, PodLoop
-from .simulator import main
-from .weather import Weather
 
 HARMS = (
     *("cut_off", "partition", "strand", "mend", "mend", "crash", "crash_quickly", "pause"),

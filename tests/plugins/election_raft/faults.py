@@ -5,6 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
+from tests.plugins.election_raft.cluster import LIVENESS_SECONDS, Cluster, lost_connection
+from tests.plugins.election_raft.invariants import Invariants
+from tests.plugins.election_raft.liveness import Liveness
+from tests.plugins.election_raft.weather import Machine
+
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.entries import MemberRecord, Process
 from kubevip_election_raft._consensus.values.epoch import members_of
@@ -14,11 +19,6 @@ from kubevip_election_raft._consensus.values.messages import (
 )
 from kubevip_election_raft._consensus.values.ready import Ready, Role
 from kubevip_election_raft._consensus.values.timing import ALONE_PROMISE_SECONDS, FAST, Timing
-
-from .cluster import LIVENESS_SECONDS, Cluster, lost_connection
-from .invariants import Invariants
-from .liveness import Liveness
-from .weather import Machine
 
 
 class World(Cluster):

@@ -16,17 +16,16 @@ from random import Random
 from typing import Any
 
 from attrs import asdict, frozen
+from tests.plugins.election_raft.cluster import LIVENESS_SECONDS
+from tests.plugins.election_raft.group import initial_cluster
+from tests.plugins.election_raft.simulator import World, main
+from tests.plugins.election_raft.weather import HARMS, Machine, Weather, draw_weather
 
 from kubevip_election_raft._consensus.choices.quorum import Delays
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.cluster_view import ClusterView
 from kubevip_election_raft._consensus.values.entries import MemberRecord
 from kubevip_election_raft._consensus.values.ready import Ready, Role
-
-from .cluster import LIVENESS_SECONDS
-from .group import initial_cluster
-from .simulator import World, main
-from .weather import HARMS, Machine, Weather, draw_weather
 
 #: The voters change as soon as there is any reason.
 IMPATIENT = Delays(lost_seconds=0.4, ready_seconds=0.05, settled_seconds=0.3, review_seconds=0.05)

@@ -5,6 +5,8 @@ from __future__ import annotations
 import math
 from collections import defaultdict
 
+from tests.plugins.election_raft.weather import Machine
+
 from kubevip_election_raft._consensus.values.entries import Command, Process
 from kubevip_election_raft._consensus.values.messages import (
     AppendResponse,
@@ -14,8 +16,6 @@ from kubevip_election_raft._consensus.values.messages import (
     VoteResponse,
 )
 from kubevip_election_raft._consensus.values.ready import Ready, Role
-
-from .weather import Machine
 
 
 class Invariants:

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
+from tests.plugins.election_raft.cluster import Cluster
+from tests.plugins.election_raft.weather import Machine
+
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.ready import Ready, Role
-
-from .cluster import Cluster
-from .weather import Machine
 
 #: How long each check may take. The only member of a cluster has promises of 6 s, which a change has to wait for.
 TIMEOUT_SECONDS = 15.0

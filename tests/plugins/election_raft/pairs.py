@@ -16,10 +16,9 @@ from tempfile import TemporaryDirectory
 from unittest.mock import patch
 
 from tests.checkout import ROOT
-
-from .epochs import InKubernetes
-from .simulator import main
-from .weather import Weather
+from tests.plugins.election_raft.epochs import InKubernetes
+from tests.plugins.election_raft.simulator import main
+from tests.plugins.election_raft.weather import Weather
 
 RELEASE = "9f08c301"
 PACKAGE = "kubevip_source_k8s"

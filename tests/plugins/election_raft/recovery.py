@@ -19,6 +19,11 @@ from functools import partial
 from random import Random
 
 from attrs import evolve
+from tests.plugins.election_raft.cluster import LIVENESS_SECONDS
+from tests.plugins.election_raft.invariants import Invariants
+from tests.plugins.election_raft.liveness import Liveness
+from tests.plugins.election_raft.simulator import World, main
+from tests.plugins.election_raft.weather import Machine, Weather, draw_weather
 
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.state.introductions import Membership
@@ -26,12 +31,6 @@ from kubevip_election_raft._consensus.values.entries import MemberRecord, Proces
 from kubevip_election_raft._consensus.values.epoch import joining, recovered
 from kubevip_election_raft._consensus.values.messages import Message, VoteResponse
 from kubevip_election_raft._consensus.values.ready import Ready, Role
-
-from .cluster import LIVENESS_SECONDS
-from .invariants import Invariants
-from .liveness import Liveness
-from .simulator import World, main
-from .weather import Machine, Weather, draw_weather
 
 #: The times of the events after the last of the ordinary faults.
 LOSS_SECONDS = 1.5

@@ -38,12 +38,12 @@ from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 from multiprocessing import get_context
 
+from tests.plugins.election_raft.cluster import ViolationError
+from tests.plugins.election_raft.faults import World
+from tests.plugins.election_raft.weather import Weather
+
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.timing import DEFAULT, RELAXED, STEADY, Timing
-
-from .cluster import ViolationError
-from .faults import World
-from .weather import Weather
 
 TIMINGS = {"steady": (STEADY,), "mixed": (STEADY, STEADY, RELAXED, DEFAULT)}
 

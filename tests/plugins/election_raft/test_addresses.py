@@ -8,7 +8,7 @@ from shutil import copytree
 import pytest
 from attrs import evolve
 from tests.plugins.election_raft.members import TIMING, host
-from tests.plugins.election_raft.test_membership import VIP, machine
+from tests.plugins.election_raft.shared_key import VIP, machine
 from tests.waiting import until
 
 from kubevip.testing import free_port

@@ -8,15 +8,14 @@ from random import Random
 
 import pytest
 from attrs import evolve
+from tests.plugins.election_raft.group import Group
+from tests.plugins.election_raft.guests import WithGuests, draw_guests
+from tests.plugins.election_raft.simulator import ViolationError
 
 from kubevip_election_raft._consensus.promise.voter_side import Promises
 from kubevip_election_raft._consensus.state.voter import Voter
 from kubevip_election_raft._consensus.values.entries import GroupState, MemberRecord, Saved, Snapshot
 from kubevip_election_raft._consensus.values.timing import ALONE_PROMISE_SECONDS
-
-from .group import Group
-from .guests import WithGuests, draw_guests
-from .simulator import ViolationError
 
 SEEDS = int(os.environ.get("KUBEVIP_SEEDS", "12"))
 

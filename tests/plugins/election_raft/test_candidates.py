@@ -4,11 +4,10 @@ from types import SimpleNamespace
 
 import pytest
 from anyio import sleep
+from tests.plugins.election_raft.group import Group
 
 from kubevip import Candidacy, Latest, Placement
 from kubevip_election_raft._candidates import Candidates
-
-from .group import Group
 
 pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 

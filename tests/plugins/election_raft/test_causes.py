@@ -4,12 +4,11 @@ from types import SimpleNamespace
 
 import pytest
 from anyio import current_time, sleep
+from tests.plugins.election_raft.group import Group
+from tests.plugins.election_raft.simulator import World
 
 from kubevip import Candidacy, Cause, Latest, Placement
 from kubevip_election_raft._candidates import Candidates, _cause_of, _decode_cause
-
-from .group import Group
-from .simulator import World
 
 pytestmark = pytest.mark.virtual_time
 

@@ -12,12 +12,11 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
+from tests.plugins.election_raft.certificates import make_keys, make_own
 
 from kubevip_election_raft._tls import channel as channel_module
 from kubevip_election_raft._tls.channel import Channel, ChannelError, PlainChannel, TlsChannel
 from kubevip_election_raft._tls.keys import _context, load_keys
-
-from .certificates import make_keys, make_own
 
 #: Examples for each property; KUBEVIP_SEEDS=5000 tries more.
 EXAMPLES = int(os.environ.get("KUBEVIP_SEEDS", "100"))

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 from attrs import evolve
+from tests.plugins.election_raft.certificates import make_keys
 
 from kubevip import Duration, Interface, Machine, Outlook, Port, Severity
 from kubevip_election_raft._config import MemberConfig, Profile, RaftConfig, TimingConfig
@@ -17,8 +18,6 @@ from kubevip_election_raft._consensus.values.ready import Ready
 from kubevip_election_raft._consensus.values.timing import DEFAULT, FAST, RELAXED, STEADY, Timing
 from kubevip_election_raft._disk.storage import Storage
 from kubevip_election_raft.plugin import RAFT
-
-from .certificates import make_keys
 
 MACHINE = Machine(interfaces=(Interface(name="ens18", addresses=(IPv4Interface("192.168.0.71/24"),)),))
 

@@ -5,6 +5,10 @@ from random import Random
 
 import pytest
 from attrs import evolve
+from tests.plugins.election_raft.cluster import ViolationError
+from tests.plugins.election_raft.copies import EPISODES, WithCopies
+from tests.plugins.election_raft.group import Group, fresh
+from tests.plugins.election_raft.members import config, host
 
 from kubevip_election_raft._consensus import resets
 from kubevip_election_raft._consensus.resets import Evidence, OwnState, Reason, find_reset
@@ -13,11 +17,6 @@ from kubevip_election_raft._consensus.state.runs import RUNNING_SECONDS, Runs
 from kubevip_election_raft._consensus.values.entries import Entry, MemberRecord, NoOp, Process, SetMembers, Snapshot
 from kubevip_election_raft._consensus.values.messages import Introduction
 from kubevip_election_raft.plugin import RAFT
-
-from .cluster import ViolationError
-from .copies import EPISODES, WithCopies
-from .group import Group, fresh
-from .members import config, host
 
 
 @pytest.mark.computing

@@ -4,19 +4,16 @@ from __future__ import annotations
 
 import logging
 import socket
-from collections.abc import AsyncGenerator, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
-from queue import SimpleQueue
+from contextlib import AsyncExitStack
 from random import Random
 from threading import Event as ThreadEvent  # noqa: TID251  a disk that takes as long as the test says
-from typing import Any
 
 import pytest
 from anyio import Event, create_task_group, fail_after, sleep, wait_all_tasks_blocked, wait_readable
 from anyio.lowlevel import checkpoint
 from attrs import evolve
+from tests.plugins.election_raft.driver_rig import N2, VOTE, FakeDisk, Rig
 from tests.plugins.election_raft.group import initial_cluster
-from tests.waiting import until
 
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.entries import Entry, HardState, NoOp, Saved
@@ -29,9 +26,8 @@ from kubevip_election_raft._consensus.values.messages import (
     Process,
     PromiseRequest,
     PromiseResponse,
-    VoteRequest,
 )
-from kubevip_election_raft._consensus.values.ready import Outgoing, Ready, Role, SoftState
+from kubevip_election_raft._consensus.values.ready import Ready, Role
 from kubevip_election_raft._consensus.values.timing import Timing
 from kubevip_election_raft._disk.storage import StorageError
 from kubevip_election_raft._machine.driver import Driver
@@ -39,95 +35,9 @@ from kubevip_netfilter.clock import Clock
 
 pytestmark = pytest.mark.anyio
 
-N2 = Process(name="n2", incarnation=1)
 CLAIM = Claim(group="g", grant=Grant(term=5, index=1))
 ASK = PromiseRequest(round=1, seconds=0.18, claims=(CLAIM,))
-VOTE = VoteRequest(term=5, last_index=0, last_term=0)
 HEARTBEAT = AppendEntries(term=5, round=1, previous_index=0, previous_term=0, commit=0, seconds=0.18)
-
-
-class FakeClock:
-    """A clock that the test advances."""
-
-    def __init__(self, now: float = 100.0) -> None:
-        self.time = now
-        self.slept = False
-
-    def now(self) -> float:
-        return self.time
-
-    def has_slept(self) -> bool:
-        slept, self.slept = self.slept, False
-        return slept
-
-
-class FakeDisk:
-    """A disk that records its saves; each lasts until `go` is set."""
-
-    def __init__(self, events: list[object], *, error: Exception | None = None) -> None:
-        self._events = events
-        self._error = error
-        self.turns: SimpleQueue[None] = SimpleQueue()
-        self.at_work = ThreadEvent()
-
-    def save(self, ready: Ready) -> float:
-        self.at_work.set()
-        self.turns.get(timeout=10)
-        if self._error is not None:
-            raise self._error
-        self._events.append(ready.hard_state or ready.entries)
-        return 0.001
-
-
-class Rig:
-    """A driver of n1 of three, free to vote, with everything that it does in `events`."""
-
-    def __init__(
-        self,
-        *,
-        error: Exception | None = None,
-        members: tuple[str, ...] = ("n1", "n2", "n3"),
-        name: str = "n1",
-        saved: HardState | None = None,
-    ) -> None:
-        self.events: list[object] = []
-        self.sent: list[object] = []
-        self.in_flight: list[Outgoing] = []
-        self.clock = FakeClock()
-        self.disk = FakeDisk(self.events, error=error)
-        self.state: SoftState | None = None
-        self.node = Node(
-            process=Process(name=name, incarnation=1),
-            initial=initial_cluster(members),
-            timing=Timing(),
-            saved=Saved(hard_state=saved or HardState()),
-            rng=Random(1),
-            now=self.clock.time,
-        )
-        self.clock.time += 1.0
-        self.driver = Driver(self.node, clock=self.clock, disk=self.disk, send=self.send, changed=self.changed)
-
-    def send(self, messages: Sequence[Outgoing]) -> None:
-        self.in_flight += messages
-        self.sent += [outgoing.message for outgoing in messages]
-        self.events += [type(outgoing.message).__name__ for outgoing in messages]
-
-    def changed(self, state: SoftState) -> None:
-        self.state = state
-
-    def receive(self, message: Any) -> None:
-        self.driver.do(lambda node, now: node.receive_messages(N2, (message,), now))
-
-    @asynccontextmanager
-    async def running(self) -> AsyncGenerator[None]:
-        async with create_task_group() as tg:
-            tg.start_soon(self.driver.run)
-            await wait_all_tasks_blocked()
-            yield
-            tg.cancel_scope.cancel()
-
-    async def until(self, count: int) -> None:
-        await until(lambda: len(self.events) >= count)
 
 
 async def test_vote_is_saved_before_it_is_sent() -> None:

@@ -6,6 +6,9 @@ from itertools import groupby, permutations
 
 import pytest
 from attrs import evolve
+from tests.plugins.election_raft.cluster import ViolationError
+from tests.plugins.election_raft.edits import EditedWorld
+from tests.plugins.election_raft.weather import Weather
 from tests.stages import two_quick
 
 from kubevip_election_raft._consensus.choices.disputes import PATIENCE_SECONDS
@@ -14,10 +17,6 @@ from kubevip_election_raft._consensus.promise.holder_side import Holder
 from kubevip_election_raft._consensus.promise.own_addresses import OwnAddresses
 from kubevip_election_raft._consensus.values.messages import Offer
 from kubevip_election_raft._report.disputes import describe_disputes
-
-from .cluster import ViolationError
-from .edits import EditedWorld
-from .weather import Weather
 
 CALM = Weather(loss=0.0, duplication=0.0, slow=0.0, skew=0.0, disk=(0.001,))
 STEP_SECONDS = 0.01

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 from anyio import create_task_group, current_time, fail_after, sleep
 from attrs import evolve
+from tests.plugins.election_raft.members import TIMING, Rig, Stand, ask_one_that_dies, config, host, knows_all
 from tests.waiting import until
 
 from kubevip import Following, Leading, Placement
@@ -24,8 +25,6 @@ from kubevip_election_raft._consensus.values.messages import (
 )
 from kubevip_election_raft._election import RaftElection
 from kubevip_election_raft.plugin import RAFT
-
-from .members import TIMING, Rig, Stand, ask_one_that_dies, config, host, knows_all
 
 pytestmark = [pytest.mark.anyio, pytest.mark.on_asyncio, pytest.mark.process]
 

@@ -11,7 +11,9 @@ from typing import Any
 import pytest
 from anyio import Event, create_task_group
 from attrs import evolve
-from tests.plugins.election_raft.group import decode, encode
+from tests.plugins.election_raft.group import Group, decode, encode
+from tests.plugins.election_raft.members import Rig, Stand, config, host, moved
+from tests.plugins.election_raft.protocol.newcomers import ask_for_vote, newcomer
 from tests.waiting import until
 
 from kubevip import Leading
@@ -43,10 +45,6 @@ from kubevip_election_raft._group_file.link import GroupFileChangedError, open_l
 from kubevip_election_raft._membership.rejoin import SupersededError
 from kubevip_election_raft._wire.codec import Frame, FrameError, Ping
 from kubevip_election_raft.plugin import COMMAND, RAFT
-
-from .group import Group
-from .members import Rig, Stand, config, host, moved
-from .test_newcomers import ask_for_vote, newcomer
 
 N1 = Process(name="n1", incarnation=1, disk_id=11)
 THREE = tuple(MemberRecord(name=name, disk_id=disk_id) for name, disk_id in (("n1", 11), ("n2", 12), ("n3", 13)))

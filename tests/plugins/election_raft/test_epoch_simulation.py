@@ -4,6 +4,9 @@ from contextlib import ExitStack, closing
 
 import pytest
 from attrs import evolve
+from tests.plugins.election_raft.cluster import ViolationError
+from tests.plugins.election_raft.epochs import InKubernetes
+from tests.simulators.raft.kubernetes_steps import CALM, holders, stop, wait, watch_holders
 from tests.stages import two_quick
 
 from kubevip_election_raft._consensus.state.third_vote import ThirdVote
@@ -14,13 +17,7 @@ from kubevip_source_k8s._group.agent import CLOSE_SECONDS
 from kubevip_source_k8s._objects.quorum.epoch import EPOCH_STEP, EpochRules
 from kubevip_source_k8s._objects.quorum.group_file import describe_silence
 
-from .cluster import ViolationError
-from .epochs import InKubernetes
-from .weather import Weather
-
 pytestmark = pytest.mark.computing
-
-CALM = Weather(loss=0.0, slow=0.0, duplication=0.0, groups=1)
 
 
 @pytest.mark.parametrize("seed", two_quick(range(16)))
@@ -47,21 +44,6 @@ def settled():
             return world
 
         yield make
-
-
-def wait(world, seconds):
-    world.play(world.now + seconds)
-
-
-def holders(world):
-    return [name for name, machine in world.machines.items() if world.holds(machine, "g1")]
-
-
-def stop(world, name):
-    world.do(world.machines[name], lambda node, now: node.offer((), now, is_leaving=True))
-    wait(world, 2)
-    world.pods[name].stop(close_seconds=0.0)
-    wait(world, 1)
 
 
 def test_silence_is_no_evidence_but_a_deleted_node_is(settled):
@@ -198,16 +180,6 @@ def test_only_voter_passes_its_vote_on_without_the_api(settled):
     stop(world, "n1")
     wait(world, 1)
     assert (world.machines["n2"].node.members, holders(world)) == (("n2",), ["n2"])
-
-
-def watch_holders(world, seconds):
-    """Return who held the group in turn; "" stands for nobody."""
-    seen = []
-    for _ in range(round(seconds / 0.05)):
-        wait(world, 0.05)
-        now = "".join(holders(world))
-        seen += [now] if now not in seen[-1:] else []
-    return seen
 
 
 @pytest.mark.parametrize(("lost", "left"), [("n1", "n2"), ("n2", "n1")])

@@ -17,11 +17,14 @@ from anyio import create_task_group, to_thread
 from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
+from tests.plugins.election_raft.certificates import make_keys
+from tests.plugins.election_raft.members import config, host
+from tests.plugins.election_raft.peers import Peer, member
+from tests.support.samples.raft_notes import ONE, SECRET
 from tests.waiting import until
 
 from kubevip import Port
 from kubevip.testing import free_port
-from kubevip_election_raft._consensus.values.entries import Process
 from kubevip_election_raft._consensus.values.messages import Goodbye
 from kubevip_election_raft._machine.goodbye_action import GoodbyeAction
 from kubevip_election_raft._wire import goodbye, transport
@@ -32,16 +35,9 @@ from kubevip_election_raft.plugin import RAFT
 from kubevip_keeper._protocol import will_message
 from kubevip_keeper._wills import FIRST_NOTICE
 
-from .certificates import make_keys
-from .members import config, host
-from .test_mutual_tls import member
-from .test_transport import Peer
-
 pytestmark = pytest.mark.anyio
 
 PEERS = ("n2", "n3")
-SECRET = bytes(range(SECRET_BYTES))
-ONE = Process(name="n1", incarnation=1)
 SAID = [("n1", Goodbye())]
 
 

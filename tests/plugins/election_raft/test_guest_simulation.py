@@ -11,9 +11,8 @@ import sys
 from random import Random
 
 import pytest
+from tests.plugins.election_raft.guests import WithGuests, draw_guests
 from tests.stages import two_quick
-
-from .guests import WithGuests, draw_guests
 
 pytestmark = pytest.mark.computing
 

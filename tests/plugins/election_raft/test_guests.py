@@ -7,6 +7,8 @@ from random import Random
 from types import SimpleNamespace
 
 import pytest
+from tests.plugins.election_raft.group import Group
+from tests.plugins.election_raft.non_voters import lead
 
 from kubevip_election_raft._consensus.choices.placement import STALE_SECONDS
 from kubevip_election_raft._consensus.node import Node
@@ -18,20 +20,6 @@ from kubevip_election_raft._consensus.values.messages import Introduction
 from kubevip_election_raft._consensus.values.ready import Ready, Role
 from kubevip_election_raft._election import RaftElection
 from kubevip_netfilter.clock import Clock
-
-from .group import Group
-
-
-def lead(*guests: str, **options: int) -> Group:
-    """Return a group that n1 leads, with these guests."""
-    group = Group(**options)
-    group.elect()
-    for name in group.names:
-        for other in group.names:
-            if name < other:
-                group.meet(name, other)
-    group.invite(*guests)
-    return group
 
 
 def test_guest_holds_by_the_promises_of_voters() -> None:

@@ -6,6 +6,9 @@ from collections import Counter
 
 import pytest
 from attrs import evolve
+from tests.plugins.election_raft.guests import GuestWeather, WithGuests
+from tests.plugins.election_raft.simulator import World
+from tests.plugins.election_raft.weather import Weather
 
 from kubevip_election_raft._consensus import raft
 from kubevip_election_raft._consensus.choices.quorum import DELAYS
@@ -15,10 +18,6 @@ from kubevip_election_raft._consensus.state.overload import CALM_SECONDS, LATE_T
 from kubevip_election_raft._consensus.values.entries import NoOp
 from kubevip_election_raft._consensus.values.messages import InstallSnapshot, Offer
 from kubevip_election_raft._consensus.values.ready import Role
-
-from .guests import GuestWeather, WithGuests
-from .simulator import World
-from .weather import Weather
 
 CALM = {"groups": 6, "skew": 0.0, "disk": (0.001,)}
 

@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from tests.plugins.election_raft.test_membership import shared
+from tests.plugins.election_raft.shared_key import shared
 
 from kubevip_election_raft._consensus.values.entries import MemberRecord
 from kubevip_election_raft._membership.key_rotation import Survey, summarize

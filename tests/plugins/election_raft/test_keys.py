@@ -17,6 +17,7 @@ from cryptography.hazmat.primitives.serialization import (
     load_pem_private_key,
 )
 from cryptography.x509.oid import ExtendedKeyUsageOID
+from tests.plugins.election_raft.certificates import make_keys, make_own
 from tests.users import needs_other_users
 
 from kubevip_election_raft._config import RaftConfig
@@ -25,8 +26,6 @@ from kubevip_election_raft._tls.authority import new_authority
 from kubevip_election_raft._tls.channel import PlainChannel, TlsChannel
 from kubevip_election_raft._tls.keyring import Keyring
 from kubevip_election_raft._tls.keys import KeysError, NoKeysError, load_keys
-
-from .certificates import make_keys, make_own
 
 
 @pytest.fixture(scope="module")

@@ -5,6 +5,10 @@ from itertools import permutations
 
 import pytest
 from attrs import evolve
+from tests.plugins.election_raft.group import initial_cluster
+from tests.plugins.election_raft.liveness import Liveness
+from tests.plugins.election_raft.simulator import World
+from tests.plugins.election_raft.weather import Weather
 
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.promise.holder_side import Holder
@@ -19,11 +23,6 @@ from kubevip_election_raft._report.notices import describe_others
 from kubevip_election_raft._report.remedies import describe_lost_quorum, describe_other_disks
 from kubevip_election_raft._wire.death_notices import SecretHashes, hash_secret
 from kubevip_election_raft._wire.goodbye import MAGIC, SECRET_BYTES
-
-from .group import initial_cluster
-from .liveness import Liveness
-from .simulator import World
-from .weather import Weather
 
 pytestmark = pytest.mark.computing
 

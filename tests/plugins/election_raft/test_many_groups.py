@@ -7,6 +7,9 @@ from functools import partial
 
 import pytest
 from attrs import evolve
+from tests.plugins.election_raft.group import Group
+from tests.plugins.election_raft.simulator import World
+from tests.plugins.election_raft.weather import Weather
 
 from kubevip_election_raft._consensus import raft
 from kubevip_election_raft._consensus.node import Node
@@ -15,10 +18,6 @@ from kubevip_election_raft._consensus.values.entries import MemberRecord
 from kubevip_election_raft._consensus.values.sizes import BATCH_SECONDS, NEW_GROUPS_PER_BATCH
 from kubevip_election_raft._consensus.values.timing import DEFAULT
 from kubevip_election_raft._report.notices import Notices
-
-from .group import Group
-from .simulator import World
-from .weather import Weather
 
 CALM = Weather(loss=0.0, duplication=0.0, slow=0.0, skew=0.0, groups=1000, disk=(0.001,))
 

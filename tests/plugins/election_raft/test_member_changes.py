@@ -11,6 +11,18 @@ from typing import Any
 import pytest
 from anyio import Event, create_task_group, fail_after, sleep
 from attrs import evolve
+from tests.plugins.election_raft.certificates import make_keys
+from tests.plugins.election_raft.members import (
+    TIMING,
+    Rig,
+    Stand,
+    ask_one_that_dies,
+    config,
+    host,
+    knows_all,
+    membership_of,
+    moved,
+)
 from tests.waiting import until
 
 from kubevip import Latest
@@ -27,9 +39,6 @@ from kubevip_election_raft._election import RaftElection
 from kubevip_election_raft._leader_requests import LeaderRequests, LeaderResponse
 from kubevip_election_raft.plugin import RAFT
 from kubevip_netfilter.clock import Clock
-
-from .certificates import make_keys
-from .members import TIMING, Rig, Stand, ask_one_that_dies, config, host, knows_all, membership_of, moved
 
 pytestmark = [pytest.mark.anyio, pytest.mark.on_asyncio]
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import math
 from contextlib import nullcontext
-from ipaddress import IPv4Interface, IPv6Interface, ip_address
+from ipaddress import ip_address
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -15,13 +15,15 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 from cryptography.hazmat.primitives.serialization import (
     BestAvailableEncryption,
-    Encoding,
-    KeySerializationEncryption,
-    NoEncryption,
     PrivateFormat,
 )
+from tests.plugins.election_raft.certificates import make_own
+from tests.plugins.election_raft.group import Group
+from tests.plugins.election_raft.non_voters import lead
+from tests.plugins.election_raft.peers import NAMES, Peer, port
+from tests.plugins.election_raft.shared_key import VIP, machine, pem, shared
 
-from kubevip import Interface, Machine, Outlook, Port, Socket
+from kubevip import Outlook, Port, Socket
 from kubevip.errors import ElectionError
 from kubevip_election_raft._config import RaftConfig
 from kubevip_election_raft._consensus.values.cluster_view import ClusterView
@@ -40,26 +42,7 @@ from kubevip_election_raft._tls.keyring import Keyring
 from kubevip_election_raft._tls.keys import KeysError, load_keys
 from kubevip_election_raft.plugin import RAFT
 
-from .certificates import make_own
-from .group import Group
-from .test_guests import lead
-from .test_transport import NAMES, Peer, port
-
 __all__ = ["port"]  # a fixture
-
-VIP = ip_address("192.168.0.75")
-
-
-def pem(
-    key: PrivateKeyTypes, form: PrivateFormat = PrivateFormat.PKCS8, how: KeySerializationEncryption | None = None
-) -> bytes:
-    return key.private_bytes(Encoding.PEM, form, how or NoEncryption())
-
-
-def shared(folder: Path, key: bytes | None = None) -> Path:
-    path = folder / "ca.key"
-    path.write_bytes(key or pem(ec.generate_private_key(ec.SECP256R1())))
-    return path
 
 
 # Keys
@@ -96,16 +79,6 @@ def test_certificate_of_the_shared_ca_lets_nobody_in(tmp_path: Path) -> None:
 
 
 # The own address
-
-
-def machine(**devices: list[str]) -> Machine:
-    made = {name: tuple(map(_interface, listed)) for name, listed in devices.items()}
-    interfaces = tuple(Interface(name=name, addresses=addresses) for name, addresses in made.items())
-    return Machine(interfaces=interfaces, default_device4="eth0", default_device6="eth0")
-
-
-def _interface(text: str) -> Any:
-    return IPv6Interface(text) if ":" in text else IPv4Interface(text)
 
 
 @pytest.mark.parametrize(

@@ -7,11 +7,10 @@ import math
 from types import SimpleNamespace
 
 import pytest
+from tests.plugins.election_raft.group import Group
 
 from kubevip_election_raft._report.missing_members import MISSING_SECONDS, MissingMembers
 from kubevip_election_raft._report.status import silent_members
-
-from .group import Group
 
 
 def test_missing_member_is_told_of_once_and_its_return() -> None:

@@ -11,6 +11,9 @@ from pathlib import Path
 import pytest
 from anyio import create_task_group, sleep, to_thread
 from attrs import evolve
+from tests.plugins.election_raft.certificates import NAMES, make_keys
+from tests.plugins.election_raft.members import Stand, config, host
+from tests.plugins.election_raft.peers import Peer, frame, member, talk
 from tests.waiting import until
 
 from kubevip import Duration, Leading, Port
@@ -26,10 +29,6 @@ from kubevip_election_raft._wire.codec import VERSIONS, Decoder, Hello, Welcome
 from kubevip_election_raft._wire.tcp import admission
 from kubevip_election_raft.plugin import RAFT
 
-from .certificates import NAMES, make_keys
-from .members import Stand, config, host
-from .test_transport import Peer, frame, talk
-
 pytestmark = pytest.mark.anyio
 
 
@@ -41,12 +40,6 @@ def keys(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture
 def port() -> int:
     return free_port("127.0.0.1", "127.0.0.2", "127.0.0.3")
-
-
-def member(name: str, port: int, keys: Path, *, owner: str = "", incarnation: int = 1) -> Peer:
-    """Return a member with the keys of `owner`, by default its own."""
-    owner = owner or name
-    return Peer(name, port, keyring=Keyring.load(keys / owner, owner), incarnation=incarnation)
 
 
 async def test_members_with_keys_hear_each_other(port: int, keys: Path) -> None:

@@ -7,6 +7,15 @@ from types import SimpleNamespace
 
 import pytest
 from attrs import evolve
+from tests.plugins.election_raft.protocol.newcomers import (
+    DISK_IDS,
+    THREE,
+    ask_for_vote,
+    listed,
+    newcomer,
+    process,
+    save,
+)
 
 from kubevip import Port
 from kubevip_election_raft._consensus.node import Node
@@ -29,12 +38,10 @@ from kubevip_election_raft._consensus.values.entries import (
     Snapshot,
 )
 from kubevip_election_raft._consensus.values.epoch import members_of
-from kubevip_election_raft._consensus.values.initial_cluster import InitialCluster
 from kubevip_election_raft._consensus.values.messages import (
     AppendEntries,
     AppendResponse,
     Introduction,
-    Offer,
     PreVoteResponse,
     VoteRequest,
     VoteResponse,
@@ -46,47 +53,14 @@ from kubevip_election_raft._report.notices import Notices, describe_others, desc
 from kubevip_election_raft._report.status import count_voters_heard
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
 
-from .group import NoChance
-
 P = DEFAULT.promise_seconds
-DISK_IDS = {"n1": 11, "n2": 12, "n3": 13, "n4": 14}
-
-
-def listed(*names: str) -> tuple[MemberRecord, ...]:
-    return tuple(MemberRecord(name=name, address=f"192.0.2.{name[1:]}", port=10000) for name in names)
 
 
 def born(*names: str, **disk_ids: int) -> tuple[MemberRecord, ...]:
     return tuple(evolve(record, disk_id=disk_ids.get(record.name, DISK_IDS[record.name])) for record in listed(*names))
 
 
-THREE = listed("n1", "n2", "n3")
 FRESH = Introduction(has_state=False, members=THREE)
-
-
-def process(name: str, disk_id: int = 0) -> Process:
-    return Process(name=name, incarnation=1, disk_id=disk_id or DISK_IDS[name])
-
-
-def newcomer(name: str = "n1", records: tuple[MemberRecord, ...] = THREE, saved: Saved | None = None) -> Node:
-    """Return a node that stands for a group, at time 0, with a saved state."""
-    node = Node(
-        process=process(name),
-        initial=InitialCluster(voters=records, asks=True),
-        timing=DEFAULT,
-        saved=saved or Saved(hard_state=HardState(disk_id=DISK_IDS[name])),
-        rng=NoChance(),
-        now=0.0,
-    )
-    save(node, node.offer((Offer(group="g"),), 0.0), 0.0)
-    return node
-
-
-def ask_for_vote(node: Node, sender: str, term: int, now: float) -> VoteResponse:
-    ready = node.receive_messages(process(sender), (VoteRequest(term=term, last_index=9, last_term=9),), now)
-    (outgoing,) = save(node, ready, now).messages
-    assert isinstance(outgoing.message, VoteResponse)
-    return outgoing.message
 
 
 def after(node: Node, *readies: Ready) -> Saved:
@@ -507,13 +481,6 @@ def member(name: str) -> Node:
     entry = Entry(term=3, index=1, command=SetMembers(members=born("n1", "n2", "n3")))
     filling = tuple(evolve(entry, index=index) for index in range(1, 5))
     return newcomer(name, saved=Saved(hard_state=HardState(term=3, disk_id=DISK_IDS[name]), entries=filling))
-
-
-def save(node: Node, ready: Ready, now: float) -> Ready:
-    """Save the data of `ready` on a node's disk; return `ready`."""
-    if ready.needs_disk:
-        save(node, node.saved(ready, now), now)
-    return ready
 
 
 def lead(node: Node, *voters: str) -> float:

@@ -1,12 +1,12 @@
 """Notes between members, over real sockets on loopback; and their frames."""
 
 import logging
-import os
 
 import pytest
 from anyio import sleep
 from attrs import evolve
-from tests.plugins.election_raft.test_transport import NAMES, Peer, frame, talk
+from tests.plugins.election_raft.peers import NAMES, Peer, frame, talk
+from tests.support.samples.raft_notes import records
 from tests.waiting import until
 
 from kubevip import Notes
@@ -30,10 +30,6 @@ def member(name, port, **more):
     peer.notes = peer.transport.notes._notes
     peer.transport.notes.set_members({it: peer.endpoints[it] for it in NAMES if it != name})
     return peer
-
-
-def records(count):
-    return frozenset(os.urandom(12 + 24 * (number % 2)) for number in range(count))
 
 
 async def test_notes_follow_their_writer_and_outlive_it(port):

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 from anyio import create_task_group, current_time, sleep
 from attrs import evolve
+from tests.plugins.election_raft.members import Stand, config, host
 from tests.waiting import until
 
 from kubevip import Duration, __version__
@@ -22,8 +23,6 @@ from kubevip_election_raft._disk.storage import StorageError
 from kubevip_election_raft._election import RaftElection
 from kubevip_election_raft._machine import calibration
 from kubevip_election_raft.plugin import RAFT
-
-from .members import Stand, config, host
 
 pytestmark = [pytest.mark.anyio, pytest.mark.on_asyncio]
 

@@ -6,14 +6,13 @@ from contextlib import closing
 
 import pytest
 from attrs import evolve
+from tests.plugins.election_raft.epochs import InKubernetes
+from tests.plugins.election_raft.pairs import RELEASE, Pair, load_released_agent
+from tests.simulators.raft.kubernetes_steps import CALM, holders, stop, wait, watch_holders
 from tests.stages import long_except
 
 from kubevip_source_k8s._group import files
 from kubevip_source_k8s._objects.quorum.api_lease import ABSENCE_SECONDS
-
-from .epochs import InKubernetes
-from .pairs import RELEASE, Pair, load_released_agent
-from .test_epoch_simulation import CALM, holders, stop, wait, watch_holders
 
 pytestmark = pytest.mark.computing
 

@@ -8,6 +8,7 @@ import pytest
 from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
+from tests.plugins.election_raft.group import Group
 
 from kubevip_election_raft._consensus.promise.holder_side import Holder
 from kubevip_election_raft._consensus.promise.voter_side import Promises
@@ -19,8 +20,6 @@ from kubevip_election_raft._consensus.values.entries import Grant, HardState, Pl
 from kubevip_election_raft._consensus.values.messages import Claim, PromiseRequest, PromiseResponse, Refusal
 from kubevip_election_raft._consensus.values.ready import Failover
 from kubevip_election_raft._consensus.values.timing import CLOCK_RATIO, Timing
-
-from .group import Group
 
 A1 = Process(name="a", incarnation=1)
 A2 = Process(name="a", incarnation=2)

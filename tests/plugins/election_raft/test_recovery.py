@@ -10,16 +10,15 @@ from collections.abc import Collection
 
 import pytest
 from attrs import evolve
+from tests.plugins.election_raft import recovery
+from tests.plugins.election_raft.recovery import Recovery
+from tests.plugins.election_raft.simulator import ViolationError
+from tests.plugins.election_raft.weather import Machine
 from tests.stages import two_quick
 
 from kubevip_election_raft._consensus.state.roster import Roster
 from kubevip_election_raft._consensus.values.entries import MemberRecord, Process, Saved
 from kubevip_election_raft._consensus.values.epoch import joining
-
-from . import recovery
-from .recovery import Recovery
-from .simulator import ViolationError
-from .weather import Machine
 
 pytestmark = pytest.mark.computing
 

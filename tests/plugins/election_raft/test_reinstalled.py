@@ -7,6 +7,8 @@ from random import Random
 import pytest
 from anyio import CancelScope, Event, create_task_group, sleep
 from attrs import evolve
+from tests.plugins.election_raft.certificates import make_keys
+from tests.plugins.election_raft.members import Stand, config, host, knows_all, moved
 from tests.waiting import until
 
 from kubevip.errors import ElectionError
@@ -15,9 +17,6 @@ from kubevip_election_raft._consensus import resets
 from kubevip_election_raft._consensus.state import lost_disks
 from kubevip_election_raft._membership.rejoin import SupersededError
 from kubevip_election_raft.plugin import RAFT
-
-from .certificates import make_keys
-from .members import Stand, config, host, knows_all, moved
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.on_asyncio]
 

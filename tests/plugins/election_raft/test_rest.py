@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 from tests.plugins.election_raft.group import Group
-from tests.plugins.election_raft.test_guests import lead
+from tests.plugins.election_raft.non_voters import lead
 
 from kubevip_election_raft._consensus import node
 from kubevip_election_raft._consensus.values.entries import Process

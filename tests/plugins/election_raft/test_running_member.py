@@ -10,6 +10,7 @@ from ipaddress import ip_address
 import pytest
 from anyio import create_task_group, sleep
 from attrs import evolve
+from tests.plugins.election_raft.members import Stand, config, host, knows_all
 from tests.waiting import until
 
 from kubevip import DrainedBackends, Duration, Machine, Outlook
@@ -19,8 +20,6 @@ from kubevip.testing import make_host
 from kubevip_election_raft._config import MemberConfig, Profile, TimingConfig
 from kubevip_election_raft._report.examination import examine
 from kubevip_election_raft.plugin import RAFT
-
-from .members import Stand, config, host, knows_all
 
 pytestmark = [pytest.mark.anyio, pytest.mark.on_asyncio]
 

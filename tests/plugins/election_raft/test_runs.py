@@ -2,12 +2,11 @@
 
 import pytest
 from attrs import evolve
+from tests.plugins.election_raft.group import Group
 
 from kubevip_election_raft._consensus.state.runs import COPY_SECONDS, RUNNING_SECONDS
 from kubevip_election_raft._consensus.values import messages as wire
 from kubevip_election_raft._consensus.values.entries import Entry, HardState, MemberRecord, Process, Saved, SetMembers
-
-from .group import Group
 
 
 @pytest.fixture

@@ -7,14 +7,13 @@ from itertools import pairwise
 from random import Random
 
 import pytest
+from tests.plugins.election_raft.group import Group, InFlight, fresh
 
 from kubevip_election_raft._candidates import _cause_of
 from kubevip_election_raft._consensus.values.entries import Entry, HardState, MemberRecord, NoOp, Saved, SetMembers
 from kubevip_election_raft._consensus.values.messages import Offer, VoteRequest, VoteResponse
 from kubevip_election_raft._consensus.values.ready import Ready, Role
 from kubevip_election_raft._consensus.values.timing import DEFAULT, FAST, RELAXED, Timing
-
-from .group import Group, InFlight, fresh
 
 P = DEFAULT.promise_seconds
 

@@ -18,12 +18,11 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from tests.plugins.election_raft.group import Group, InFlight
 from tests.transcripts import compare_with_file
 
 from kubevip_election_raft._consensus.values.entries import MemberRecord, NoOp
 from kubevip_election_raft._consensus.values.messages import Goodbye
-
-from .group import Group, InFlight
 
 SCRIPTS = sorted((Path(__file__).parent / "testdata").glob("*.txt"))
 

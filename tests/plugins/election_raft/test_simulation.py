@@ -17,6 +17,8 @@ from random import Random
 import pytest
 from attrs import evolve
 from tests.checkout import ROOT
+from tests.plugins.election_raft.simulator import ViolationError, World, failures, main
+from tests.plugins.election_raft.weather import Machine, Weather, draw_weather
 from tests.stages import two_quick
 
 from kubevip_election_raft._consensus.node import Node
@@ -35,9 +37,6 @@ from kubevip_election_raft._consensus.values.messages import (
     TimeoutNow,
 )
 from kubevip_election_raft._consensus.values.ready import Failover, Ready, Role
-
-from .simulator import ViolationError, World, failures, main
-from .weather import Machine, Weather, draw_weather
 
 pytestmark = pytest.mark.computing
 

@@ -3,13 +3,12 @@
 from random import Random
 
 import pytest
+from tests.plugins.election_raft.group import Group
 
 from kubevip_election_raft._consensus.values.messages import AppendEntries, Goodbye
 from kubevip_election_raft._consensus.values.timing import STEADY
 from kubevip_election_raft._election import STEADY_VOTE_SECONDS
 from kubevip_election_raft._report.remedies import describe_lease_failures
-
-from .group import Group
 
 PROMISE = STEADY.promise_seconds
 

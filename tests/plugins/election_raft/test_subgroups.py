@@ -7,16 +7,15 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from attrs import evolve
+from tests.plugins.election_raft.cluster import ViolationError
+from tests.plugins.election_raft.edits import EditedWorld
+from tests.plugins.election_raft.faults import World
+from tests.plugins.election_raft.weather import Machine, Weather
 from tests.stages import two_quick
 
 from kubevip_election_raft._consensus.promise.voter_side import Promises
 from kubevip_election_raft._consensus.values.messages import PromiseRequest, PromiseResponse
 from kubevip_election_raft._consensus.values.ready import UsableAddresses
-
-from .cluster import ViolationError
-from .edits import EditedWorld
-from .faults import World
-from .weather import Machine, Weather
 
 if TYPE_CHECKING:
     from kubevip_election_raft._consensus.node import Node

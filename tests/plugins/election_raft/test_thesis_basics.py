@@ -6,6 +6,8 @@ from random import Random
 
 import pytest
 from attrs import evolve
+from tests.plugins.election_raft.group import Group, initial_cluster
+from tests.plugins.election_raft.thesis import P, append, entry, free_group, lead, logs, stand, vote_request, with_log
 
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.entries import (
@@ -26,9 +28,6 @@ from kubevip_election_raft._consensus.values.messages import (
 )
 from kubevip_election_raft._consensus.values.ready import Ready, Role
 from kubevip_election_raft._consensus.values.timing import DEFAULT, FAST, RELAXED, Timing
-
-from .group import Group, initial_cluster
-from .thesis import P, append, entry, free_group, lead, logs, stand, vote_request, with_log
 
 # 3.3 Terms
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import pytest
+from tests.plugins.election_raft.group import Group
+from tests.plugins.election_raft.thesis import P, append, entry, free_group, lead
 
 from kubevip_election_raft._consensus.values.entries import (
     GroupState,
@@ -19,9 +21,6 @@ from kubevip_election_raft._consensus.values.messages import (
 )
 from kubevip_election_raft._consensus.values.ready import Role
 from kubevip_election_raft._consensus.values.sizes import MAX_COMMITTED_ENTRIES
-
-from .group import Group
-from .thesis import P, append, entry, free_group, lead
 
 # 5 Log compaction
 

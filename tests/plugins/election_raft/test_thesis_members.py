@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from tests.plugins.election_raft.group import Group
+from tests.plugins.election_raft.thesis import P, append, free_group, vote_request
+
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.entries import (
     Entry,
@@ -18,9 +21,6 @@ from kubevip_election_raft._consensus.values.messages import (
 )
 from kubevip_election_raft._consensus.values.ready import Ready, Role
 from kubevip_election_raft._consensus.values.timing import CLOCK_RATIO
-
-from .group import Group
-from .thesis import P, append, free_group, vote_request
 
 # 4.1 Membership: one member at a time
 

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import pytest
+from tests.plugins.election_raft.group import Group
+from tests.plugins.election_raft.simulator import World
+from tests.plugins.election_raft.weather import HARMS, Weather
 
 from kubevip_election_raft._consensus.values.timing import DEFAULT, FAST, RELAXED
-
-from .group import Group
-from .simulator import World
-from .weather import HARMS, Weather
 
 
 @pytest.mark.parametrize(("old", "new"), [(DEFAULT, RELAXED), (RELAXED, DEFAULT), (RELAXED, FAST), (FAST, RELAXED)])

@@ -5,24 +5,20 @@ from __future__ import annotations
 import errno
 import logging
 import socket
-from collections.abc import AsyncGenerator, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
 from ipaddress import ip_address
-from random import Random
 from typing import Any
 
 import anyio.lowlevel
 import pytest
-from anyio import create_task_group, fail_after, to_thread
-from tests.plugins.election_raft.group import encode
+from anyio import fail_after
+from tests.plugins.election_raft.peers import Peer, frame, talk
 from tests.waiting import until
 
 from kubevip.errors import ElectionError
-from kubevip.testing import free_port
-from kubevip_election_raft._consensus.values.entries import MemberRecord
 from kubevip_election_raft._consensus.values.epoch import EPOCH_STEP
 from kubevip_election_raft._consensus.values.messages import (
-    Introduction,
     Message,
     MoveRequest,
     MoveResponse,
@@ -30,114 +26,21 @@ from kubevip_election_raft._consensus.values.messages import (
     Process,
 )
 from kubevip_election_raft._tls.channel import PlainChannel
-from kubevip_election_raft._tls.keyring import Keyring
 from kubevip_election_raft._wire import transport
 from kubevip_election_raft._wire.codec import (
     LARGEST_FRAME_BYTES,
     VERSIONS,
     Decoder,
-    Frame,
     Hello,
-    Payload,
     Ping,
     Welcome,
 )
 from kubevip_election_raft._wire.connection import Connection
-from kubevip_election_raft._wire.identity import Identity
 from kubevip_election_raft._wire.link import Link
 from kubevip_election_raft._wire.tcp import admission
 from kubevip_election_raft._wire.tcp.sockets import Endpoint, listening
-from kubevip_election_raft._wire.transport import Transport
 
 pytestmark = pytest.mark.anyio
-
-NAMES = ("n1", "n2", "n3")
-
-
-class Peer:
-    """A member's transport, its received messages, and the ends of connections that it noticed."""
-
-    def __init__(
-        self,
-        name: str,
-        port: int,
-        *,
-        cluster: str = "rack-7",
-        incarnation: int = 1,
-        epoch: int = 0,
-        keyring: Keyring | None = None,
-        versions: tuple[int, ...] = VERSIONS,
-    ) -> None:
-        self.endpoints = {n: Endpoint(address=ip_address(f"127.0.0.{i}"), port=port) for i, n in enumerate(NAMES, 1)}
-        self.name = name
-        self.received = list[tuple[str, Payload]]()
-        self.lost = list[str]()
-        self.secret_hash = ""
-        self.met = list[tuple[str, Introduction, str]]()
-        self.identity = Identity(
-            process=Process(name=name, incarnation=incarnation),
-            cluster=cluster,
-            own=self.endpoints[name],
-            software="0.1.0",
-            epoch=epoch,
-            versions=versions,
-        )
-        self.transport = Transport(
-            self.identity,
-            {n: endpoint for n, endpoint in self.endpoints.items() if n != name},
-            keyring or Keyring(name, None),
-            self,
-            clock=lambda: 0.0,
-            rng=Random(1),
-        )
-
-    # The methods of `TransportHandler`
-
-    def on_messages(self, sender, messages):
-        self.received.extend((sender.name, message) for message in messages)
-
-    def on_disconnected(self, peer):
-        self.lost.append(peer)
-
-    def on_closed(self, sender):
-        pass
-
-    def on_introduction(self, sender, introduction, source):
-        self.met.append((sender.name, introduction, source))
-
-    def on_later_epoch(self, peer, epoch):
-        pass
-
-    def on_ping(self, peer, ping):
-        pass
-
-    def make_ping(self):
-        return Ping(secret_hash=self.secret_hash)
-
-    def introduce_to(self, peer):
-        return Introduction(members=tuple(MemberRecord(name=n) for n in NAMES))
-
-    def check_compatibility(self, introduction):
-        return ""
-
-    def check_process(self, sender):
-        return ""
-
-    @asynccontextmanager
-    async def running(self) -> AsyncGenerator[None]:
-        with listening(self.endpoints[self.name], 16) as listener:
-            async with create_task_group() as tg:
-                tg.start_soon(self.transport.run, listener)
-                yield
-                tg.cancel_scope.cancel()
-
-    def problem(self, peer: str) -> str:
-        return self.transport.links[peer].problem
-
-
-@pytest.fixture
-def port() -> int:
-    return free_port("127.0.0.1", "127.0.0.2", "127.0.0.3")
 
 
 async def test_messages_arrive_in_order_in_both_directions(port: int) -> None:
@@ -323,28 +226,6 @@ async def test_members_of_two_epochs_refuse_each_other(port: int) -> None:
         await until(lambda: recovered.problem("n1").startswith("epoch 0 is over"))
     assert later == {("n2", EPOCH_STEP)}
     assert old.met == recovered.met == []
-
-
-async def talk(port: int, *data: bytes, source: str = "127.0.0.9", wait: bool = True) -> bytes:
-    """Say something to n1 as a stranger; return everything that it says before it hangs up."""
-
-    def run() -> bytes:
-        answer = b""
-        with socket.create_connection(("127.0.0.1", port), timeout=10, source_address=(source, 0)) as connection:
-            for part in data:
-                connection.sendall(part)
-            try:
-                while wait and (more := connection.recv(4096)):
-                    answer += more
-            except ConnectionResetError:
-                pass
-        return answer
-
-    return await to_thread.run_sync(run)
-
-
-def frame(message: Payload, *, name: str = "n2", cluster: str = "rack-7", incarnation: int = 1) -> bytes:
-    return encode(Frame(cluster=cluster, sender=Process(name=name, incarnation=incarnation), message=message))
 
 
 @pytest.mark.parametrize(

@@ -2,6 +2,7 @@
 
 import pytest
 from attrs import evolve
+from tests.plugins.election_raft.group import Group
 
 from kubevip import DrainedBackends
 from kubevip_election_raft._candidates import _cause_of
@@ -12,8 +13,6 @@ from kubevip_election_raft._consensus.values.entries import Grant, Placement, Pr
 from kubevip_election_raft._membership.gossip import Gossip
 from kubevip_election_raft._report.remedies import describe_lease_failures
 from kubevip_election_raft._wire.codec import Ping
-
-from .group import Group
 
 #: The watchdog's patience, the time until the holder reports, and one review.
 FEW_SECONDS = 4.1

@@ -9,6 +9,10 @@ from random import Random
 
 import pytest
 from attrs import evolve
+from tests.plugins.election_raft.driver_rig import VOTE, Rig
+from tests.plugins.election_raft.group import Group
+from tests.plugins.election_raft.simulator import ViolationError, World
+from tests.plugins.election_raft.weather import HARMS, Machine, draw_weather
 
 from kubevip import Latest
 from kubevip.errors import ElectionError
@@ -18,11 +22,6 @@ from kubevip_election_raft._consensus.values.continuation import Continuation
 from kubevip_election_raft._consensus.values.ready import Lease
 from kubevip_election_raft._handover import handing_over
 from kubevip_election_raft._serialization import parse, to_plain
-
-from .group import Group
-from .simulator import ViolationError, World
-from .test_driver import VOTE, Rig
-from .weather import HARMS, Machine, draw_weather
 
 pytestmark = pytest.mark.computing
 

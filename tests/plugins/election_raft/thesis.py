@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from tests.plugins.election_raft.group import Group, fresh
+
 from kubevip_election_raft._consensus.values.entries import (
     Entry,
     HardState,
@@ -19,8 +21,6 @@ from kubevip_election_raft._consensus.values.messages import (
 )
 from kubevip_election_raft._consensus.values.ready import Role
 from kubevip_election_raft._consensus.values.timing import DEFAULT
-
-from .group import Group, fresh
 
 P = DEFAULT.promise_seconds
 

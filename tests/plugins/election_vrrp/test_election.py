@@ -10,33 +10,16 @@ from random import Random
 import pytest
 from anyio import current_time, sleep
 from attrs import evolve
+from tests.plugins.election_vrrp.pair import ADVERT, MEMBERS, PAIR, STRANGER, deliver, start_pair
 from tests.plugins.election_vrrp.segment import VIP, config_of, open_segment
 
 from kubevip import Following, Leading
 from kubevip.errors import ElectionError
-from kubevip_election_vrrp._protocol.advertisement import MULTICAST, Advertisement, Packet, decode, encode
+from kubevip_election_vrrp._protocol.advertisement import MULTICAST, Packet, decode, encode
 
 pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time, pytest.mark.on_asyncio]
 
-MEMBERS = [{"name": "n1", "priority": 150}, {"name": "n2", "priority": 100}]
-PAIR = config_of(id=51, members=MEMBERS)
 TAKEOVER = 0.3 + 156 / 256 * 0.1  # of priority 100
-STRANGER = ip_address("10.0.0.9")
-ADVERT = Advertisement(version=3, router_id=51, priority=200, interval_seconds=0.1, addresses=(VIP.address.packed,))
-
-
-async def start_pair(segment, config=PAIR, **placement):
-    """Return both nodes when the first one holds."""
-    first = segment.start("n1", config, **placement)
-    await sleep(4 * config.interval_seconds + 1)
-    second = segment.start("n2", config, **placement)
-    await sleep(2 * config.interval_seconds)
-    assert segment.holders() == ["n1"]
-    return first, second
-
-
-def deliver(segment, node: str, packet: Packet) -> None:
-    next(link for link in segment.links if link.node == node).deliver(packet)
 
 
 async def test_backup_names_the_holder_and_sends_nothing(tmp_path) -> None:

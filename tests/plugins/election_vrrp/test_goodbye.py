@@ -7,8 +7,8 @@ import json
 import pytest
 from anyio import current_time, sleep
 from attrs import evolve
+from tests.plugins.election_vrrp.pair import ADVERT, MEMBERS, STRANGER, deliver, start_pair
 from tests.plugins.election_vrrp.segment import config_of, open_segment
-from tests.plugins.election_vrrp.test_election import ADVERT, MEMBERS, STRANGER, deliver, start_pair
 
 from kubevip import Leading
 from kubevip_election_vrrp._protocol.advertisement import MULTICAST, Packet, encode

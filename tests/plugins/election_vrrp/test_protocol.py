@@ -10,15 +10,12 @@ from scapy.layers.inet import IP
 from scapy.layers.inet6 import IPv6
 from scapy.layers.vrrp import VRRP, VRRPv3
 from scapy.utils import checksum
+from tests.support.samples.vrrp import OTHER, PEER, SECRET, SOURCE, V2, V3, VIP
 
-from kubevip_election_vrrp._protocol.advertisement import MULTICAST, PASS, Advertisement, Malformed, decode, encode
+from kubevip_election_vrrp._protocol.advertisement import MULTICAST, Malformed, decode, encode
 from kubevip_election_vrrp._protocol.mismatch import find_mismatch, is_foreign
 from kubevip_election_vrrp._protocol.router import Rank, Router, State, rank_of, weigh
 
-SOURCE, PEER, VIP, OTHER = (ip_address(f"10.0.0.{it}") for it in (1, 2, 100, 101))
-V3 = Advertisement(version=3, router_id=51, priority=150, interval_seconds=0.1, addresses=(VIP.packed, OTHER.packed))
-V2 = evolve(V3, version=2, interval_seconds=2.0)
-SECRET = evolve(V2, authentication=PASS, password=b"abcde")
 FIELDS = {"vrid": 51, "priority": 150, "ipcount": 2, "addrlist": [str(VIP), str(OTHER)]}
 
 

@@ -2,8 +2,8 @@
 
 import pytest
 from anyio import sleep
+from tests.plugins.election_vrrp.pair import MEMBERS, PAIR, start_pair
 from tests.plugins.election_vrrp.segment import config_of, open_segment
-from tests.plugins.election_vrrp.test_election import MEMBERS, PAIR, start_pair
 from tests.waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]

@@ -10,10 +10,11 @@ from pathlib import Path
 import pytest
 from anyio import create_task_group, fail_after
 from attrs import evolve
+from tests.plugins.exec.configs import config
 from tests.users import needs_other_users, outside_user_namespace
 from tests.waiting import until
 
-from kubevip import Machine, Outlook, Section, Severity, VirtualIP, structure
+from kubevip import Machine, Outlook, Severity, VirtualIP
 from kubevip.errors import AnnounceError, ConfigError
 from kubevip.testing import Wire, check_announcer, check_health_check, make_host, make_tenure
 from kubevip_exec._hooks import Hooks
@@ -23,10 +24,6 @@ from kubevip_observing.commands.programs import CommandError, UnsafeProgramError
 from kubevip_observing.commands.running import run_command
 
 pytestmark = pytest.mark.anyio
-
-
-def config(provider, **keys):
-    return structure(Section(provider="exec", data=keys), provider.config)
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from tests.integration.looking import eventually
-from tests.plugins.exec.test_exec import config
+from tests.plugins.exec.configs import config
 from tests.users import needs_other_users
 
 from kubevip import Machine, Outlook, Severity

@@ -5,7 +5,7 @@ import math
 import pytest
 from anyio import current_time, move_on_after, sleep
 from attrs import evolve
-from tests.libs.observing.test_changes import node as node
+from tests.support.observed_node import node as node
 
 from kubevip import Section, structure
 from kubevip_exec import _running

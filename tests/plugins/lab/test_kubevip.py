@@ -7,32 +7,16 @@ import os
 import shutil
 import signal
 import subprocess
-import sys
 import time
 from typing import TYPE_CHECKING
 
 import pytest
+from tests.support.lab_command import KUBEVIP, lab
 
 if TYPE_CHECKING:
     from pathlib import Path
 
 pytestmark = [pytest.mark.netns, pytest.mark.slow, pytest.mark.timeout(240)]
-
-KUBEVIP = (sys.executable, "-P", "-m", "kubevip")
-
-
-def lab(*arguments: str, directory: Path) -> subprocess.CompletedProcess[str]:
-    """Run a command of the lab. Its Kubernetes API is the fake one, which starts at once."""
-    nowhere = str(directory / "nowhere")
-    fake = {"KUBEBUILDER_ASSETS": nowhere, "XDG_CACHE_HOME": nowhere} if "k8s" in arguments else {}
-    return subprocess.run(
-        [*KUBEVIP, "lab", *arguments],
-        capture_output=True,
-        text=True,
-        check=False,
-        env={**os.environ, "TMPDIR": str(directory), **fake},
-        timeout=220,
-    )
 
 
 @pytest.mark.long

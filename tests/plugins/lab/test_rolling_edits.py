@@ -1,7 +1,7 @@
 """Edits reach real daemons one after the other, while a client checks that exactly one node answers."""
 
 import pytest
-from tests.plugins.lab.test_maintenance import play
+from tests.plugins.lab.maintenance import play
 from tests.stages import long_except
 
 pytestmark = [pytest.mark.netns, pytest.mark.slow, pytest.mark.timeout(600)]

@@ -1,7 +1,7 @@
 """Before its start `kubevip manager` checks the rights of its role, and the limit of its memory."""
 
 import pytest
-from tests.plugins.manager.test_translation import BGP, CONTROL_PLANE, IN_CLUSTER, SERVICES, written
+from tests.plugins.manager.variables import BGP, CONTROL_PLANE, IN_CLUSTER, SERVICES, written
 from tests.plugins.source_k8s.objects import service
 
 import kubevip_k8s

@@ -17,7 +17,7 @@ from kubevip_proxy_envoy._automatic import DRAIN_SECONDS, MAX_RETIRED, Automatic
 from kubevip_proxy_envoy._config import EnvoyOptions
 
 pytest.importorskip("envoy", reason="there is no Envoy for this machine")
-from . import http3  # needs aioquic, which the same machines lack
+from tests.plugins.proxy_envoy import http3  # needs aioquic, which the same machines lack
 
 pytestmark = [pytest.mark.anyio, pytest.mark.on_asyncio]  # aiohttp and aioquic run on nothing else
 

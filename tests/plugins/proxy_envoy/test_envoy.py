@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncGenerator
 
 pytest.importorskip("envoy", reason="there is no Envoy for this machine")
-from . import http3  # needs aioquic, which the same machines lack
+from tests.plugins.proxy_envoy import http3  # needs aioquic, which the same machines lack
 
 pytestmark = [pytest.mark.anyio, pytest.mark.on_asyncio]  # grpclib runs on nothing else
 

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
-from tests.libs.dataplane.bench import Bench
+from tests.libs.dataplane.bench import Bench, Server, is_readable
 
 from kubevip_dataplane.pem import key_of, read_pem
 from kubevip_dataplane.worker import Message, Target
@@ -19,6 +19,8 @@ from kubevip_proxy_http._relay.settings import HttpSettings
 
 GET = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
+
+CHUNKED = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
 
 
 def request_for(target: bytes, lines: bytes = b"", method: bytes = b"GET") -> Request:
@@ -80,3 +82,35 @@ class HttpBench(Bench):
 
         self.until(is_complete)
         return bytes(received)
+
+
+def asked(bench: HttpBench, servers: list[Server], client: socket.socket, request: bytes) -> tuple[int, bytes, bytes]:
+    """Send and answer `request`; return the backend's index, the request that it got, and the client's response."""
+    client.send(request)
+    open_ = {index: [*server.taken] for index, server in enumerate(servers)}
+    found: list[tuple[int, socket.socket]] = []
+
+    def has_come() -> bool:
+        for index, server in enumerate(servers):
+            if is_readable(server.listening):
+                sock, _ = server.listening.accept()
+                sock.setblocking(False)
+                server.taken.append(sock)
+                open_[index].append(sock)
+            found.extend((index, sock) for sock in open_[index] if is_readable(sock))
+        return bool(found)
+
+    bench.until(has_come)
+    index, taken = found[0]
+    received = bench.receive(taken, b"\r\n\r\n")
+    taken.send(OK)
+    return index, received, bench.receive(client, b"ok")
+
+
+def begin(bench: HttpBench, server: Server, head: bytes = GET) -> tuple[socket.socket, socket.socket]:
+    """Return a new client, and the new connection on which `server` has read its head."""
+    client = bench.client()
+    client.send(head)
+    taken = bench.taken(server)
+    bench.receive(taken, b"\r\n\r\n")
+    return client, taken

@@ -5,8 +5,7 @@ from typing import Any
 
 import pytest
 from tests.libs.dataplane.bench import Server
-
-from .bench import HttpBench
+from tests.plugins.proxy_http.bench import HttpBench
 
 
 @pytest.fixture

@@ -4,8 +4,7 @@ import socket
 
 import pytest
 from tests.libs.dataplane.bench import Server
-
-from .bench import GET, OK
+from tests.plugins.proxy_http.bench import GET, OK
 
 
 @pytest.mark.parametrize(("options", "seconds"), [({}, 5), ({"half_closed_timeout": 1.0}, 1)])

@@ -3,10 +3,9 @@
 from ipaddress import IPv4Network
 
 import pytest
+from tests.plugins.proxy_http.bench import HttpBench
 
 from kubevip_proxy_http._config import HttpOptions, wire_options
-
-from .bench import HttpBench
 
 PATH = b"/.well-known/acme-challenge/"
 

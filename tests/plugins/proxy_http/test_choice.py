@@ -3,46 +3,20 @@
 from __future__ import annotations
 
 import json
-import socket
 from collections.abc import Callable
 from ipaddress import IPv4Network
 from pathlib import Path
 
 import pytest
-from tests.libs.dataplane.bench import Server, is_readable
-from tests.plugins.proxy_http.bench import request_for
+from tests.libs.dataplane.bench import Server
+from tests.plugins.proxy_http.bench import GET, OK, HttpBench, asked, request_for
 
 from kubevip_proxy_http._config import AccessLog, Route
 from kubevip_proxy_http._message.conditions import Matcher
 from kubevip_proxy_http._message.routing import Route as Rule
 from kubevip_proxy_http._message.routing import Routes
 
-from .bench import GET, OK, HttpBench
-
 Make = Callable[..., HttpBench]
-
-
-def asked(bench: HttpBench, servers: list[Server], client: socket.socket, request: bytes) -> tuple[int, bytes, bytes]:
-    """Send and answer `request`; return the backend's index, the request that it got, and the client's response."""
-    client.send(request)
-    open_ = {index: [*server.taken] for index, server in enumerate(servers)}
-    found: list[tuple[int, socket.socket]] = []
-
-    def has_come() -> bool:
-        for index, server in enumerate(servers):
-            if is_readable(server.listening):
-                sock, _ = server.listening.accept()
-                sock.setblocking(False)
-                server.taken.append(sock)
-                open_[index].append(sock)
-            found.extend((index, sock) for sock in open_[index] if is_readable(sock))
-        return bool(found)
-
-    bench.until(has_come)
-    index, taken = found[0]
-    received = bench.receive(taken, b"\r\n\r\n")
-    taken.send(OK)
-    return index, received, bench.receive(client, b"ok")
 
 
 @pytest.mark.parametrize(

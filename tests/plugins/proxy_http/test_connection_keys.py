@@ -4,10 +4,9 @@ from ipaddress import ip_network
 
 import pytest
 from tests.libs.dataplane.bench import Server
+from tests.plugins.proxy_http.bench import GET, OK
 
 from kubevip_proxy_http._config import RequestHeaders, Route
-
-from .bench import GET, OK
 
 END = b"\r\n\r\n"
 

@@ -12,6 +12,7 @@ from typing import Any
 import h11
 import pytest
 from attrs import frozen
+from tests.support.samples.http_messages import PIECES
 
 from kubevip_proxy_http._message.bodies import Chunks
 from kubevip_proxy_http._message.forwarding import Forwarding, head_of
@@ -36,14 +37,6 @@ RESPONSES = (
     b"HTTP/1.1 200\r\nContent-Length: 0\r\n\r\n",
     b"HTTP/1.1 500 x y\r\nTransfer-Encoding: chunked\r\n\r\n10\r\n0123456789abcdef\r\n0\r\nT: 1\r\n\r\n",
 )
-PIECES = [
-    *(bytes([number]) for number in (0, 9, 10, 11, 13, 32, 127, 128, 255)),
-    *(b"\r\n", b"\r\n ", b"\r\n\t", b":", b" :", b";", b",", b"0", b"5", b"-1", b"+5", b"0x5", b'"', b"\\", b"="),
-    *(b"Content-Length: 5\r\n", b"Content-Length: 6\r\n", b"content-length:5, 5\r\n", b"FFFFFFFFFFFFFFFF"),
-    *(b"Transfer-Encoding: chunked\r\n", b"Transfer-Encoding: gzip, chunked\r\n", b"Transfer-Encoding: xchunked\r\n"),
-    *(b"Transfer-Encoding : chunked\r\n", b"Host: y\r\n", b"Connection: content-length\r\n", b"chunked"),
-    *(b"GET / HTTP/1.1\r\n\r\n", b"HTTP/1.0", b"HTTP/1.1", b"HTTP/2.0", b"http://x/"),
-]
 
 
 @frozen(kw_only=True)

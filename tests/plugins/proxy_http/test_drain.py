@@ -5,8 +5,7 @@ from __future__ import annotations
 from contextlib import closing
 
 from tests.libs.dataplane.bench import Server
-
-from .bench import HttpBench
+from tests.plugins.proxy_http.bench import HttpBench
 
 
 def test_draining_listener_answers_a_request_on_its_way() -> None:

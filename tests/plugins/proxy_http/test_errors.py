@@ -6,8 +6,7 @@ from collections.abc import Callable
 
 import pytest
 from tests.libs.dataplane.bench import Server, SilentServer, reset
-
-from .bench import GET, OK, HttpBench
+from tests.plugins.proxy_http.bench import GET, OK, HttpBench
 
 Make = Callable[..., HttpBench]
 

@@ -11,6 +11,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
+from tests.plugins.proxy_http.authority import Authority
+from tests.plugins.proxy_http.samples import ORIGINAL
 from tests.waiting import wait_until
 
 from kubevip.control import Client
@@ -18,9 +20,6 @@ from kubevip.errors import KubevipError
 from kubevip_lab._network.daemon import Daemon
 from kubevip_lab._network.network import SUBNET, open_network
 from kubevip_lab._network.sandbox import call
-
-from .authority import Authority
-from .test_plugin import ORIGINAL
 
 if TYPE_CHECKING:
     from kubevip_lab._network.host import Host

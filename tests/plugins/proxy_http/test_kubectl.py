@@ -12,13 +12,12 @@ import anyio
 import pytest
 from tests.apiserver.kubelet import EXIT_CODE, open_kubelet
 from tests.apiserver.servers import ApiServer, find_kubectl
+from tests.plugins.proxy_http.authority import Authority
 
 from kubevip import Backend, Listener
 from kubevip.testing import free_port, make_host
 from kubevip_proxy_http._config import BackendTls, Certificate, FrontTls, HttpConfig, HttpOptions
 from kubevip_proxy_http.plugin import HTTP
-
-from .authority import Authority
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

@@ -7,15 +7,11 @@ from ipaddress import IPv4Network
 
 import pytest
 from tests.libs.dataplane.bench import Server
+from tests.plugins.proxy_http.bench import CHUNKED, GET, OK, asked, begin
 
 from kubevip import RequestCounts
 from kubevip_proxy_http._config import AccessLog
 
-from .bench import GET, OK
-from .test_choice import asked
-from .test_reuse import begin
-
-CHUNKED = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
 LINKS = b"HTTP/1.1 200 OK\r\n" + b"Link: </a>\r\n" * 300 + b"Content-Length: 2\r\n\r\nok"
 
 

@@ -5,24 +5,12 @@ from ipaddress import ip_address
 
 import pytest
 from tests.libs.dataplane.bench import Server, is_readable, own_address
+from tests.plugins.proxy_http.bench import CHUNKED, GET, OK, begin
+from tests.support.samples.http_messages import CHUNKS, HEADERS
 
 from kubevip_proxy_http._message.bodies import Chunks
 from kubevip_proxy_http._message.grammar import Refused
 from kubevip_proxy_http._message.heads import RequestReader, ResponseReader
-
-from .bench import GET, OK
-from .test_legal import CHUNKED
-from .test_reuse import begin
-
-HEADERS = [
-    b"Content-Length: 2\r\ncontent-length:2",
-    b"Content-Length: 2, 2",
-    b"Content-Length : 2",
-    b"Content-Length:\r\n\t2",
-    b"Transfer-Encoding: identity\r\nContent-Length: 2",
-    b"Host: a b\nContent-Length: 2",
-]
-CHUNKS = [b"2  \r\nok\r\n0 \r\nA: b\r\n\r\n", b"2\nok\n0\nA: b\n\n", b"2\r\nok\r\n0\r\nA: b\n\r\n"]
 
 
 @pytest.mark.parametrize("step", [1, 999])

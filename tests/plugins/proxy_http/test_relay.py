@@ -8,8 +8,7 @@ from collections.abc import Callable
 
 import pytest
 from tests.libs.dataplane.bench import Server, is_writable
-
-from .bench import GET, OK, HttpBench
+from tests.plugins.proxy_http.bench import GET, OK, HttpBench
 
 Make = Callable[..., HttpBench]
 

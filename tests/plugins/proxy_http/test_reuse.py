@@ -7,23 +7,13 @@ from collections.abc import Callable
 
 import pytest
 from tests.libs.dataplane.bench import Server, is_readable
+from tests.plugins.proxy_http.bench import GET, OK, HttpBench, begin
 
 from kubevip_dataplane.worker import RETRY_SECONDS
-
-from .bench import GET, OK, HttpBench
 
 Make = Callable[..., HttpBench]
 
 PUT = b"PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n"
-
-
-def begin(bench: HttpBench, server: Server, head: bytes = GET) -> tuple[socket.socket, socket.socket]:
-    """Return a new client, and the new connection on which `server` has read its head."""
-    client = bench.client()
-    client.send(head)
-    taken = bench.taken(server)
-    bench.receive(taken, b"\r\n\r\n")
-    return client, taken
 
 
 def test_put_is_not_repeated_without_its_body(make_bench: Make) -> None:

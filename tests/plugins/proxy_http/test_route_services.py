@@ -3,22 +3,21 @@
 import socket
 import ssl
 import time
-from contextlib import asynccontextmanager
-from http.client import HTTPConnection, HTTPSConnection
 
 import pytest
 from anyio import to_thread
 from attrs import evolve
 from tests.integration.traffic import backend
-from tests.libs.dataplane.test_edits import ONCE, open_rig
 from tests.plugins.proxy_http.authority import Authority
 from tests.plugins.proxy_http.bench import request_for
+from tests.support.proxies.every_proxy import ONCE, open_rig
+from tests.support.proxies.http_routes import get, read, serving
 from tests.waiting import until
 
-from kubevip import Backend, Section, structure
+from kubevip import Backend
 from kubevip.errors import ConfigError
 from kubevip.status import problems_of
-from kubevip_proxy_http._config import HttpOptions, wire_options
+from kubevip_proxy_http._config import wire_options
 from kubevip_proxy_http._message.forwarding import Forwarding
 from kubevip_proxy_http._message.grammar import Refused
 from kubevip_proxy_http._relay.settings import HttpSettings
@@ -27,10 +26,6 @@ from kubevip_proxy_http.plugin import HTTP
 pytestmark = pytest.mark.on_asyncio
 
 OFFICE = {"sourceRanges": ["192.168.7.0/24"]}
-
-
-def read(**keys):
-    return structure(Section(provider="http", data=keys), HttpOptions)
 
 
 def route_of(routes, target, lines=b"", *, host=b"shop.test", method=b"GET", source="10.0.0.1", order="written"):
@@ -123,31 +118,6 @@ def test_order_decides_between_routes_that_both_fit():
 def test_route_that_cannot_work_is_refused(keys, said):
     with pytest.raises(ConfigError, match=said):
         read(**keys)
-
-
-@asynccontextmanager
-async def serving(rig, *backends, check=None, **keys):
-    listener = evolve(rig.listener(*backends, check=check), options=read(**keys))
-    async with rig.proxy.serve(listener, rig.reports.append) as served:
-        yield served
-
-
-async def get(rig, path="/shop", method="GET", body=None, context=None, **fields):
-    """Return the status, the body and the fields of an answer."""
-
-    def ask():
-        place = ("127.0.0.1", rig.port)
-        connection = (
-            HTTPSConnection(*place, timeout=20, context=context) if context else HTTPConnection(*place, timeout=20)
-        )
-        try:
-            connection.request(method, path, body, {"Host": "shop.test", **fields})
-            response = connection.getresponse()
-            return response.status, response.read().decode(), response.headers
-        finally:
-            connection.close()
-
-    return await to_thread.run_sync(ask)
 
 
 @pytest.mark.process

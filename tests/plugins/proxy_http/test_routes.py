@@ -7,16 +7,12 @@ from ipaddress import IPv4Network
 
 import pytest
 from tests.libs.dataplane.bench import Server
-from tests.plugins.proxy_http.bench import request_for
+from tests.plugins.proxy_http.bench import GET, OK, asked, begin, request_for
 
 from kubevip_proxy_http._config import Headers, Route
 from kubevip_proxy_http._message import routing
 from kubevip_proxy_http._message.conditions import Matcher
 from kubevip_proxy_http._message.grammar import Refused
-
-from .bench import GET, OK
-from .test_choice import asked
-from .test_reuse import begin
 
 LOOPBACK, OFFICE = (IPv4Network("127.0.0.0/8"),), (IPv4Network("192.0.2.0/24"),)
 

@@ -7,6 +7,7 @@ import os
 from random import Random
 
 import pytest
+from tests.support.samples.http_messages import COMMON, FIRST_LINES, FRAMING, HOSTS, OF_REQUESTS, OF_RESPONSES, UNUSUAL
 
 from kubevip_proxy_http._message import bodies
 from kubevip_proxy_http._message.fields import MAX_HEADERS
@@ -17,47 +18,6 @@ from kubevip_proxy_http._message.short_path import read_usual_request, read_usua
 
 ROUNDS = int(os.environ.get("KUBEVIP_FUZZ", "4000"))
 
-COMMON = [
-    b"Connection: keep-alive",
-    b"Connection: Close",
-    b"Content-Type: text/html; charset=utf-8",
-    b"Content-Length-Hint: 7",
-    b"X-Empty:",
-    b"X-Quote: Connection: keep-alive",
-    b"X-City: Z\xc3\xbcrich",
-    b"T: 1",
-]
-OF_REQUESTS = [
-    b"Authorization: Bearer a.b-c",
-    b"Connection: upgrade",
-    b"Cookie: a=b; c=d",
-    b"X-Forwarded-For: 192.0.2.7",
-    b"Expect: 100-continue",
-    b"Upgrade-Insecure-Requests: 1",
-    b"X-Forwarded-For: 192.0.2.7, 2001:db8::1",
-    b"X-Forwarded-Host: shop.example",
-    b"X-Forwarded-Port: 443",
-    b"X-Forwarded-Proto: https",
-    b"X-Forwarded-Server: edge",
-    b'Forwarded: for="[2001:db8::1]";proto=https',
-]
-OF_RESPONSES = [b"Keep-Alive: timeout=5, max=100", b"Set-Cookie: a=b", b"Set-Cookie: c=d", b'ETag: W/"1"']
-FRAMING = [b"Content-Length: 5", b"Content-Length: 0", b"Transfer-Encoding: chunked"]
-HOSTS = [b"Host: shop.example", b"Host: 192.0.2.1:8080", b"Host: [2001:db8::1]:80"]
-UNUSUAL = [
-    b"Connection: upgrade",
-    b"Connection: keep-alive, cookie",
-    b"Connection: close, x-empty",
-    b"Upgrade: websocket",
-    b"TE: trailers",
-    b"Proxy-Connection: keep-alive",
-    b"Authorization: NTLM a",
-    b"Proxy-Authorization: Negotiate a",
-    b"X_Forwarded_For: 192.0.2.9",
-    b"Content-Length: " + b"1" * 19,
-    b"Transfer-Encoding: chunked, gzip",
-]
-FIRST_LINES = [b"CONNECT /a HTTP/1.1", b"GET http://a/ HTTP/1.1", b"GET / HTTP/1.0", b"HTTP/1.0 200 OK"]
 FIRST_LINES += [b"HTTP/1.1 %d A" % status for status in (100, 101, 204, 304)]
 PIECES = [b"\r\n", b"\r\n\r\n", b"\r\n ", *(bytes([it]) for it in b"\0\t\n\v\r #,:;0a_\x7f\x80")]
 

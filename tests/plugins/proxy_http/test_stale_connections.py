@@ -8,12 +8,11 @@ from pathlib import Path
 
 import pytest
 from tests.libs.dataplane.bench import Server, reset
+from tests.plugins.proxy_http.bench import GET, OK
 from tests.waiting import wait_until
 
 from kubevip_dataplane.options import BackendLimit
 from kubevip_proxy_http._config import Route
-
-from .bench import GET, OK
 
 END = b"\r\n\r\n"
 POST = b"POST" + GET[3:]

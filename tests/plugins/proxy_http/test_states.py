@@ -7,9 +7,8 @@ from random import Random
 
 import pytest
 from tests.libs.dataplane.bench import Server
-
-from .bench import GET, OK
-from .test_chaos import Chaos
+from tests.plugins.proxy_http.bench import GET, OK
+from tests.plugins.proxy_http.chaos import Chaos
 
 SEEDS = int(os.environ.get("KUBEVIP_SEEDS", "2"))
 

@@ -5,13 +5,12 @@ from pathlib import Path
 
 import pytest
 from tests.libs.dataplane.bench import reset
+from tests.plugins.proxy_http.authority import Authority
+from tests.plugins.proxy_http.bench import OK
+from tests.support.proxies.tls_bench import TlsPeer, ask_site, encrypted, serve_sites
 
 from kubevip_proxy_http._config import BackendTls
 from kubevip_proxy_http._relay import backend_tls
-
-from .authority import Authority
-from .bench import OK
-from .test_tls import TlsPeer, ask_site, encrypted, serve_sites
 
 
 @pytest.fixture

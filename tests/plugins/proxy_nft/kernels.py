@@ -7,14 +7,16 @@ import subprocess
 import threading  # noqa: TID251 -- servers beside clients that block
 from collections import Counter
 from collections.abc import Awaitable, Callable, Generator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, asynccontextmanager, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
 import anyio
+from anyio.to_thread import run_sync
 from attrs import evolve, field, frozen
 from tests.ipv6 import wait_for_local_routes
+from tests.waiting import until
 
 from kubevip import Backend, Listener, ListenerHealth
 from kubevip._plugins.machine import read_machine
@@ -205,3 +207,46 @@ def say_soon(client: socket.socket) -> str:
         return ""
     finally:
         client.settimeout(5)
+
+
+def address_of(host, version):
+    return host.address if version == 4 else host.ipv6_address
+
+
+async def until_used(at, protocol, version, *names):
+    """Wait until new clients reach exactly these backends."""
+
+    def find_used():
+        try:
+            return who([ask(at, protocol, version) for _ in range(30)]).keys()
+        except OSError:
+            return ()
+
+    await until(lambda: run_sync(find_used), {*names})
+
+
+def is_reset(client):
+    """Whether a client that sends nothing has learnt of its end."""
+    client.setblocking(False)
+    try:
+        return client.recv(1, socket.MSG_PEEK) is None
+    except BlockingIOError:
+        return False
+    except ConnectionResetError:
+        client.close()
+        return True
+
+
+async def until_reset(clients):
+    waiting = {*clients}
+    await until(lambda: waiting.difference_update([*filter(is_reset, waiting)]) or len(waiting), 0)
+
+
+@asynccontextmanager
+async def open_proxy(provider, kernel):
+    if provider is NFT:
+        yield kernel
+        return
+    with TemporaryDirectory() as directory:
+        async with provider.open(provider.config(), make_host(Path(directory))) as proxy:
+            yield proxy

@@ -2,8 +2,7 @@
 
 import pytest
 from attrs import evolve
-from tests.plugins.proxy_nft.kernels import ask, listener, play, say, who
-from tests.plugins.proxy_nft.test_source_address_netns import open_proxy
+from tests.plugins.proxy_nft.kernels import ask, listener, open_proxy, play, say, who
 from tests.waiting import until
 
 from kubevip import BackendCheck

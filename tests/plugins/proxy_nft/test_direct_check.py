@@ -1,27 +1,12 @@
 """`kubevip check` and `kubevip plan` for direct return, on a machine with one subnet."""
 
-import json
-import subprocess
-import sys
-from pathlib import Path
-
 import pytest
+from tests.plugins.proxy_nft.commands import NEAR, kubevip
 
 pytestmark = pytest.mark.netns
 
 DIRECT = {"name": "web", "type": "tcp", "proxy": "nft", "port": 80, "bindTo": ["v4", "v6"], "nft": {"direct": True}}
-NEAR = [{"address": "192.0.2.81", "port": 80}]
 SITE = {"name": "site", "type": "http", "port": 80, "bindTo": "all", "backends": [{"url": "http://192.0.2.90:8080"}]}
-
-
-def kubevip(command, folder: Path, *balancers):
-    vips = [{"name": "v4", "address": "192.0.2.75"}, {"name": "v6", "address": "2001:db8::75", "interface": "e0"}]
-    config = {"apiVersion": "kubevip/v1", "elections": {"single": {}}, "virtualIPs": vips, "loadBalancers": balancers}
-    (file := folder / "kubevip.yaml").write_text(json.dumps(config))
-    script = 'ip link add e0 up type bridge && ip address add 192.0.2.70/24 dev e0 && exec "$@"'
-    arguments = ["unshare", "-rn", "sh", "-c", script, "-", sys.executable, "-m", "kubevip", command, str(file)]
-    done = subprocess.run(arguments, capture_output=True, text=True, check=False, timeout=100)
-    return done.returncode, done.stdout + done.stderr
 
 
 def test_plan_prints_what_backends_need(tmp_path):

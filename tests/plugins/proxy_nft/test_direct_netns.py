@@ -11,7 +11,22 @@ import pytest
 from anyio.to_thread import run_sync
 from attrs import evolve
 from tests.ipv6 import wait_for_local_routes
-from tests.plugins.proxy_nft.kernels import PORT, VIPS, ask, ignore, listener, play, run, say, say_soon, scene, who
+from tests.plugins.proxy_nft.kernels import (
+    PORT,
+    VIPS,
+    address_of,
+    ask,
+    ignore,
+    listener,
+    play,
+    run,
+    say,
+    say_soon,
+    scene,
+    until_reset,
+    until_used,
+    who,
+)
 from tests.waiting import until
 
 from kubevip import BackendCheck, Duration, Handover
@@ -42,42 +57,9 @@ def direct(protocol, version, *backends, **more):
     return listener(protocol, version, *backends, **{"options": DIRECT, "health_check": PATIENT, **more})
 
 
-def address_of(host, version):
-    return host.address if version == 4 else host.ipv6_address
-
-
-async def until_used(at, protocol, version, *names):
-    """Wait until new clients reach exactly these backends."""
-
-    def find_used():
-        try:
-            return who([ask(at, protocol, version) for _ in range(30)]).keys()
-        except OSError:
-            return ()
-
-    await until(lambda: run_sync(find_used), {*names})
-
-
 def connect_many(at, protocol, version, count=20):
     """Return new connections, each with the answer that names its backend."""
     return {client: say(client) for client in [at.connect(protocol, version) for _ in range(count)]}
-
-
-def is_reset(client):
-    """Whether a client that sends nothing has learnt of its end."""
-    client.setblocking(False)
-    try:
-        return client.recv(1, socket.MSG_PEEK) is None
-    except BlockingIOError:
-        return False
-    except ConnectionResetError:
-        client.close()
-        return True
-
-
-async def until_reset(clients):
-    waiting = {*clients}
-    await until(lambda: waiting.difference_update([*filter(is_reset, waiting)]) or len(waiting), 0)
 
 
 @pytest.mark.parametrize(("protocol", "version"), FORMS)

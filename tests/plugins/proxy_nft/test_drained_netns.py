@@ -3,8 +3,7 @@
 import pytest
 from anyio import sleep
 from attrs import evolve
-from tests.plugins.proxy_nft.kernels import ignore, listener, play, say, say_soon
-from tests.plugins.proxy_nft.test_direct_netns import until_used
+from tests.plugins.proxy_nft.kernels import ignore, listener, play, say, say_soon, until_used
 from tests.waiting import until
 
 from kubevip import BackendCheck, Duration

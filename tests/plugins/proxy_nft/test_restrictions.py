@@ -1,7 +1,7 @@
 """`kubevip check` enforces each restriction that the file alone shows."""
 
 import pytest
-from tests.plugins.proxy_nft.test_direct_check import NEAR, kubevip
+from tests.plugins.proxy_nft.commands import NEAR, kubevip
 
 pytestmark = pytest.mark.netns
 

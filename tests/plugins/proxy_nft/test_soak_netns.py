@@ -10,8 +10,8 @@ import anyio
 import pytest
 from attrs import evolve
 from tests.libs.dataplane.bench import reset
-from tests.libs.dataplane.test_soak import SECONDS, kill, size
 from tests.plugins.proxy_nft.kernels import Scene, ask, ignore, listener, play, run, say_soon
+from tests.support.proxies.soak import SECONDS, kill, size
 
 from kubevip import BackendCheck, Duration
 from kubevip.abc import Proxy

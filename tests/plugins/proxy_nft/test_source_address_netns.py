@@ -1,33 +1,19 @@
 """Backends see the chosen source address, in the traffic and in the checks; through the kernel and through a worker."""
 
-from contextlib import asynccontextmanager
 from ipaddress import ip_address
-from pathlib import Path
-from tempfile import TemporaryDirectory
 
 import pytest
 from anyio import to_thread
 from attrs import evolve
 from tests.ipv6 import wait_for_local_routes
-from tests.plugins.proxy_nft.kernels import VIPS, listener, play, run
+from tests.plugins.proxy_nft.kernels import VIPS, listener, open_proxy, play, run
 from tests.waiting import until
 
 from kubevip import BackendCheck
-from kubevip.testing import make_host
 from kubevip_proxy_nft.plugin import NFT
 from kubevip_proxy_tcp.plugin import TCP
 
 pytestmark = pytest.mark.netns
-
-
-@asynccontextmanager
-async def open_proxy(provider, kernel):
-    if provider is NFT:
-        yield kernel
-        return
-    with TemporaryDirectory() as directory:
-        async with provider.open(provider.config(), make_host(Path(directory))) as proxy:
-            yield proxy
 
 
 @pytest.mark.parametrize("version", [4, 6])

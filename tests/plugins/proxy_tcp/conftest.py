@@ -4,8 +4,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-
-from .bench import Server, TcpBench
+from tests.plugins.proxy_tcp.bench import Server, TcpBench
 
 
 @pytest.fixture

@@ -13,15 +13,24 @@ from anyio import CancelScope, create_task_group, current_time, fail_after, slee
 from anyio.lowlevel import checkpoint
 from tests.ipv6 import has_ipv6_loopback
 from tests.libs.dataplane.bench import PATIENCE_SECONDS, Server
+from tests.plugins.proxy_tcp.whole_proxy import (
+    Reports,
+    _backend,
+    _connect,
+    _is_reset,
+    _is_served,
+    _listener,
+    _next_of,
+    _open,
+    _pair,
+)
+from tests.plugins.proxy_tcp.whole_proxy import proxy as proxy
+from tests.plugins.proxy_tcp.whole_proxy import server as server
 from tests.waiting import until
 
 from kubevip import Backend, Tenure
 from kubevip.abc import Proxy
 from kubevip.errors import ProxyError
-
-from .whole_proxy import Reports, _backend, _connect, _is_reset, _is_served, _listener, _next_of, _open, _pair
-from .whole_proxy import proxy as proxy
-from .whole_proxy import server as server
 
 pytestmark = [pytest.mark.anyio, pytest.mark.process]
 

@@ -12,11 +12,10 @@ from contextlib import suppress
 from typing import Literal
 
 import pytest
+from tests.plugins.proxy_tcp.bench import Server, TcpBench, is_readable, reset
 
 from kubevip_dataplane._worker.resources import BUFFER_BYTES
 from kubevip_dataplane.worker import End, encode_header
-
-from .bench import Server, TcpBench, is_readable, reset
 
 Make = Callable[..., TcpBench]
 
@@ -181,7 +180,7 @@ def test_relay_passes_on_a_request_that_ended_early(make_bench: Make) -> None:
 
 def test_relay_passes_on_a_request_that_ended_during_tries(make_bench: Make) -> None:
     """The FIN was reported before there was a backend, and the kernel does not repeat that event."""
-    from .bench import SilentServer
+    from tests.plugins.proxy_tcp.bench import SilentServer
 
     silent, server = SilentServer(), Server()
     bench = make_bench([silent, server])

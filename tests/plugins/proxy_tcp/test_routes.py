@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import ssl
-from contextlib import suppress
 from random import Random
 
 import pytest
+from tests.plugins.proxy_tcp.bench import Server
+from tests.support.samples.client_hello import hello_for
 
 from kubevip_daemon._cli.main import main
 from kubevip_dataplane._tcp.routed import HELLO_SECONDS, MAX_BYTES, HelloReader
@@ -14,18 +14,7 @@ from kubevip_dataplane.tcp import TcpSettings
 from kubevip_dataplane.worker import encode_header
 from kubevip_proxy_tcp._config import Route, TcpOptions, wire_options
 
-from .bench import Server
-
 CLIENT, FRONT = ("192.0.2.7", 40000), ("192.0.2.1", 443)
-
-
-def hello_for(name):
-    """Return the first bytes of a real client of TLS."""
-    context, sent = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), ssl.MemoryBIO()
-    context.check_hostname = False
-    with suppress(ssl.SSLWantReadError):
-        context.wrap_bio(ssl.MemoryBIO(), sent, server_hostname=name).do_handshake()
-    return sent.read()
 
 
 def routed(make_bench, **options):

@@ -12,16 +12,24 @@ import pytest
 from anyio import create_task_group, current_time, fail_after, sleep
 from attrs import evolve
 from tests.libs.dataplane.bench import PATIENCE_SECONDS, Server
+from tests.plugins.proxy_tcp.whole_proxy import (
+    Reports,
+    _connect,
+    _has_ended,
+    _is_served,
+    _listener,
+    _open,
+    _pair,
+    _pids,
+)
+from tests.plugins.proxy_tcp.whole_proxy import proxy as proxy
+from tests.plugins.proxy_tcp.whole_proxy import server as server
 from tests.waiting import until
 
 from kubevip import Listener, Standby, Tenure
 from kubevip.abc import Proxy, SupportsStandby
 from kubevip.errors import ProxyError
 from kubevip_proxy_tcp._config import TcpConfig
-
-from .whole_proxy import Reports, _connect, _has_ended, _is_served, _listener, _open, _pair, _pids
-from .whole_proxy import proxy as proxy
-from .whole_proxy import server as server
 
 pytestmark = [pytest.mark.anyio, pytest.mark.process]
 

@@ -7,13 +7,12 @@ from contextlib import suppress
 
 import pytest
 from tests.plugins.proxy_http.authority import Authority
-from tests.plugins.proxy_http.test_tls import TlsPeer
+from tests.plugins.proxy_tcp.bench import Server, is_readable
+from tests.support.proxies.tls_bench import TlsPeer
 
 from kubevip_dataplane.options import Certificate, WorkerTls
 from kubevip_dataplane.pem import key_of, read_pem
 from kubevip_proxy_tcp._config import TcpOptions, TcpTls, wire_options
-
-from .bench import Server, is_readable
 
 
 @pytest.fixture

@@ -16,15 +16,7 @@ import pytest
 from anyio import CancelScope, sleep
 from anyio.lowlevel import checkpoint
 from tests.libs.dataplane.bench import PATIENCE_SECONDS, Server
-from tests.waiting import until
-
-from kubevip import Duration
-from kubevip.abc import Proxy
-from kubevip.errors import ProxyError
-from kubevip.testing import free_port
-from kubevip_proxy_tcp._config import TcpConfig, TcpOptions
-
-from .whole_proxy import (
+from tests.plugins.proxy_tcp.whole_proxy import (
     Reports,
     _connect,
     _exists,
@@ -37,8 +29,15 @@ from .whole_proxy import (
     _pids,
     _resident_kilobytes,
 )
-from .whole_proxy import proxy as proxy
-from .whole_proxy import server as server
+from tests.plugins.proxy_tcp.whole_proxy import proxy as proxy
+from tests.plugins.proxy_tcp.whole_proxy import server as server
+from tests.waiting import until
+
+from kubevip import Duration
+from kubevip.abc import Proxy
+from kubevip.errors import ProxyError
+from kubevip.testing import free_port
+from kubevip_proxy_tcp._config import TcpConfig, TcpOptions
 
 pytestmark = [pytest.mark.anyio, pytest.mark.process]
 

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import pytest
+from tests.plugins.source_file.samples import ARCHITECTURE
 
 from kubevip_source_file._reading import read_configuration
-
-from .test_original import ARCHITECTURE
 
 NATIVE = """\
 apiVersion: kubevip/v1

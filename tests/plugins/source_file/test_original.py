@@ -5,45 +5,11 @@ from typing import Any
 
 import pytest
 import yaml
+from tests.plugins.source_file.samples import ARCHITECTURE
 
 from kubevip import Backend, Desired, Instance, Kind, LoadBalancer, Member, Problem
 from kubevip.errors import ConfigError
 from kubevip_source_file._reading import read_configuration
-
-ARCHITECTURE = """\
-localPeer:
-  id: server1
-  address: 192.168.0.70
-  port: 10000
-remotePeers:
-- id: server2
-  address: 192.168.0.71
-  port: 10000
-- id: server3
-  address: 192.168.0.72
-  port: 10000
-vip: 192.168.0.75
-gratuitousARP: true
-singleNode: false
-startAsLeader: false
-interface: ens192
-addPeersAsBackends: true
-loadBalancers:
-- name: Kubernetes Control Plane
-  type: tcp
-  port: 6443
-  bindToVip: true
-  backendPort: 6444
-- name: Every Machine's Shop
-  type: tcp
-  port: 80
-  bindToVip: false
-  backends:
-  - port: 8080
-    address: 192.168.0.81
-  - port: 8080
-    address: 192.168.0.82
-"""
 
 #: The sample that kube-vip v0.1.5 printed: Go's names, sorted, with everything in it.
 PRINTED = """\

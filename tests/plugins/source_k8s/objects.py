@@ -4,6 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
+from kubevip import Snapshot
+from kubevip._contract.snapshot import ServiceStatus
+
+TAKES_PART = Snapshot(services=(ServiceStatus(kind="election", name="raft", provider="raft", state="open"),))
+
 
 def service(
     name: str = "web",

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 from anyio import sleep
+from tests.plugins.source_k8s.config_maps import WEB, follow, put
 from tests.plugins.source_k8s.following import Following, following
 from tests.plugins.source_k8s.objects import endpoint_slice, service
 
@@ -14,12 +15,10 @@ from kubevip._contract.snapshot import VipStatus
 from kubevip_k8s import CONFIG_MAPS, ENDPOINT_SLICES, EVENTS, NAMESPACES, SERVICES
 from kubevip_k8s.pools import ALLOCATED, IN_USE, condition_of
 from kubevip_k8s.testing import Fail, FakeCluster
-from kubevip_source_k8s._config import Mode
 from kubevip_source_k8s._objects.status import WRITTEN, ingress_of
 
 pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
-WEB = {"vip": "192.168.0.80", "port": 80, "type": "TCP", "uid": "u1", "serviceName": "web"}
 OTHER = {"vip": "192.168.0.81", "port": 80, "type": "TCP", "uid": "u2", "serviceName": "other"}
 
 
@@ -28,18 +27,6 @@ def cluster() -> FakeCluster:
     cluster = FakeCluster()
     cluster.put(NAMESPACES, {"metadata": {"name": "shop"}})
     return cluster
-
-
-def put(cluster: FakeCluster, *entries: dict[str, Any], written: str | None = None) -> None:
-    text = json.dumps({"services": list(entries)}) if written is None else written
-    cluster.put(
-        CONFIG_MAPS,
-        {"metadata": {"namespace": "shop", "name": "plndr"}, "data": {"plndr-services": text}},
-    )
-
-
-def follow(cluster: FakeCluster, **config: Any) -> Any:
-    return following(cluster, mode=Mode.CONFIG_MAP, namespaces=("shop",), **config)
 
 
 def reasons(cluster: FakeCluster) -> list[str]:

@@ -15,11 +15,10 @@ import pytest
 from anyio import CancelScope, create_task_group, current_time, sleep
 from tests.plugins.election_k8s.leases import LoopClock
 from tests.plugins.source_k8s.following import Following, following
-from tests.plugins.source_k8s.objects import endpoint_slice, service
+from tests.plugins.source_k8s.objects import TAKES_PART, endpoint_slice, service
 from tests.waiting import until, until_thread_is_done
 
-from kubevip import Candidacy, Host, Latest, Leading, Placement, Snapshot
-from kubevip._contract.snapshot import ServiceStatus
+from kubevip import Candidacy, Host, Latest, Leading, Placement
 from kubevip_election_k8s._config import LeaseConfig, Scope
 from kubevip_election_k8s._election.instance import open_election
 from kubevip_k8s import ENDPOINT_SLICES, LEASES, SERVICES
@@ -37,7 +36,6 @@ pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
 LEASE = "kube-system/plndr-svcs-lock"
 CHANGED = {"election": "raft", "former_lease": LEASE}
-TAKES_PART = Snapshot(services=(ServiceStatus(kind="election", name="raft", provider="raft", state="open"),))
 STARTED = datetime(2026, 1, 1, tzinfo=UTC)
 SHARED, LOCAL = "192.168.0.80", "192.168.0.81"
 

@@ -2,65 +2,19 @@
 
 from __future__ import annotations
 
-import json
 from base64 import b64decode
-from collections.abc import AsyncGenerator
-from contextlib import asynccontextmanager
 from pathlib import Path
-from random import Random
-from typing import Any
 
 import pytest
-from anyio import create_task_group, sleep
+from anyio import sleep
+from tests.plugins.source_k8s.group_rig import ADDRESSES, EMPTY, SECRET, Node, cluster_of, running
 from tests.waiting import until_thread_is_done
 
 from kubevip import Health, Level
-from kubevip.testing import make_host
 from kubevip_k8s import MERGE_PATCH, NODES
-from kubevip_k8s.testing import SECRETS, Delay, Fail, FakeCluster
-from kubevip_source_k8s._config import K8sGroupConfig
-from kubevip_source_k8s._group.agent import GroupAgent
+from kubevip_k8s.testing import SECRETS, Delay, Fail
 
 pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
-
-ADDRESSES = {"n1": "192.168.0.70", "n2": "192.168.0.71", "n3": "192.168.0.72"}
-
-
-def cluster_of(*names: str) -> FakeCluster:
-    cluster = FakeCluster()
-    for name in names:
-        addresses = [{"type": "Hostname", "address": name}, {"type": "InternalIP", "address": ADDRESSES[name]}]
-        labels = {"topology.kubernetes.io/zone": "east", "node-role.kubernetes.io/control-plane": ""}
-        metadata = {"name": name, "labels": labels if name == "n1" else {}}
-        cluster.put(NODES, {"metadata": metadata, "status": {"addresses": addresses}})
-    return cluster
-
-
-class Node:
-    def __init__(self, cluster: FakeCluster, folder: Path, name: str) -> None:
-        self.folder, self.reports = folder / name, list[Health]()
-        self.folder.mkdir(exist_ok=True)
-        config = K8sGroupConfig(file=self.folder / "group.json")
-        self.shared = make_host(self.folder).shared
-        self.agent = GroupAgent(cluster.api(), config, node=name, rng=Random(1), shared=self.shared)
-
-    @property
-    def file(self) -> Any:
-        return json.loads((self.folder / "group.json").read_text())
-
-    @property
-    def key(self) -> str:
-        return (self.folder / "group.key").read_text()
-
-
-@asynccontextmanager
-async def running(*nodes: Node) -> AsyncGenerator[None]:
-    async with create_task_group() as tg:
-        for node in nodes:
-            tg.start_soon(node.agent.run, node.reports.append)
-        await until_thread_is_done(lambda: all(node.reports for node in nodes))
-        yield
-        tg.cancel_scope.cancel()
 
 
 async def test_one_node_fills_the_empty_secret_of_the_manifest(tmp_path: Path) -> None:
@@ -111,10 +65,6 @@ async def test_nodes_share_a_new_key_when_the_secret_is_gone(tmp_path: Path) -> 
         cluster.delete(SECRETS, "kube-system", "kubevip-services")
         await until_thread_is_done(lambda: before != nodes[0].key == nodes[1].key)
         assert sorted(node.file["first"] for node in nodes) == [False, True]
-
-
-SECRET = SECRETS.path("kube-system", "kubevip-services")
-EMPTY = {"metadata": {"namespace": "kube-system", "name": "kubevip-services"}}
 
 
 def stored_key(cluster):

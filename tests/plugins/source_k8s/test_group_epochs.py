@@ -1,13 +1,17 @@
 """The agent `k8s-group` keeps the record of the epoch. The test plays the election."""
 
 from contextlib import ExitStack, closing
-from hashlib import sha256
-from types import SimpleNamespace
 
 import pytest
 from anyio import sleep
-from anyio.lowlevel import checkpoint
-from tests.plugins.source_k8s.test_group_agent import ADDRESSES, EMPTY, SECRET, Node, cluster_of, running
+from tests.plugins.source_k8s.group_rig import (
+    ADDRESSES,
+    SECRET,
+    Election,
+    Node,
+    record,
+    running,
+)
 from tests.waiting import until
 
 from kubevip import Health
@@ -16,48 +20,9 @@ from kubevip_k8s.testing import SECRETS, Fail
 from kubevip_source_k8s._group import files
 from kubevip_source_k8s._objects.node import DELETION_TAINTS, OUT_OF_SERVICE_TAINT, read_node
 from kubevip_source_k8s._objects.quorum.epoch import EPOCH_STEP, EpochRecord, EpochRules, MemberReport, Nodes
-from kubevip_source_k8s._objects.quorum.group import RECORD, record_of, record_patch
+from kubevip_source_k8s._objects.quorum.group import RECORD, record_patch
 
 pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
-
-
-@pytest.fixture(autouse=True)
-def files_without_threads(monkeypatch):
-    """Virtual time would run on while a thread writes a file, and the agent's deadlines with it."""
-
-    async def run_sync(function, *arguments, limiter):
-        await checkpoint()
-        return function(*arguments)
-
-    monkeypatch.setattr(files, "to_thread", SimpleNamespace(run_sync=run_sync))
-
-
-@pytest.fixture
-def cluster():
-    cluster = cluster_of(*ADDRESSES)
-    cluster.put(SECRETS, EMPTY)
-    return cluster
-
-
-class Election:
-    """The election of a node, as its agent sees it."""
-
-    def __init__(self, node):
-        self._node = node
-        self._report = node.shared(f"{node.folder / 'group.json'}#member")
-        self._report.set({**self._report.value, "is_running": True})
-
-    def report(self, *, has_leader, **more):
-        key = sha256(self._node.key.encode()).hexdigest()
-        said = {"key": key, "voters": [*ADDRESSES], "voters_index": 7, "is_voter": True, "promise_seconds": 0.2}
-        self._report.set({**said, "has_leader": has_leader, "is_running": True, **more})
-
-    def close(self):
-        self._report.set({**self._report.value, "is_running": False})
-
-
-def record(cluster):
-    return record_of(cluster.get(SECRETS, "kube-system", "kubevip-services")) or EpochRecord()
 
 
 async def record_voters(node):

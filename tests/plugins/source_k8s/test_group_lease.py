@@ -6,8 +6,7 @@ import pytest
 from anyio import current_time, sleep
 from attrs import evolve
 from tests.plugins.source_k8s import test_group_epochs
-from tests.plugins.source_k8s.test_group_agent import Node, running
-from tests.plugins.source_k8s.test_group_epochs import Election, record
+from tests.plugins.source_k8s.group_rig import Election, Node, record, running
 
 from kubevip_k8s.testing import Delay, Drop, Fail, Stall
 from kubevip_source_k8s._objects.quorum.api_lease import ABSENCE_SECONDS, CONTACT_SECONDS, LEASE_SECONDS, LeaseWatch

@@ -4,7 +4,7 @@ import subprocess
 
 import anyio
 import pytest
-from tests.plugins.source_k8s.test_group_agent import ADDRESSES, Node, cluster_of, running
+from tests.plugins.source_k8s.group_rig import ADDRESSES, Node, cluster_of, running
 
 from kubevip_k8s import NODES
 from kubevip_lab._network import sandbox

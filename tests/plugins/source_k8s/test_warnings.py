@@ -4,9 +4,9 @@ from ipaddress import ip_address
 
 import pytest
 from anyio import sleep
+from tests.plugins.source_k8s.config_maps import WEB, follow, put
 from tests.plugins.source_k8s.following import following
 from tests.plugins.source_k8s.objects import endpoint_slice, service
-from tests.plugins.source_k8s.test_config_map_source import WEB, follow, put
 
 from kubevip import Snapshot
 from kubevip._contract.snapshot import GroupStatus

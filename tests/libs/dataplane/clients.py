@@ -1,0 +1,26 @@
+"""Clients of a listener on loopback."""
+
+from __future__ import annotations
+
+import socket
+
+from tests.libs.dataplane.bench import Bench
+from tests.plugins.proxy_http.bench import GET, OK
+from tests.plugins.proxy_tcp.bench import TcpBench
+
+
+def ask(bench: Bench) -> socket.socket:
+    client = bench.client()
+    client.send(GET)
+    return client
+
+
+def answer(bench: Bench, client: socket.socket, taken: socket.socket) -> None:
+    """Serve a client and let it leave."""
+    bench.read(taken, len(GET))
+    taken.send(OK)
+    bench.read(client, len(OK))
+    client.close()
+    if isinstance(bench, TcpBench):
+        taken.close()
+    bench.settle()
