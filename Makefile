@@ -165,7 +165,7 @@ bench-%: setup   ## Run benchmarks/NAME.py; prints a table, writes build/bench/N
 	$(BIN)/python benchmarks/$*.py --json build/bench/$*.json $(ARGS)
 
 # Runs the simulator $(1). A slow one plays only SEEDS / $(2) schedules.
-SIMULATE = $(BIN)/python -m tests.plugins.election_raft.$(1) --seeds $$(( $(or $(SEEDS),10000) / $(2) )) \
+SIMULATE = $(BIN)/python -m tests.simulators.raft.$(1) --seeds $$(( $(or $(SEEDS),10000) / $(2) )) \
 	--first $(or $(FIRST),0) --part $(or $(PART),1) --parts $(or $(PARTS),1) --jobs 0 $(if $(TIMING),--timing $(TIMING))
 
 simulate: setup  ## Run SEEDS seeded schedules of the raft simulator on all CPUs, from the seed FIRST on; PART=3 PARTS=10 runs a tenth; TIMING=steady or mixed

@@ -28,16 +28,15 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
-from tests.apiserver import servers
-from tests.event_loops import virtual_time_backend
-from tests.integration import kube_proxy
-from tests.plugins.election_etcd import servers as etcd
+from tests.support.event_loops import virtual_time_backend
+from tests.support.k8s import api_servers, kube_proxy
+from tests.support.servers import etcd_members
 from trio._core import _thread_cache  # noqa: TID251 -- see pytest_runtest_setup
 
 if TYPE_CHECKING:
     from collections.abc import Generator
 
-pytest_plugins = ["tests.stages", "tests.transcripts"]
+pytest_plugins = ["tests.stages", "tests.support.transcripts"]
 
 # Hundreds of short processes would each compile all that they import.
 sys.dont_write_bytecode = False
@@ -119,10 +118,10 @@ def pytest_configure(config: pytest.Config) -> None:
     os.environ["PATH"] += ":/usr/sbin:/sbin"  # an ordinary user's PATH lacks nft
     config.stash[refusals] = {
         "netns": _become_root(),
-        "apiserver": servers.missing(),
+        "apiserver": api_servers.missing(),
         "kubeproxy": kube_proxy.missing(),
-        "kubectl": "" if servers.find_kubectl() else servers.HOW_KUBECTL,
-        "etcd": etcd.missing(),
+        "kubectl": "" if api_servers.find_kubectl() else api_servers.HOW_KUBECTL,
+        "etcd": etcd_members.missing(),
     }
     config.stash[skipped] = {}
     for marker, reason in config.stash[refusals].items():
@@ -198,16 +197,16 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: p
 
 
 @pytest.fixture(scope="session")
-def api_server(tmp_path_factory: pytest.TempPathFactory) -> Generator[servers.ApiServer]:
+def api_server(tmp_path_factory: pytest.TempPathFactory) -> Generator[api_servers.ApiServer]:
     """A real Kubernetes API server with its etcd; tests that use it are marked `apiserver`."""
-    with servers.real_server(tmp_path_factory.mktemp("apiserver")) as server:
+    with api_servers.real_server(tmp_path_factory.mktemp("apiserver")) as server:
         yield server
 
 
 @pytest.fixture(scope="session")
-def etcd_server(tmp_path_factory: pytest.TempPathFactory) -> Generator[etcd.Member]:
+def etcd_server(tmp_path_factory: pytest.TempPathFactory) -> Generator[etcd_members.Member]:
     """A real etcd of one member, which no test harms; tests that use it are marked `etcd`."""
-    with etcd.running(tmp_path_factory.mktemp("etcd")) as (member,):
+    with etcd_members.running(tmp_path_factory.mktemp("etcd")) as (member,):
         yield member
 
 

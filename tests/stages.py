@@ -11,8 +11,8 @@ import sys
 
 import pytest
 from hypothesis import HealthCheck, is_hypothesis_test, settings
-from tests.admission import wait_for_idle_cpu
-from tests.durations import Durations
+from tests.support.durations import Durations
+from tests.support.idle_cpu import wait_for_idle_cpu
 
 CPUS = len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count() or 1
 

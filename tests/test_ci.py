@@ -7,8 +7,8 @@ import sys
 
 import pytest
 import yaml
-from tests.checkout import PLUGINS, ROOT
 from tests.stages import WORKERS
+from tests.support.checkout import PLUGINS, ROOT
 
 WORKFLOWS = ROOT / ".github/workflows"
 
@@ -17,34 +17,38 @@ ALONE = "packaging/test_extras.py::test_extra_does_its_job_when_installed_alone"
 
 #: For each plugin, one test in which a real daemon uses it. A plugin that has only a command runs beside real peers.
 WITH_REAL_DAEMONS = {
-    "acme": "integration/test_how_to.py::test_reader_makes_a_cluster_and_serves_https",
-    "address_dhcp": "integration/test_dhcp.py::test_address_of_a_file_outlives_holder_and_server",
-    "announce_arp": "integration/test_daemon.py::test_minority_gives_the_address_up_when_it_is_cut_off",
+    "acme": "integration/how_to/test_how_to.py::test_reader_makes_a_cluster_and_serves_https",
+    "address_dhcp": "integration/failover/test_dhcp.py::test_address_of_a_file_outlives_holder_and_server",
+    "announce_arp": "integration/failover/test_daemon.py::test_minority_gives_the_address_up_when_it_is_cut_off",
     "announce_bgp": "plugins/announce_bgp/test_takeovers_netns.py::test_route_follows_a_move[bird]",
     "announce_cloud": "plugins/announce_cloud/test_failovers.py::test_client_is_served_through_each_fault[floating]",
     "checks": f"{ALONE}[checks]",
-    "cloud_provider": "integration/test_pools.py::test_service_has_an_address_that_answers",
-    "cluster": "integration/test_init_and_join.py::test_machines_join_serve_https_and_fail_over",
-    "commands": "integration/test_history.py::test_log_and_history_name_the_cause_of_each_fault",
-    "control_plane": "integration/test_control_plane.py::test_address_stays_with_a_healthy_api_server",
-    "election_etcd": "integration/test_fitness.py::test_group_moves_for_a_fault_of_one_node_not_of_all[fail_check]",
-    "election_k8s": "integration/test_api_faults.py::test_silent_api_costs_the_address_but_no_two_nodes_hold_it",
-    "election_raft": "integration/test_how_to.py::test_reader_makes_a_cluster_and_serves_https",
-    "election_vrrp": "integration/test_pair.py::test_kubevip_elects_together_with_keepalived",
+    "cloud_provider": "integration/services/test_pools.py::test_service_has_an_address_that_answers",
+    "cluster": "integration/membership/test_init_and_join.py::test_machines_join_serve_https_and_fail_over",
+    "commands": "integration/failover/test_history.py::test_log_and_history_name_the_cause_of_each_fault",
+    "control_plane": "integration/control_plane/test_control_plane.py::test_address_stays_with_a_healthy_api_server",
+    "election_etcd": (
+        "integration/failover/test_fitness.py::test_group_moves_for_a_fault_of_one_node_not_of_all[fail_check]"
+    ),
+    "election_k8s": (
+        "integration/services/test_api_faults.py::test_silent_api_costs_the_address_but_no_two_nodes_hold_it"
+    ),
+    "election_raft": "integration/how_to/test_how_to.py::test_reader_makes_a_cluster_and_serves_https",
+    "election_vrrp": "integration/failover/test_pair.py::test_kubevip_elects_together_with_keepalived",
     "exec": f"{ALONE}[exec]",
     "firewall": f"{ALONE}[firewall]",
     "import": "judges/test_judges.py::test_clients_servers_and_scripts_see_the_same_as_with_the_peer",
     "lab": "plugins/lab/test_kubevip.py::test_two_nodes_never_hold_an_address_under_random_faults",
     "listen": f"{ALONE}[listen]",
-    "manager": "integration/test_manager.py::test_manager_takes_over_from_a_killed_kube_vip",
+    "manager": "integration/kube_vip/test_manager.py::test_manager_takes_over_from_a_killed_kube_vip",
     "metrics": f"{ALONE}[metrics]",
     "proxy_envoy": f"{ALONE}[envoy]",
     "proxy_http": "plugins/proxy_http/test_example_netns.py::test_first_example_is_served_and_taken_over",
     "proxy_nft": f"{ALONE}[nft]",
-    "proxy_tcp": "integration/test_upgrade.py::test_no_client_notices_an_upgrade_of_the_holder",
-    "source_file": "integration/test_daemon.py::test_daemon_keeps_connections_when_its_file_changes",
-    "source_k8s": "integration/test_kubernetes.py::test_service_keeps_its_address_when_its_holder_stops",
-    "starboard": "integration/test_kube_proxy.py::test_starboard_leads_past_kube_proxy",
+    "proxy_tcp": "integration/changes/test_upgrade.py::test_no_client_notices_an_upgrade_of_the_holder",
+    "source_file": "integration/failover/test_daemon.py::test_daemon_keeps_connections_when_its_file_changes",
+    "source_k8s": "integration/services/test_kubernetes.py::test_service_keeps_its_address_when_its_holder_stops",
+    "starboard": "integration/services/test_kube_proxy.py::test_starboard_leads_past_kube_proxy",
     "web": f"{ALONE}[web]",
     "webhook": f"{ALONE}[webhook]",
 }

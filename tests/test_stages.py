@@ -6,8 +6,8 @@ import sys
 from itertools import combinations
 
 import pytest
-from tests.checkout import ROOT
 from tests.stages import STAGE_MARKERS, WORKERS
+from tests.support.checkout import ROOT
 
 pytestmark = pytest.mark.process
 

@@ -177,7 +177,7 @@ def describe_class(cls: Any, owner: str) -> Iterator[str]:
 def read_interrupting_keys() -> dict[str, list[str]]:
     """Return the keys whose edit interrupts, by owner; "" stands for all.
 
-    tests/integration/test_edits.py compares that table with what a running daemon does.
+    tests/integration/changes/test_edits.py compares that table with what a running daemon does.
     """
     listed = (REFERENCE.parent / "how-to/operate/apply.md").read_text().partition("## Keys that interrupt")[2]
     found = dict[str, list[str]]()

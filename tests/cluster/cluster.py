@@ -12,9 +12,9 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
-from tests.integration import looking
+from tests.support import lab_hosts
+from tests.support.checkout import ROOT
 
-ROOT = Path(__file__).parents[2]
 TOOL = ROOT / "tools" / "cluster" / "cluster"
 VIP = "192.168.0.75"
 CLIENT = "203.0.113.10"
@@ -32,7 +32,7 @@ BIRD_PEER = """protocol bgp {node} {{ local as 65000; neighbor {address} as 6500
     bfd on; error wait time 1, 1; ipv4 {{ import all; export none; }}; }}
 """
 
-eventually = partial(looking.eventually, seconds=240.0)
+eventually = partial(lab_hosts.eventually, seconds=240.0)
 
 MANIFESTS = "/etc/kubernetes/manifests"
 

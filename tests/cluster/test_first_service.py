@@ -7,7 +7,8 @@ import os
 import subprocess
 
 import pytest
-from tests.cluster.cluster import ROOT, SHOP, TOOL, documented, eventually
+from tests.cluster.cluster import SHOP, TOOL, documented, eventually
+from tests.support.checkout import ROOT
 
 from kubevip_control_plane._manifest.wanted import DEFAULT_IMAGE
 

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 
 import pytest
 from tests.cluster.cluster import TOOL, CommandError, documented, eventually
-from tests.packaging.helm import HELM, write_chart
+from tests.support.k8s.helm import HELM, write_chart
 
 from kubevip_k8s.testing.real import find_program
 

@@ -9,8 +9,8 @@ from ipaddress import IPv4Address
 from pathlib import Path
 
 from attrs import frozen
-from tests.plugins.election_k8s.leases import LoopClock
-from tests.plugins.election_vrrp.segment import Segment, config_of
+from tests.support.k8s.leases import LoopClock
+from tests.support.networks.vrrp_segment import Segment, config_of
 
 from kubevip import Duration, Port
 from kubevip._plugins.builtin import SINGLE, SingleConfig

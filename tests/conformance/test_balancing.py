@@ -20,8 +20,8 @@ from itertools import product
 import anyio
 import pytest
 from attrs import evolve
-from tests.plugins.proxy_http.authority import Authority
-from tests.waiting import until
+from tests.support.certificates import Authority
+from tests.support.waiting import until
 
 from kubevip import Backend, BackendCheck, Listener
 from kubevip.testing import free_port, make_host

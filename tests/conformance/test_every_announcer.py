@@ -20,9 +20,9 @@ from pathlib import Path
 import anyio
 import pytest
 from attrs import evolve
-from tests.checkout import ROOT
 from tests.conformance.announcer_rigs import RIGS
-from tests.links import wait_for_link
+from tests.support.checkout import ROOT
+from tests.support.networks.links import wait_for_link
 
 from kubevip import VirtualIP
 from kubevip.abc import Announcer

@@ -9,8 +9,8 @@ import base64
 import re
 
 import pytest
-from tests.checkout import PARTS, find_in_sources
-from tests.plugins.cloud_provider.metallb import PEER, make, pool
+from tests.support.checkout import PARTS, find_in_sources
+from tests.support.k8s.metallb import PEER, make, pool
 
 from kubevip import Section, structure
 from kubevip.errors import ConfigError

@@ -4,7 +4,6 @@ import re
 from importlib import import_module
 
 import pytest
-from tests.conformance import test_the_checks, test_the_proxy_check
 
 from kubevip import abc
 
@@ -26,7 +25,8 @@ def duties(module):
 
 def expected_beginnings(word):
     """Return the part before ".*" of each message that a test expects: it has to name the duty."""
-    tests = {**vars(test_the_checks), **vars(test_the_proxy_check)}
+    modules = [import_module(f"tests.conformance.{it}") for it in ("test_the_checks", "test_the_proxy_check")]
+    tests = {name: value for module in modules for name, value in vars(module).items()}
     marks = [
         it for name in tests if re.match(f"test_.*({word})", name) for it in vars(tests[name]).get("pytestmark", ())
     ]

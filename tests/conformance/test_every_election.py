@@ -19,10 +19,10 @@ from tests.conformance.election_rigs import (
     Rig,
     etcd,
 )
-from tests.event_loops import virtual_time_backend
-from tests.plugins.election_etcd import servers
-from tests.plugins.election_k8s.leases import LoopClock
-from tests.plugins.election_raft.members import stall_free_backend
+from tests.support.event_loops import virtual_time_backend
+from tests.support.k8s.leases import LoopClock
+from tests.support.raft_members import stall_free_backend
+from tests.support.servers import etcd_members
 
 from kubevip.testing import Store, check_election, check_handover, make_host, relay
 from kubevip_election_k8s._config import LeaseConfig
@@ -93,9 +93,9 @@ async def test_etcd_election_has_one_holder_when_etcd_fails(rig, tmp_path):
     def restart():
         server.kill()
         server.start([server])
-        servers.await_ready(server)
+        etcd_members.await_ready(server)
 
-    with servers.running(tmp_path) as (server,):
+    with etcd_members.running(tmp_path) as (server,):
         async with AsyncExitStack() as stack:
             port = int(server.url.rpartition(":")[2])
             ways = [await stack.enter_async_context(relay("127.0.0.1", port)) for _ in range(3)]

@@ -3,7 +3,7 @@
 import ast
 
 import pytest
-from tests.checkout import LIBRARIES, PLUGINS, find_in_sources
+from tests.support.checkout import LIBRARIES, PLUGINS, find_in_sources
 
 from kubevip._plugins.plugin import installed, load_plugin
 

@@ -2,27 +2,22 @@
 
 import inspect
 from importlib import import_module
+from importlib.util import find_spec
 
 import pytest
-from tests.conformance import (
-    test_every_agent,
-    test_every_announcer,
-    test_every_election,
-    test_every_proxy,
-    test_every_source,
-)
+from tests.conformance import agent_rigs, announcer_rigs, election_rigs, proxy_rigs, source_rigs
 from tests.conformance.rigs import REGISTRY
 
 from kubevip import Kind
 
 #: The providers that the tests beside this one are parametrized with.
 HERE = {
-    Kind.AGENT: {*test_every_agent.AGENTS},
-    Kind.ANNOUNCER: {name for stack in test_every_announcer.RIGS for name in stack.split("+")},
-    Kind.ELECTION: {*test_every_election.NAMES},
-    Kind.OBSERVER: {*test_every_agent.OBSERVERS},
-    Kind.PROXY: {it.name.partition("-")[0] for it in test_every_proxy.RIGS},
-    Kind.SOURCE: {*(it.name.partition("-")[0] for it in test_every_source.RIGS), *test_every_source.WITH_SERVERS},
+    Kind.AGENT: {*agent_rigs.AGENTS},
+    Kind.ANNOUNCER: {name for stack in announcer_rigs.RIGS for name in stack.split("+")},
+    Kind.ELECTION: {*election_rigs.NAMES},
+    Kind.OBSERVER: {*agent_rigs.OBSERVERS},
+    Kind.PROXY: {it.name.partition("-")[0] for it in proxy_rigs.RIGS},
+    Kind.SOURCE: {*(it.name.partition("-")[0] for it in source_rigs.RIGS), *source_rigs.WITH_SERVERS},
 }
 
 #: The others, each with its test, which needs the rigs of another directory.
@@ -34,7 +29,7 @@ ELSEWHERE = {
     (Kind.ANNOUNCER, "hoster"): "plugins.announce_cloud.test_hoster:test_hoster_keeps_the_duties_of_an_announcer",
     (Kind.ANNOUNCER, "probe"): "plugins.announce_cloud.test_probe:test_probe_keeps_the_duties_of_an_announcer",
     (Kind.ANNOUNCER, "route"): "plugins.announce_bgp.test_duties_netns:test_route_keeps_the_duties_of_an_announcer",
-    (Kind.ANNOUNCER, "virtual-routes"): "integration.test_virtual_routes:test_routes_keep_the_duties",
+    (Kind.ANNOUNCER, "virtual-routes"): "integration.failover.test_virtual_routes:test_routes_keep_the_duties",
     (Kind.CHECK, "apiserver"): "plugins.control_plane.test_apiserver_check:test_check_keeps_the_duties_of_a_check",
     (Kind.CHECK, "exec"): "plugins.exec.test_exec:test_exec_check_keeps_the_contract",
     (Kind.CHECK, "http"): "plugins.checks.test_checks:test_http_check_keeps_the_contract",
@@ -49,7 +44,7 @@ CHECKS = {Kind.ANNOUNCER: "check_announcer(", Kind.CHECK: "check_health_check(",
 @pytest.mark.parametrize("kind", Kind)
 def test_every_provider_runs_through_the_kit(kind):
     checked = {*HERE.get(kind, ()), *(name for of_kind, name in ELSEWHERE if of_kind is kind)}
-    unavailable = {"envoy"} if test_every_proxy.find_spec("envoy") is None else set()
+    unavailable = {"envoy"} if find_spec("envoy") is None else set()
     assert set(REGISTRY.providers(kind)) - unavailable <= checked
 
 

@@ -9,7 +9,7 @@ import anyio
 import pytest
 from tests.conformance.rigs import open_cluster, opener
 from tests.conformance.source_rigs import RIGS, WITH_SERVERS, Rig
-from tests.plugins.source_k8s.objects import service
+from tests.support.k8s.objects import service
 
 from kubevip import Kind
 from kubevip.testing import Edits, check_source

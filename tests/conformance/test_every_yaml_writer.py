@@ -4,7 +4,7 @@ import re
 
 import pytest
 import yaml
-from tests.checkout import PARTS, find_in_sources
+from tests.support.checkout import PARTS, find_in_sources
 
 from kubevip_control_plane._manifest.text import render
 from kubevip_import._writing import Dumper

@@ -11,7 +11,7 @@ import pytest
 from anyio import CancelScope, connect_tcp, create_task_group, move_on_after, sleep
 from anyio.abc import SocketListener, SocketStream, TaskGroup
 from attrs import evolve
-from tests.event_loops import StallFreeClock
+from tests.support.event_loops import StallFreeClock
 
 from kubevip import Backend, Listener, ListenerHealth, Tenure
 from kubevip.errors import ProxyError

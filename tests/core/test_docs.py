@@ -5,17 +5,15 @@ from __future__ import annotations
 import ast
 import inspect
 from importlib import import_module
-from pathlib import Path
 from typing import Any, get_args
 
 import attrs
 import pytest
+from tests.support.checkout import ROOT
 
 import kubevip
 from kubevip import abc, errors, hookspecs, testing
 from kubevip.testing import undocumented_fields
-
-ROOT = Path(__file__).parents[2]
 
 #: Names that are not classes or functions of ours: type aliases, new types, markers.
 PLAIN = {"IPAddress", "Leadership", "Port", "Duration", "__version__", "IMAGE_REGISTRY", "hookimpl"}

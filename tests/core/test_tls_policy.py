@@ -7,13 +7,11 @@ import shutil
 import ssl
 import subprocess
 from contextlib import suppress
-from pathlib import Path
 
 import pytest
+from tests.support.checkout import ROOT
 
 from kubevip_keeper.tls import make_tls_context
-
-ROOT = Path(__file__).parents[2]
 
 #: These make contexts that never speak with an outside peer.
 EXCEPTIONS = {

@@ -2,6 +2,7 @@
 
 import struct
 from collections.abc import Iterator
+from importlib import import_module
 from types import FunctionType, ModuleType
 from typing import NamedTuple
 
@@ -47,8 +48,9 @@ def make_seed(data: bytes, options: int = 0) -> bytes:
     return _PREFIX.pack(options, 7, 0, 1, 0) + data
 
 
-def collect_bytes(*sources: object) -> list[bytes]:
-    """Return the byte strings in test modules: their constants, and the parameters and literals of their tests."""
+def collect_bytes(*modules: str) -> list[bytes]:
+    """Return the byte strings in these modules: their constants, and the parameters and literals of their tests."""
+    sources = [import_module(f"tests.{it}") for it in modules]
     return sorted({it for it in _walk(sources) if 0 < len(it) < MAX_INPUT_BYTES - _PREFIX.size})
 
 

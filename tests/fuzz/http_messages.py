@@ -3,25 +3,17 @@
 from typing import Any
 
 from tests.fuzz.cases import Case, collect_bytes
-from tests.plugins.proxy_http import (
-    test_absolute_urls,
-    test_differential,
-    test_forwarding,
-    test_legal,
-    test_normalizing,
-    test_short_path,
-)
+from tests.support.samples import http_messages as parts
 
 from kubevip_proxy_http._message.fields import read_fields
 from kubevip_proxy_http._message.heads import MAX_HEAD_BYTES
 
-SAMPLES = collect_bytes(
-    test_absolute_urls, test_differential, test_forwarding, test_legal, test_normalizing, test_short_path
-)
-HEADERS = test_short_path.COMMON + test_short_path.OF_REQUESTS + test_short_path.OF_RESPONSES + test_short_path.UNUSUAL
-HEADERS += test_short_path.FRAMING + test_short_path.HOSTS + test_normalizing.HEADERS
+_TESTS = ("absolute_urls", "differential", "forwarding", "legal", "normalizing", "short_path")
+SAMPLES = collect_bytes("support.samples.http_messages", *(f"plugins.proxy_http.test_{it}" for it in _TESTS))
+HEADERS = parts.COMMON + parts.OF_REQUESTS + parts.OF_RESPONSES + parts.UNUSUAL
+HEADERS += parts.FRAMING + parts.HOSTS + parts.HEADERS
 #: A regular expression gives no feedback until it matches, so the fuzzer needs the words in it.
-WORDS = [*test_differential.PIECES, *(b"\r\n" + it for it in HEADERS), *test_short_path.FIRST_LINES]
+WORDS = [*parts.PIECES, *(b"\r\n" + it for it in HEADERS), *parts.FIRST_LINES]
 
 
 def choose_limit(case: Case) -> int:

@@ -8,17 +8,15 @@ import shutil
 import subprocess
 from contextlib import ExitStack, contextmanager
 from glob import glob
-from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import pytest
 import yaml
+from tests.support.checkout import ROOT
 
 from kubevip import BackendCheck, Section, structure
 from kubevip_dataplane.options import wire_check
 from kubevip_dataplane.worker import Loop, Probe, ProbeSettings, Target
-
-ROOT = Path(__file__).parents[2]
 
 
 def check_from_guide(heading, port):

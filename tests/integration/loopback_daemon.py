@@ -5,7 +5,7 @@ import subprocess
 import sys
 from contextlib import contextmanager, suppress
 
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 from kubevip.control import Client
 from kubevip.errors import KubevipError

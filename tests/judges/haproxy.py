@@ -22,9 +22,9 @@ from random import Random
 from statistics import mean
 from urllib.parse import urlsplit
 
-from tests.integration.pair import KUBEVIP, find_program
 from tests.judges import haproxy_servers
 from tests.judges.haproxy_files import AGENTS, HOSTS, PATHS, SERVER_NAMES, SOURCES, Port, Written, write
+from tests.support.networks.pair import KUBEVIP, find_program
 
 from kubevip_import._command import convert
 from kubevip_import._draft import RemarkKind

@@ -15,7 +15,7 @@ import time
 from collections import defaultdict
 from contextlib import suppress
 
-from tests.plugins.proxy_http.authority import Authority
+from tests.support.certificates import Authority
 
 HTTP, HTTP_TOO, HTTPS, HELLO, SMTP, MYSQL, POSTGRES, REDIS, NAMED, CLOSED = range(8000, 8010)
 SLOW_SECONDS = 2.0

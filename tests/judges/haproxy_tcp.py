@@ -14,7 +14,7 @@ from random import Random
 from tests.judges import haproxy, haproxy_servers
 from tests.judges.haproxy_files import Port, Written
 from tests.support.samples.client_hello import hello_for
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 from kubevip_lab._network import kernel
 from kubevip_lab._network.network import open_network

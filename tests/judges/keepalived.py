@@ -17,8 +17,8 @@ from ipaddress import ip_address, ip_network
 from pathlib import Path
 from random import Random
 
-from tests.integration.pair import Pair
 from tests.judges.keepalived_files import CHECK, NOTIFY, Site, write, write_settings
+from tests.support.networks.pair import Pair
 
 from kubevip._plugins.machine import read_machine
 from kubevip_import._command import convert

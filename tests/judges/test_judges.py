@@ -4,8 +4,8 @@ import re
 from functools import partial
 
 import pytest
-from tests.integration.pair import find_program
 from tests.judges import haproxy, haproxy_files, haproxy_servers, haproxy_tcp, keepalived, keepalived_files
+from tests.support.networks.pair import find_program
 
 from kubevip_import._haproxy import backends, binds, conditions, directives
 from kubevip_import._statement import Statement
@@ -13,7 +13,11 @@ from kubevip_lab._network.sandbox import call
 
 #: The words of keepalived that the import reads, and that the seeded files lack, by the reason.
 JUDGED_ELSEWHERE = {
-    "tests/integration/test_pair.py elects together with keepalived": {"use_vmac", "use_ipvlan", "vrrp_strict"},
+    "tests/integration/failover/test_pair.py elects together with keepalived": {
+        "use_vmac",
+        "use_ipvlan",
+        "vrrp_strict",
+    },
     "kubevip sends from the first address of the interface, and the import says so": {"mcast_src_ip"},
     "keepalived hears of processes only in the first network namespace": {"vrrp_track_process", "track_process"},
     "they are about virtual servers, and not about the pair": {

@@ -6,8 +6,8 @@ import subprocess
 from contextlib import ExitStack, contextmanager
 
 import pytest
-from tests.integration.pair import find_program
-from tests.waiting import wait_until
+from tests.support.networks.pair import find_program
+from tests.support.waiting import wait_until
 
 from kubevip.testing import free_port
 from kubevip_dataplane.pem import list_directory

@@ -5,32 +5,14 @@ the packages of this checkout, which saves their build.
 """
 
 import os
-from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
 from tests.machines.fleet import LATER, Fleet, build_copy, build_packages, build_released_package, only
-from tests.machines.machines import MEMBERS, Machines
+from tests.machines.machines import MEMBERS, Machines, fresh
 from tests.support.builds import copy_as_release
 
 from kubevip import __version__
-
-_kept = []  # the programs of nodes that stay up
-
-
-@contextmanager
-def fresh(kind, folder):
-    """Yield machines of a class with no node up, and take their nodes down afterwards."""
-    with ExitStack() as started:
-        made = kind("test", folder, started)
-        made.tool("down")
-        try:
-            yield made
-        finally:
-            if os.environ.get("KEEP_MACHINES"):
-                _kept.append(started.pop_all())
-            else:
-                made.tool("down")
 
 
 @pytest.fixture(scope="module")

@@ -14,9 +14,9 @@ import subprocess
 import sys
 from contextlib import contextmanager
 
-from tests.checkout import ROOT
 from tests.machines.machines import CLIENT, TIMING, VIP, Machines, eventually
 from tests.support.builds import copy_as_release
+from tests.support.checkout import ROOT
 
 NODES = {"n1": "192.168.0.70", "n2": "192.168.0.71", "n3": "192.168.0.72"}
 #: The version to which tests upgrade.

@@ -7,12 +7,12 @@ import os
 import re
 import subprocess
 import sys
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 
-from tests.checkout import ROOT
-from tests.integration import looking
+from tests.support import lab_hosts
+from tests.support.checkout import ROOT
 
 TOOL = ROOT / "tools" / "machines" / "machines"
 KUBEVIP = f"{sys.executable} -P -m kubevip_keeper"
@@ -21,7 +21,10 @@ MEMBERS = ("n2", "n3")
 
 #: The timing `steady`, as numbers, because 0.5.0 does not know its name.
 TIMING = "{heartbeat: 200ms, promise: 2900ms}"
-eventually = partial(looking.eventually, seconds=300.0)
+eventually = partial(lab_hosts.eventually, seconds=300.0)
+
+#: The programs of nodes that stay up.
+_kept = []
 
 
 class CommandError(OSError):
@@ -112,3 +115,18 @@ class Machines:
         commands = [line[12:] for line in printed[0].splitlines()] if printed else []
         self.sh("n1", "\n".join(commands))
         return commands
+
+
+@contextmanager
+def fresh(kind, folder):
+    """Yield machines of a class with no node up, and take their nodes down afterwards."""
+    with ExitStack() as started:
+        made = kind("test", folder, started)
+        made.tool("down")
+        try:
+            yield made
+        finally:
+            if os.environ.get("KEEP_MACHINES"):
+                _kept.append(started.pop_all())
+            else:
+                made.tool("down")

@@ -2,9 +2,9 @@
 
 import re
 
-from tests.checkout import ROOT
 from tests.machines.fleet import BALANCER, with_steady_timing
 from tests.machines.machines import LISTED
+from tests.support.checkout import ROOT
 
 GUIDE = (ROOT / "docs/how-to/install/bare-metal.md").read_text()
 PLAY = re.search(r"^\$ (ansible-playbook .*)", GUIDE, re.MULTILINE)[1]

@@ -7,7 +7,6 @@ import sys
 import time
 
 import pytest
-from tests.checkout import ROOT
 from tests.machines.machines import (
     CLIENT,
     KUBEVIP,
@@ -19,6 +18,7 @@ from tests.machines.machines import (
     documented,
     eventually,
 )
+from tests.support.checkout import ROOT
 
 pytestmark = pytest.mark.packaging
 

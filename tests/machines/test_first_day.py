@@ -4,11 +4,11 @@ import re
 from functools import partial
 
 import pytest
-from tests.checkout import ROOT
 from tests.machines.fleet import NODES
 from tests.machines.machines import CLIENT, VIP, CommandError, documented, eventually
 from tests.machines.steps import copy_package, join, say, wait_until_healthy
-from tests.plugins.proxy_http.authority import Authority
+from tests.support.certificates import Authority
+from tests.support.checkout import ROOT
 
 pytestmark = pytest.mark.packaging
 

@@ -4,10 +4,10 @@ import re
 import subprocess
 
 import pytest
-from tests.checkout import ROOT
 from tests.machines.fleet import BALANCER, LATER, NODES, with_steady_timing
 from tests.machines.machines import LISTED, VIP, CommandError, documented, eventually
 from tests.machines.steps import KEEPER_PYTHON, install
+from tests.support.checkout import ROOT
 
 from kubevip import __version__
 

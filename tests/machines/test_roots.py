@@ -5,8 +5,8 @@ import subprocess
 import pytest
 from tests.machines.fleet import LATER, build_packages, find_mirror, only
 from tests.machines.machines import documented
-from tests.packaging.in_root import EMULATORS, fail_over
 from tests.support.builds import run
+from tests.support.root_file_system import EMULATORS, fail_over
 
 from kubevip import __version__
 

@@ -5,9 +5,8 @@ import sys
 from functools import partial
 
 import pytest
-from tests.machines.conftest import fresh
 from tests.machines.fleet import BALANCER, NODES, Fleet, copy_last_release
-from tests.machines.machines import documented, eventually
+from tests.machines.machines import documented, eventually, fresh
 from tests.machines.steps import check_apply, form_released_cluster, install, under_pings, wait_until_healthy
 from tests.support.builds import copy_as_release
 

@@ -8,12 +8,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from tests.support.builds import (
-    ROOT,
-    copy_checkout,
-    run,
-    third_party,
-)
+from tests.support.builds import copy_checkout, run, third_party
+from tests.support.checkout import ROOT
 
 BUILDING_AND_TESTING = ("hatchling", "editables", "pip", "pytest", "trio")
 

@@ -6,7 +6,7 @@ import shutil
 import subprocess
 
 import pytest
-from tests.checkout import ROOT
+from tests.support.checkout import ROOT
 
 from kubevip.testing import free_port
 

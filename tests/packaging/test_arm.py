@@ -10,10 +10,10 @@ import sys
 from pathlib import Path
 
 import pytest
+from tests.support.checkout import ROOT
 
 pytestmark = pytest.mark.packaging
 
-ROOT = Path(__file__).parents[2]
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "kubevip" / "armhf"
 
 #: Every native structure and wire format, as hexadecimal digits: they are the same bytes for every word size.

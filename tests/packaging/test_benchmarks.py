@@ -8,7 +8,7 @@ import sys
 from contextlib import ExitStack
 
 import pytest
-from tests.support.builds import ROOT
+from tests.support.checkout import ROOT
 
 MAP_FILE = """
 import mmap, sys

@@ -7,7 +7,8 @@ import sys
 from xml.etree import ElementTree
 
 import pytest
-from tests.support.builds import ROOT, run
+from tests.support.builds import run
+from tests.support.checkout import ROOT
 
 
 def row(case, subject, median, ratio=None):

@@ -6,8 +6,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from tests.checkout import ROOT
-from tests.waiting import wait_until
+from tests.support.checkout import ROOT
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.process
 

@@ -14,12 +14,11 @@ import tomllib
 from pathlib import Path
 
 import pytest
+from tests.support.checkout import ROOT
 
 from kubevip import __version__
 from kubevip_control_plane._manifest.pod import CAPABILITIES
 from kubevip_control_plane._manifest.wanted import DEFAULT_IMAGE
-
-ROOT = Path(__file__).parents[2]
 
 pytestmark = [pytest.mark.packaging, pytest.mark.slow, pytest.mark.timeout(400)]
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
-from tests.checkout import CORE, LIBRARIES, PARTS, PLUGINS, ROOT, find_in_sources
+from tests.support.checkout import CORE, LIBRARIES, PARTS, PLUGINS, ROOT, find_in_sources
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -5,14 +5,13 @@ import os
 import shutil
 import subprocess
 import tarfile
-from pathlib import Path
 
 import pytest
 import yaml
+from tests.support.checkout import ROOT
 
 pytestmark = pytest.mark.process
 
-ROOT = Path(__file__).parents[2]
 ANSWERS = "case $* in *version) exit;; esac; "
 PROGRAMS = {
     "ssh": 'export NODE=$2; shift 2; [ $NODE != off ] && PATH=$HERE/$NODE:$PATH ${LOGIN:-sh} -c "$*"',

@@ -14,11 +14,10 @@ from packaging.requirements import Requirement
 from packaging.specifiers import SpecifierSet
 from packaging.utils import canonicalize_name
 from packaging.version import Version
-from tests.checkout import PARTS
+from tests.support.checkout import PARTS, ROOT
 
 from kubevip._version import CORE_VERSION, __version__
 
-ROOT = Path(__file__).parents[2]
 FOLDERS = (ROOT, *PARTS)
 PYPROJECTS: dict[Path, dict[str, Any]] = {
     folder: tomllib.loads((folder / "pyproject.toml").read_text()) for folder in FOLDERS

@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, Any
 
 import attrs
 import pytest
-from tests.support.manual import _FENCED, ROOT, blocks, text_of
+from tests.support.checkout import ROOT
+from tests.support.manual import _FENCED, blocks, text_of
 
 from kubevip import Desired, Provider, hookspecs
 from kubevip._structuring.scalars import key_of

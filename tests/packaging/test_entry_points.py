@@ -4,18 +4,16 @@ from __future__ import annotations
 
 import tomllib
 from importlib import metadata
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
-from tests.checkout import PARTS
+from tests.support.checkout import PARTS, ROOT
 
 from kubevip._plugins.plugin import installed, load_plugin
 
 if TYPE_CHECKING:
     from kubevip._plugins.plugin import Origin
 
-ROOT = Path(__file__).parents[2]
 REMEDY = "the environment is not that of this checkout: run make setup"
 
 

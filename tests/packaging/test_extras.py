@@ -11,7 +11,8 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 from packaging.version import Version
-from tests.support.builds import ROOT, install_by_uv, run, third_party
+from tests.support.builds import install_by_uv, run, third_party
+from tests.support.checkout import ROOT
 
 from kubevip_k8s_testing.real import find_program
 

@@ -9,7 +9,8 @@ from random import Random
 
 import pytest
 import yaml
-from tests.packaging.helm import ROOT, helm_command, needs_helm, write_chart
+from tests.support.checkout import ROOT
+from tests.support.k8s.helm import helm_command, needs_helm, write_chart
 
 from kubevip import __version__
 from kubevip_daemon._cli.main import main

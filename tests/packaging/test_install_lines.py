@@ -8,8 +8,7 @@ import tomllib
 import pytest
 import yaml
 from packaging.requirements import Requirement
-from tests.checkout import PARTS
-from tests.support.builds import ROOT
+from tests.support.checkout import PARTS, ROOT
 
 from kubevip._plugins.registry import PluginRegistry
 from kubevip_daemon._cli.main import main

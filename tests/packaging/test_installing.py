@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 from tests.stages import long_except
-from tests.support.builds import ROOT, run
+from tests.support.builds import run
+from tests.support.checkout import ROOT
 
 from kubevip._version import CORE_VERSION
 

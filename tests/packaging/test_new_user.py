@@ -7,8 +7,8 @@ import subprocess
 import sys
 
 import pytest
-from tests.checkout import ROOT
-from tests.users import needs_other_users
+from tests.support.checkout import ROOT
+from tests.support.users import needs_other_users
 
 pytestmark = pytest.mark.process
 

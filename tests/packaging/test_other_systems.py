@@ -10,10 +10,10 @@ import sys
 from pathlib import Path
 
 import pytest
+from tests.support.checkout import ROOT
 
 pytestmark = pytest.mark.process
 
-ROOT = Path(__file__).parents[2]
 
 OTHER_SYSTEM = """
 import os, select, selectors, socket, sys

@@ -11,9 +11,7 @@ from pathlib import Path
 
 import pytest
 from packaging.requirements import Requirement
-from tests.checkout import PARTS
-
-ROOT = Path(__file__).parents[2]
+from tests.support.checkout import PARTS, ROOT
 
 pytestmark = [pytest.mark.packaging, pytest.mark.slow, pytest.mark.timeout(200), pytest.mark.long]
 

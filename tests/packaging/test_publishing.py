@@ -14,10 +14,10 @@ from types import SimpleNamespace
 
 import httpx
 import pytest
-from tests.checkout import PARTS
-from tests.packaging.helm import HELM
-from tests.support.builds import ROOT, copy_as_release, run
-from tests.waiting import wait_until
+from tests.support.builds import copy_as_release, run
+from tests.support.checkout import PARTS, ROOT
+from tests.support.k8s.helm import HELM
+from tests.support.waiting import wait_until
 
 from kubevip import __version__
 from kubevip.testing import free_port

@@ -1,11 +1,11 @@
 """tools/readability.py, which `make lint` runs, refuses packed lines and accepts their plain forms."""
 
 import runpy
-from pathlib import Path
 
 import pytest
+from tests.support.checkout import ROOT
 
-find_violations = runpy.run_path(str(Path(__file__).parents[2] / "tools" / "readability.py"))["find_violations"]
+find_violations = runpy.run_path(str(ROOT / "tools" / "readability.py"))["find_violations"]
 
 
 @pytest.mark.parametrize("line", ["a, b = 1, 2", "self.a, self.b, self.c = a, b, c", "(add if new else drop)(x)"])

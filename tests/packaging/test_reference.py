@@ -2,12 +2,11 @@
 
 import re
 import runpy
-from pathlib import Path
 
 import pytest
-from tests.checkout import CORE, LIBRARIES, PLUGINS
+from tests.support.checkout import CORE, LIBRARIES, PLUGINS, ROOT
 
-DOCS = Path(__file__).parents[2] / "docs"
+DOCS = ROOT / "docs"
 
 
 @pytest.mark.computing

@@ -15,9 +15,9 @@ from pathlib import Path
 
 import pytest
 import yaml
-from tests.checkout import PARTS
-from tests.packaging.in_root import fail_over
-from tests.support.builds import LATER_CORE, ROOT, copy_as_release, run
+from tests.support.builds import LATER_CORE, copy_as_release, run
+from tests.support.checkout import PARTS, ROOT
+from tests.support.root_file_system import fail_over
 
 from kubevip_control_plane._manifest.pod import CAPABILITIES
 

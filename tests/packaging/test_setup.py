@@ -15,7 +15,6 @@ from tests.support.builds import copy_checkout
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-ROOT = Path(__file__).parents[2]
 LIGHT = "iniconfig\n"  # instead of all that development needs
 
 pytestmark = [pytest.mark.packaging, pytest.mark.slow, pytest.mark.timeout(700)]

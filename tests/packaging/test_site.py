@@ -9,10 +9,10 @@ from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
 import pytest
+from tests.support.checkout import ROOT
 
 pytestmark = pytest.mark.packaging
 
-ROOT = Path(__file__).parents[2]
 
 pytest.importorskip("zensical", reason="zensical is not installed, as it has no wheel for this machine")
 

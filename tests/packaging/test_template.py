@@ -8,7 +8,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from tests.support.builds import ROOT, run
+from tests.support.builds import run
+from tests.support.checkout import ROOT
 
 OLD = Path(__file__).with_name("plugin_of_0_1")
 """Made from the template of the first release. It stays as it is."""

@@ -12,7 +12,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
-from tests.waiting import wait_until
+from tests.support.checkout import ROOT
+from tests.support.waiting import wait_until
 
 from kubevip.control import Client
 from kubevip.errors import ControlError, NoDaemonError
@@ -20,7 +21,6 @@ from kubevip.errors import ControlError, NoDaemonError
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-ROOT = Path(__file__).parents[2]
 SECONDS = 20.0
 
 CONFIG = """

@@ -8,7 +8,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from tests.support.builds import LATER_CORE, ROOT, copy_as_release, install_by_uv, run
+from tests.support.builds import LATER_CORE, copy_as_release, install_by_uv, run
+from tests.support.checkout import ROOT
 
 from kubevip import __version__
 

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from packaging.requirements import Requirement
-from tests.checkout import CORE, PARTS, list_sources
 from tests.support.builds import install_by_uv, run
+from tests.support.checkout import CORE, PARTS, ROOT, list_sources
 
 from kubevip import __version__ as VERSION  # noqa: N812
 from kubevip._version import CORE_VERSION
@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from email.message import Message
 
-ROOT = Path(__file__).parents[2]
 FOLDERS = (ROOT, *PARTS)
 PROJECTS: dict[str, tuple[Path, dict[str, Any]]] = {
     project["name"]: (folder, project)

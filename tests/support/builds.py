@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
-from tests.checkout import PARTS
+from tests.support.checkout import PARTS, ROOT
 
 from kubevip import __version__
 from kubevip._version import CORE_VERSION
@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
 
-ROOT = Path(__file__).parents[2]
 PATIENCE = 600  # seconds
 LATER_CORE = f"{CORE_VERSION}.1"  # the version of kubevip-core in a copy that is another release
 

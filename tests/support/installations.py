@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
-from tests.checkout import PARTS, list_sources
+from tests.support.checkout import PARTS, list_sources
 
 from kubevip_keeper._protocol import HANDOVER_VARIABLE
 

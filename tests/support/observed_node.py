@@ -2,7 +2,6 @@
 
 from contextlib import asynccontextmanager
 
-import pytest
 from anyio import sleep
 from attrs import evolve
 
@@ -43,8 +42,7 @@ class Node:
         await sleep(0.1)
 
 
-@pytest.fixture
-def node(tmp_path, monkeypatch):
+def make_node(tmp_path, monkeypatch):
     async def at_once(work):  # virtual time does not wait for threads
         return work()
 

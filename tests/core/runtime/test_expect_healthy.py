@@ -2,7 +2,7 @@
 
 import pytest
 from anyio import sleep
-from tests.core.runtime.node_rig import API, FakeCheck
+from tests.support.node_rig import API, FakeCheck
 from tests.support.providers import providing
 
 from kubevip import Desired, Group, NodeCheck

@@ -8,7 +8,7 @@ from itertools import permutations
 import pytest
 from anyio import create_task_group, sleep
 from attrs import evolve
-from tests.core.runtime.node_rig import API, WEB, Rig, fitness_of
+from tests.support.node_rig import API, WEB, Rig, fitness_of
 
 from kubevip import Health, Kind, Latest, Level, Tenure
 from kubevip._runtime.leadership.fitness import Fitness

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 from anyio import Event, move_on_after, sleep
-from tests.core.runtime.node_rig import API, BOUND, Rig
+from tests.support.node_rig import API, BOUND, Rig
 
 from kubevip import Kind
 from kubevip.testing import FakeStandbyProxy

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from anyio import current_time, sleep
 from attrs import evolve
-from tests.core.runtime.node_rig import (
+from tests.support.node_rig import (
     API,
     BOUND,
     SHOP,

@@ -12,7 +12,7 @@ import pytest
 from anyio import CancelScope, current_time, sleep
 from anyio.lowlevel import checkpoint
 from attrs import evolve
-from tests.core.runtime.node_rig import (
+from tests.support.node_rig import (
     API,
     BOUND,
     SHOP,

@@ -8,7 +8,7 @@ from copy import copy
 import pytest
 from anyio import sleep
 from attrs import evolve
-from tests.core.runtime.node_rig import API, WEB, Rig
+from tests.support.node_rig import API, WEB, Rig
 
 from kubevip import Kind, Place, Places
 from kubevip._runtime.leadership.stalls import STALL_SECONDS

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 import pytest
 from anyio import sleep, sleep_forever
 from attrs import evolve
-from tests.core.runtime.node_rig import API, BOUND, WEB, Rig, fitness_of
+from tests.support.node_rig import API, BOUND, WEB, Rig, fitness_of
 
 from kubevip import Kind
 from kubevip.errors import ProxyError

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 from tests.daemon.cli.samples import VERSION_LINE
-from tests.users import needs_other_users
+from tests.support.users import needs_other_users
 
 from kubevip._plugins.registry import how_to_configure
 from kubevip_daemon._cli import status

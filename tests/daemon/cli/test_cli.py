@@ -15,7 +15,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 from tests.daemon.cli.samples import VERSION_LINE
-from tests.users import outside_user_namespace
+from tests.support.checkout import ROOT
+from tests.support.users import outside_user_namespace
 
 from kubevip import Command, Interface, Machine
 from kubevip._plugins.registry import PluginRegistry
@@ -37,7 +38,7 @@ if TYPE_CHECKING:
 
     from kubevip_daemon._config.options import Options
 
-EXAMPLES = Path(__file__).parents[3] / "examples"
+EXAMPLES = ROOT / "examples"
 
 
 @pytest.fixture(autouse=True)

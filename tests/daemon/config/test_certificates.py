@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.daemon.config.checking import check, load_registry
+from tests.support.check_command import check, load_registry
 
 from kubevip.status import CertificateRow, Status, problems_of
 from kubevip_daemon._config.options import Options

@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 import attrs
 import pytest
 from anyio import create_task_group, fail_after, sleep_forever
-from tests.waiting import until
+from tests.support.waiting import until
 
 from kubevip import Backend, Desired, Latest
 from kubevip._plugins.registry import PluginRegistry

@@ -4,8 +4,8 @@ import re
 
 import pytest
 import yaml
-from tests.daemon.config.checking import check
-from tests.users import outside_user_namespace
+from tests.support.check_command import check
+from tests.support.users import outside_user_namespace
 
 GOOD = """\
 apiVersion: kubevip/v1

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 from anyio import create_task_group, fail_after, sleep_forever
-from tests.waiting import until
+from tests.support.waiting import until
 
 from kubevip import Desired, Feed, Instance, Kind, Latest, Section, Snapshot
 from kubevip._plugins.plugin import built_in, load_plugin

@@ -4,7 +4,7 @@ import logging
 from typing import get_args
 
 import pytest
-from tests.daemon.config.checking import check, list_keys
+from tests.support.check_command import check, list_keys
 
 from kubevip import Secret, Snapshot
 from kubevip._contract.snapshot import ServiceStatus

@@ -1,8 +1,8 @@
 """`kubevip check` warns of each setting that has no effect."""
 
 import pytest
-from tests.daemon.config.checking import check, list_keys
-from tests.users import outside_user_namespace
+from tests.support.check_command import check, list_keys
+from tests.support.users import outside_user_namespace
 
 from kubevip._structuring.roles import roles_in
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 from tests.daemon.keeper.daemons import OBEDIENT, Daemon, living
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 from kubevip_keeper._watchdog import Watchdog
 

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.users import outside_user_namespace
+from tests.support.users import outside_user_namespace
 
 from kubevip_keeper import _processes
 from kubevip_keeper.__main__ import keep

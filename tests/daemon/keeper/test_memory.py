@@ -4,10 +4,9 @@ import os
 from pathlib import Path
 
 import pytest
+from tests.support.checkout import ROOT
 
 from kubevip_keeper.memory import open_memory
-
-ROOT = Path(__file__).parents[3]
 
 
 @pytest.mark.parametrize("has_function", [True, False])

@@ -16,7 +16,7 @@ import pytest
 from anyio import create_task_group, fail_after, to_thread
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.users import needs_other_users
+from tests.support.users import needs_other_users
 
 from kubevip.control import REQUEST_LIMIT, Client
 from kubevip.errors import ControlError, ElectionError, NoDaemonError

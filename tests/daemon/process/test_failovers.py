@@ -5,8 +5,8 @@ from contextlib import asynccontextmanager
 
 import pytest
 from anyio import current_time, sleep
-from tests.core.runtime.node_rig import API
 from tests.daemon.process.holder_rig import logging_holders
+from tests.support.node_rig import API
 from tests.support.providers import providing
 
 from kubevip import Cause, Desired, Following, Group

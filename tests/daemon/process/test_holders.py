@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 from anyio import create_task_group, current_time, sleep
 from attrs import evolve
-from tests.core.runtime.node_rig import API
+from tests.support.node_rig import API
 from tests.support.providers import providing
 
 from kubevip import Cause, Desired, Following, Group, Health, Instance, Kind, Latest, Leading, Section

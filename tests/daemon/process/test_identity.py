@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 from anyio import create_task_group, fail_after, to_thread
-from tests.waiting import until
+from tests.support.waiting import until
 
 from kubevip import Interface, Machine
 from kubevip._plugins.registry import PluginRegistry

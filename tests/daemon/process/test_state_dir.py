@@ -4,7 +4,7 @@ import math
 
 import anyio
 import pytest
-from tests.waiting import until
+from tests.support.waiting import until
 
 from kubevip._runtime.leadership.group import GroupStates
 from kubevip_daemon._process import state_dir

@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 import pytest
 from anyio import create_task_group, sleep
 from attrs import evolve
-from tests.core.runtime.node_rig import API, BOUND, SHOP
+from tests.support.node_rig import API, BOUND, SHOP
 from tests.support.providers import providing
 
 from kubevip import Backend, Desired, Group, Instance, Kind, PersistentMap, Section

@@ -1,7 +1,6 @@
 """An Ethernet frame with ARP or NDP, as the announcers read and answer it. The readers verify no checksum."""
 
 from tests.fuzz.cases import Case, collect_bytes, make_seed
-from tests.libs.netfilter import test_frames
 from tests.support.samples.arp_and_ndp import A4, A6, MAC, RIVAL
 
 from kubevip_netfilter import frames
@@ -9,7 +8,7 @@ from kubevip_netfilter import frames
 PARSERS = (frames,)
 _MARK = frames.mark_of("instance", "group")
 WORDS = [_MARK, MAC, A4.packed, A6.packed, bytes(16), b"\xfd\3" + _MARK + bytes(6), b"\1\1" + MAC, b"\2\1" + MAC]
-_FRAMES = collect_bytes(test_frames)
+_FRAMES = collect_bytes("libs.netfilter.test_frames")
 _FRAMES += [it for address in (A4, A6) for it in frames.announcement(address, RIVAL, is_router=False, marks=[_MARK])]
 SEEDS = [make_seed(it) for it in _FRAMES]
 

@@ -4,14 +4,14 @@ from contextlib import suppress
 
 from tests.fuzz.cases import Case, make_seed
 from tests.fuzz.http_messages import SAMPLES
-from tests.plugins.proxy_http import test_differential, test_normalizing
+from tests.support.samples.http_messages import CHUNKS, PIECES
 
 from kubevip_proxy_http._message import bodies
 from kubevip_proxy_http._message.grammar import Refused
 
 PARSERS = (bodies,)
-WORDS = [*test_differential.PIECES, b"0\r\n\r\n", b"1\r\nx\r\n", b' ; a = "b\\"c"', b"\r\nCookie: a"]
-_BODIES = [it.partition(b"chunked\r\n\r\n")[2] for it in SAMPLES] + test_normalizing.CHUNKS
+WORDS = [*PIECES, b"0\r\n\r\n", b"1\r\nx\r\n", b' ; a = "b\\"c"', b"\r\nCookie: a"]
+_BODIES = [it.partition(b"chunked\r\n\r\n")[2] for it in SAMPLES] + CHUNKS
 SEEDS = [make_seed(it, options) for it in _BODIES if it for options in (0, 1)]
 
 

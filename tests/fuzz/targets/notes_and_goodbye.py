@@ -5,8 +5,7 @@ from contextlib import suppress
 from unittest.mock import patch
 
 from tests.fuzz.cases import Case, collect_bytes, make_seed
-from tests.plugins.election_raft import test_notes
-from tests.support.samples.raft_notes import ONE, SECRET
+from tests.support.samples.raft_notes import ONE, SECRET, records
 
 from kubevip import Notes
 from kubevip_election_raft._wire import death_notices, note_frames
@@ -15,11 +14,14 @@ from kubevip_election_raft._wire.goodbye import MAGIC, SECRET_BYTES
 from kubevip_election_raft._wire.note_frames import MAX_TOPICS, SIGN_OF_LIFE, encode_changes
 
 PARSERS = (note_frames, death_notices)
-_ADDED = b"".join(encode_changes("a", sorted(test_notes.records(3)), is_added=True))
-_REMOVED = b"".join(encode_changes("a", sorted(test_notes.records(2)), is_added=False))
+_ADDED = b"".join(encode_changes("a", sorted(records(3)), is_added=True))
+_REMOVED = b"".join(encode_changes("a", sorted(records(2)), is_added=False))
 _TOPICS = b"".join(it for topic in range(MAX_TOPICS) for it in encode_changes(str(topic), [b"x"], is_added=True))
 WORDS = [SIGN_OF_LIFE, _ADDED, _REMOVED, MAGIC]
-SEEDS = [make_seed(it) for it in (SIGN_OF_LIFE + _ADDED + _REMOVED, _TOPICS, *collect_bytes(test_notes))]
+SEEDS = [
+    make_seed(it)
+    for it in (SIGN_OF_LIFE + _ADDED + _REMOVED, _TOPICS, *collect_bytes("plugins.election_raft.wire.test_notes"))
+]
 SEEDS += [make_seed(MAGIC + SECRET, options) for options in (0b01, 0b11)]
 
 

@@ -4,7 +4,6 @@ from contextlib import suppress
 from ipaddress import ip_address
 
 from tests.fuzz.cases import Case, collect_bytes, make_seed
-from tests.libs.dataplane import test_proxy_protocol
 from tests.support.samples.client_hello import hello_for
 from tests.support.samples.proxy_protocol import TARGET, V4, V6
 
@@ -14,7 +13,7 @@ from kubevip_dataplane._worker.admission.proxy_protocol import Origin, decode_he
 
 PARSERS = (proxy_protocol, routed)
 WORDS = [b"\r\n", b"UNKNOWN", b"TCP4", b"TCP6", b"::ffff:", b"65536", b"\x16\x03\x01\0\1\0", b"\x16\x03\x01\0\0"]
-_HEADERS = collect_bytes(test_proxy_protocol) + [encode_header("v2", it, TARGET) for it in (V4, V6)]
+_HEADERS = collect_bytes("libs.dataplane.test_proxy_protocol") + [encode_header("v2", it, TARGET) for it in (V4, V6)]
 SEEDS = [make_seed(it) for it in _HEADERS]
 _HELLO = hello_for("Shop.example.org")
 SEEDS += [make_seed(it, options=1) for it in (_HELLO, hello_for(None))]

@@ -6,7 +6,7 @@ from zlib import crc32
 
 from hypothesis import HealthCheck, given, settings
 from tests.fuzz.cases import MAX_INPUT_BYTES, Case, collect_bytes, make_seed
-from tests.plugins.election_raft import test_codec
+from tests.support.samples.raft_frames import SENDER, find_deepest_json, payloads, written
 
 from kubevip_election_raft import _serialization
 from kubevip_election_raft._consensus.values import entries, messages
@@ -14,7 +14,7 @@ from kubevip_election_raft._wire import changes, codec
 from kubevip_election_raft._wire.codec import Decoder, Envelope, Frame, FrameError
 
 PARSERS = (codec, changes, _serialization, entries)
-_DEEPEST = test_codec.find_deepest_json()
+_DEEPEST = find_deepest_json()
 
 
 def _list_conversations() -> list[bytes]:
@@ -22,12 +22,12 @@ def _list_conversations() -> list[bytes]:
     examples: dict[type, list[codec.Payload]] = {}
 
     @settings(max_examples=150, derandomize=True, database=None, deadline=None, suppress_health_check=list(HealthCheck))
-    @given(test_codec.payloads)
+    @given(payloads)
     def collect(message: codec.Payload) -> None:
         examples.setdefault(type(message), []).append(message)
 
     collect()
-    envelope = Envelope(cluster="a", sender=test_codec.SENDER, epoch=1)
+    envelope = Envelope(cluster="a", sender=SENDER, epoch=1)
     return [
         envelope.enclose(first)[4:] + b"\n" + envelope.enclose_changes(first, second)[4:]
         for some in examples.values()
@@ -39,12 +39,12 @@ def _list_conversations() -> list[bytes]:
 _NESTED = b"\1"
 
 _CLAIM = messages.Claim(group="g", grant=entries.Grant(term=1, index=1))
-_RELEASE = test_codec.written([messages.Release(claims=(_CLAIM,) * 9)])[4:]
+_RELEASE = written([messages.Release(claims=(_CLAIM,) * 9)])[4:]
 _BODIES = [it for it in _list_conversations() if len(it) < MAX_INPUT_BYTES // 2]
-_BODIES.append(test_codec.written([messages.Release(claims=(_CLAIM,) * 2)], version=1)[4:])
-_BODIES += [_RELEASE + b"\n" + it for it in collect_bytes(test_codec)]
+_BODIES.append(written([messages.Release(claims=(_CLAIM,) * 2)], version=1)[4:])
+_BODIES += [_RELEASE + b"\n" + it for it in collect_bytes("plugins.election_raft.wire.test_codec")]
 SEEDS = [make_seed(it, options) for it in _BODIES for options in (0b0100, 0b1000)]
-SEEDS.append(make_seed(test_codec.written([codec.Ping()] * 2), options=1))
+SEEDS.append(make_seed(written([codec.Ping()] * 2), options=1))
 
 # JSON gives no feedback until it is valid. Of two equal keys the last one applies, so these words replace a value.
 _KEYS = sorted(set(re.findall(rb'"[a-z_]+":', b"".join(_BODIES))))

@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import NameOID
-from tests.integration import looking
+from tests.support import lab_hosts
 
 from kubevip.control import Client
 from kubevip_lab._network.daemon import Daemon
@@ -84,4 +84,4 @@ class Rig:
 
     def holders(self) -> list[str]:
         """Return who has the address."""
-        return [node for node in self.subject.daemons if VIP in looking.addresses(self.hosts[node])]
+        return [node for node in self.subject.daemons if VIP in lab_hosts.addresses(self.hosts[node])]

@@ -10,8 +10,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from tests.integration import looking
-from tests.integration.looking import eventually
+from tests.support import lab_hosts
+from tests.support.lab_hosts import eventually
 
 from kubevip.control import Client
 from kubevip_lab._network.lab import Lab, open_lab
@@ -29,7 +29,7 @@ elections:
 
 
 def holders(lab: Lab) -> list[str]:
-    return [name for name in lab.nodes if VIP in looking.addresses(lab.network.hosts[name])]
+    return [name for name in lab.nodes if VIP in lab_hosts.addresses(lab.network.hosts[name])]
 
 
 def single(directory: Path, text: str) -> Callable[[Any, Any], Kubevip]:

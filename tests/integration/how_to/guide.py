@@ -8,9 +8,9 @@ next `kubevip edit` on n1 adds to the configuration. A block that begins with a 
 import re
 
 import yaml
-from tests.checkout import ROOT
 from tests.integration.how_to.machines import into_lab
-from tests.waiting import wait_until
+from tests.support.checkout import ROOT
+from tests.support.waiting import wait_until
 
 FRAGMENT = "# kubevip edit\n"
 

@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 from kubevip_lab._network.network import SUBNET, open_network
 

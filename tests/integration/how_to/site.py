@@ -9,8 +9,8 @@ from pathlib import Path
 
 from tests.integration.how_to.guide import Reader, read_block
 from tests.integration.how_to.machines import open_machines
-from tests.plugins.acme.pebble import open_pebble
-from tests.plugins.proxy_http.authority import Authority
+from tests.support.certificates import Authority
+from tests.support.servers.pebble import open_pebble
 
 from kubevip_lab._network.network import SUBNET
 

@@ -8,7 +8,7 @@ from collections import Counter
 
 from tests.integration.how_to.guide import read_block
 from tests.integration.how_to.site import LEASED_ADDRESS, Site
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 VIP = "10.77.0.75"
 TUTORIAL = "docs/tutorial/first-cluster.md"

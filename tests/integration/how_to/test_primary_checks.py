@@ -4,7 +4,7 @@ import subprocess
 
 import pytest
 from tests.integration.databases import check_from_guide, database, find_server
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 from kubevip.testing import free_port
 

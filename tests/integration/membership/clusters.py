@@ -7,9 +7,8 @@ from tests.integration.backends import serve
 from tests.integration.how_to.guide import Reader
 from tests.integration.how_to.machines import open_machines
 from tests.integration.how_to.steps import VIP
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
-VIP = "10.77.0.75"
 BACKEND = "10.77.0.50"
 CONFIG = "/etc/kubevip/config.yaml"
 RELAXED = "--timing relaxed"

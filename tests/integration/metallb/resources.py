@@ -1,7 +1,7 @@
 """Creates MetalLB's resources and objects in the real API server."""
 
-from tests.integration.looking import eventually
-from tests.plugins.cloud_provider.metallb import NAMESPACE, RESOURCES
+from tests.support.k8s.metallb import NAMESPACE, RESOURCES
+from tests.support.lab_hosts import eventually
 
 
 def define(kubectl, resource):

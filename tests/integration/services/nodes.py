@@ -10,8 +10,8 @@ from random import Random
 from time import monotonic
 
 from attrs import evolve
-from tests.apiserver.servers import find_kubectl
-from tests.integration import looking
+from tests.support import lab_hosts
+from tests.support.k8s.api_servers import find_kubectl
 from tests.support.k8s.lab_cluster import VIP, addresses, cluster_of, manifests, run_daemonset, service, status
 
 from kubevip.errors import KubevipError
@@ -64,7 +64,7 @@ class Nodes:
             return see()
 
         try:
-            return looking.eventually(look, what)
+            return lab_hosts.eventually(look, what)
         except AssertionError as error:
             logs = [f"{machine}: {line}" for machine, it in self.subject.daemons.items() for line in it.last_lines(15)]
             raise AssertionError("\n".join([str(error), *logs])) from None
@@ -181,9 +181,9 @@ class Nodes:
             host = self.lab.network.hosts[machine]
             old = self.own_addresses[machine]
             new = self.own_addresses[machine] = other_address(old)
-            looking.output(host, "sysctl", "-qw", "net.ipv4.conf.e0.promote_secondaries=1")
-            looking.output(host, "ip", "address", "add", f"{new}/24", "dev", "e0")
-            looking.output(host, "ip", "address", "del", f"{old}/24", "dev", "e0")
+            lab_hosts.output(host, "sysctl", "-qw", "net.ipv4.conf.e0.promote_secondaries=1")
+            lab_hosts.output(host, "ip", "address", "add", f"{new}/24", "dev", "e0")
+            lab_hosts.output(host, "ip", "address", "del", f"{old}/24", "dev", "e0")
             self.lab.network.hosts[machine] = evolve(host, address=new)
             change = {"status": {"addresses": [{"type": "InternalIP", "address": str(new)}]}}
             path = NODES.path(name=self.names[machine], subresource="status")
@@ -216,9 +216,9 @@ class Nodes:
         self.settle()
         (holder,) = self.holders()
         route = ("blackhole", f"{self.own_addresses[holder]}/32")
-        looking.output(self.lab.network.hosts["api"], "ip", "route", "add", *route)
+        lab_hosts.output(self.lab.network.hosts["api"], "ip", "route", "add", *route)
         self.wait_for(lambda: self.holders() not in ([], [holder]), "a holder that reaches the API server")
-        looking.output(self.lab.network.hosts["api"], "ip", "route", "del", *route)
+        lab_hosts.output(self.lab.network.hosts["api"], "ip", "route", "del", *route)
 
     def lose_one_of_two(self):
         """Either node of a pair loses power, and nobody confirms that."""

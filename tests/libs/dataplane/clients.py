@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import socket
 
-from tests.libs.dataplane.bench import Bench
-from tests.plugins.proxy_http.bench import GET, OK
-from tests.plugins.proxy_tcp.bench import TcpBench
+from tests.support.proxies.bench import Bench
+from tests.support.proxies.http_bench import GET, OK
+from tests.support.proxies.tcp_bench import TcpBench
 
 
 def ask(bench: Bench) -> socket.socket:

@@ -2,7 +2,7 @@
 
 import pytest
 from anyio import create_task_group
-from tests.waiting import until
+from tests.support.waiting import until
 
 from kubevip import Backend, DrainedBackends
 from kubevip_dataplane._backends.active import ActiveRecords, Inactive, SingleBackend, find_spare_backups

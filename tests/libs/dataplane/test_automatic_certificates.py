@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 from anyio import create_task_group
-from tests.plugins.proxy_http.authority import Authority
-from tests.waiting import until
+from tests.support.certificates import Authority
+from tests.support.waiting import until
 
 from kubevip_dataplane._control import files as module
 from kubevip_dataplane.certificates import Certificates, read_identity

@@ -1,7 +1,7 @@
 """Which certificates serve a name, and the warning for a certificate that serves none."""
 
 import pytest
-from tests.plugins.proxy_http.authority import Authority
+from tests.support.certificates import Authority
 
 from kubevip import LoadBalancer, Severity
 from kubevip_dataplane.certificates import Identity, assign_names

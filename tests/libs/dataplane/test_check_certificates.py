@@ -6,7 +6,7 @@ import threading  # noqa: TID251 -- a server that blocks
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
-from tests.waiting import until
+from tests.support.waiting import until
 
 from kubevip import Backend, BackendCheck, Listener
 from kubevip.testing import free_port, make_host

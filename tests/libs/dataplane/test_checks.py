@@ -9,7 +9,7 @@ from itertools import pairwise
 from typing import Any
 
 import pytest
-from tests.libs.dataplane.bench import Server, SilentServer, is_readable
+from tests.support.proxies.bench import Server, SilentServer, is_readable
 
 from kubevip import BackendCheck, CheckStep
 from kubevip_dataplane._worker.checks import PROBES_PER_SECOND, Checker, RateLimiter

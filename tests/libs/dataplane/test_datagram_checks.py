@@ -4,9 +4,9 @@ import socket
 import subprocess
 
 import pytest
-from tests.integration.pair import find_program
-from tests.libs.dataplane.bench import is_readable
-from tests.waiting import wait_until
+from tests.support.networks.pair import find_program
+from tests.support.proxies.bench import is_readable
+from tests.support.waiting import wait_until
 
 from kubevip import BackendCheck
 from kubevip.testing import free_port

@@ -9,10 +9,10 @@ from ipaddress import ip_network
 import anyio
 import pytest
 from attrs import evolve
-from tests.integration.traffic import backend
-from tests.plugins.proxy_http.authority import Authority
+from tests.support.certificates import Authority
 from tests.support.proxies.every_proxy import _ENVOY, _OWN, ONCE, _needs_envoy, ask, every_proxy, open_rig
-from tests.waiting import until
+from tests.support.proxies.traffic import backend
+from tests.support.waiting import until
 
 from kubevip import Backend, BackendCheck
 from kubevip.testing import make_tenure

@@ -7,10 +7,10 @@ from collections import Counter
 from collections.abc import Callable, Generator, Sequence
 
 import pytest
-from tests.libs.dataplane.bench import Bench, Server, is_readable, reset
 from tests.libs.dataplane.clients import answer, ask
-from tests.plugins.proxy_http.bench import GET, OK, HttpBench
-from tests.plugins.proxy_tcp.bench import TcpBench
+from tests.support.proxies.bench import Bench, Server, is_readable, reset
+from tests.support.proxies.http_bench import GET, OK, HttpBench
+from tests.support.proxies.tcp_bench import TcpBench
 
 from kubevip import Duration
 from kubevip_dataplane.options import BackendLimit

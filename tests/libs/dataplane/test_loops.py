@@ -4,10 +4,10 @@ import socket
 from ipaddress import ip_address
 
 import pytest
-from tests.plugins.proxy_nft.kernels import PORT, VIPS, ask, listener, open_proxy, play, run, who
 from tests.support.proxies.every_proxy import ONCE, every_proxy, open_rig
 from tests.support.proxies.http_routes import get, read, serving
-from tests.waiting import until
+from tests.support.proxies.nft_hosts import PORT, VIPS, ask, listener, open_proxy, play, run, who
+from tests.support.waiting import until
 
 from kubevip import Backend, BackendCheck
 from kubevip_proxy_http._config import wire_options

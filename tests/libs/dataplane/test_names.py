@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 from anyio import create_task_group, sleep
-from tests.waiting import until
+from tests.support.waiting import until
 
 from kubevip import Backend, DrainedBackends
 from kubevip_dataplane._control.names import MAX_LOOKUPS, Names, Resolved

@@ -2,10 +2,10 @@
 
 import pytest
 from attrs import evolve
-from tests.libs.dataplane.bench import Server, own_address, reset
 from tests.libs.dataplane.clients import answer, ask
-from tests.plugins.proxy_http.bench import GET, HttpBench
-from tests.plugins.proxy_tcp.bench import TcpBench
+from tests.support.proxies.bench import Server, own_address, reset
+from tests.support.proxies.http_bench import GET, HttpBench
+from tests.support.proxies.tcp_bench import TcpBench
 
 from kubevip_dataplane.options import BackendLimit
 from kubevip_proxy_http._config import HttpOptions, Route

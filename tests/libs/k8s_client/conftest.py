@@ -6,12 +6,12 @@ from typing import TYPE_CHECKING
 
 import anyio
 import pytest
-from tests.apiserver.servers import ApiServer, fake_server
 from tests.libs.k8s_client.both_servers import (
     SECONDS,
     Client,
     numbers,
 )
+from tests.support.k8s.api_servers import ApiServer, fake_server
 
 from kubevip_k8s import (
     NAMESPACES,

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any
 
 import anyio
 import pytest
-from tests.apiserver.servers import ApiServer, find_kubectl
 from tests.libs.k8s_client.both_servers import (
     MERGE,
     SECONDS,
@@ -15,6 +14,7 @@ from tests.libs.k8s_client.both_servers import (
     refusal,
     service,
 )
+from tests.support.k8s.api_servers import ApiServer, find_kubectl
 
 from kubevip_k8s import (
     CONFIG_MAPS,

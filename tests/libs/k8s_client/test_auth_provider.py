@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from aiohttp import web
 from anyio import create_task_group
-from tests.waiting import until
+from tests.support.waiting import until
 
 from kubevip_k8s import Access, NoAccess
 from kubevip_k8s._http.session import Sessions

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from anyio import create_task_group, fail_after
-from tests.apiserver.servers import missing
+from tests.support.k8s.api_servers import missing
 
 from kubevip import Latest
 from kubevip_k8s import CONFIG_MAPS, Access, Api, Reflector, Unreachable, open_api

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import anyio
 import pytest
-from tests.waiting import until
+from tests.support.waiting import until
 
 from kubevip_k8s import CONFIG_MAPS
 from kubevip_k8s.testing import Drop, Fail, FakeCluster, Raw, Stall

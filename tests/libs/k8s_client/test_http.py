@@ -11,7 +11,7 @@ import anyio
 import pytest
 from anyio.lowlevel import checkpoint
 from anyio.streams.tls import TLSListener
-from tests.waiting import until
+from tests.support.waiting import until
 
 from kubevip_k8s import (
     Access,

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 import yaml
-from tests.apiserver import servers
+from tests.support.k8s import api_servers
 
 from kubevip_k8s._login.loader import read_login
 
@@ -187,7 +187,7 @@ def test_kubectl_reads_the_same(tmp_path: Path) -> None:
     for name, document in (("a.conf", first), ("b.conf", second)):
         (tmp_path / name).write_text(yaml.safe_dump(document))
         files.append(str(tmp_path / name))
-    command = [servers.find_kubectl(), "config", "view", "--raw", "--minify", "-o", "json"]
+    command = [api_servers.find_kubectl(), "config", "view", "--raw", "--minify", "-o", "json"]
     environment = {**os.environ, "KUBECONFIG": ":".join([str(tmp_path / "missing"), *files])}
     seen = json.loads(subprocess.run(command, env=environment, check=True, capture_output=True).stdout)
     found = read_login(files, None, {}, is_due=False)

@@ -8,7 +8,7 @@ from urllib.error import HTTPError
 
 import pytest
 from anyio import create_task_group, fail_after
-from tests.waiting import until
+from tests.support.waiting import until
 
 from kubevip_k8s import CONFIG_MAPS, EVENT_BURST, NAMESPACES, Notice, Reflector, open_api
 from kubevip_k8s._events import EventLimit

@@ -17,10 +17,10 @@ import anyio
 import pytest
 from anyio.to_thread import run_sync
 from attrs import evolve
-from tests.checkout import PARTS, find_in_sources
-from tests.plugins.proxy_nft.kernels import KINDS, PORT, VIPS, Scene, ignore, listener, run, say, scene
 from tests.stages import long_except
-from tests.waiting import until
+from tests.support.checkout import PARTS, find_in_sources
+from tests.support.proxies.nft_hosts import KINDS, PORT, VIPS, Scene, ignore, listener, run, say, scene
+from tests.support.waiting import until
 
 from kubevip import BackendCheck, Duration, Section, structure
 from kubevip._plugins.machine import read_machine

@@ -8,8 +8,8 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from tests.checkout import ROOT
-from tests.users import needs_other_users
+from tests.support.checkout import ROOT
+from tests.support.users import needs_other_users
 
 from kubevip import Place
 from kubevip.cli import ConfiguredFile

@@ -2,10 +2,16 @@
 
 import pytest
 from anyio import current_time, sleep
+from tests.support.observed_node import make_node
 
 from kubevip_observing.changes import CLOSE_SECONDS, UPGRADE_SECONDS, DeliveryError
 
 pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
+
+
+@pytest.fixture
+def node(tmp_path, monkeypatch):
+    return make_node(tmp_path, monkeypatch)
 
 
 async def test_slow_hook_gets_every_change_in_order(node):

@@ -8,8 +8,8 @@ from random import Random
 import pytest
 from anyio import create_task_group, from_thread, sleep_forever
 from attrs import evolve
-from tests.plugins.proxy_http.authority import Authority
-from tests.waiting import until
+from tests.support.certificates import Authority
+from tests.support.waiting import until
 
 from kubevip.control import REQUEST_LIMIT
 from kubevip.errors import ControlError

@@ -11,8 +11,8 @@ from types import SimpleNamespace
 import anyio
 import pytest
 from acme import messages
-from tests.plugins.acme.pebble import DAY, HMAC_KEY, open_pebble
-from tests.plugins.proxy_http.authority import Authority
+from tests.support.certificates import Authority
+from tests.support.servers.pebble import DAY, HMAC_KEY, open_pebble
 
 from kubevip import Duration
 from kubevip.testing import free_port, make_host

@@ -4,7 +4,7 @@ import json
 from copy import deepcopy
 
 import pytest
-from tests.daemon.config.checking import check, load_registry
+from tests.support.check_command import check, load_registry
 
 from kubevip_daemon._config.options import Options
 from kubevip_daemon._config.survey import ChangeValidator

@@ -9,8 +9,8 @@ from random import Random
 import pytest
 from anyio import create_task_group, current_time, sleep
 from attrs import evolve
-from tests.plugins.cloud_provider.running import change, cluster_with, put_service, service
-from tests.plugins.source_k8s.following import Following
+from tests.support.k8s.cloud_provider import change, cluster_with, put_service, service
+from tests.support.k8s.source import Following
 from tests.support.samples.dhcp import FIRST, IDENTITY, SECOND, make_answer
 
 import kubevip_address_dhcp.plugin

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import attrs
 from anyio import create_task_group, sleep
 from anyio.to_thread import run_sync
-from tests.waiting import until
+from tests.support.waiting import until
 
 from kubevip import Health, Host, VirtualIP
 from kubevip.testing import ManualTenure, make_host, make_tenure

@@ -26,9 +26,9 @@ from typing import TYPE_CHECKING, NoReturn
 
 import anyio
 import pytest
-from tests.ipv6 import wait_for_local_routes
-from tests.links import wait_for_link
-from tests.waiting import LIMIT_SECONDS
+from tests.support.networks.ipv6 import wait_for_local_routes
+from tests.support.networks.links import wait_for_link
+from tests.support.waiting import LIMIT_SECONDS
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, cast
 
 import pytest
 from anyio import Event, create_task_group, fail_after, sleep
-from tests.waiting import until
+from tests.support.waiting import until
 
 from kubevip import Health, Level, Tenure, VirtualIP
 from kubevip.errors import AnnounceError

@@ -12,7 +12,6 @@ import attrs
 import pytest
 from anyio import create_task_group, sleep
 from anyio.to_thread import run_sync
-from tests.links import wait_for_link
 from tests.plugins.announce_arp.address_rig import (
     QUIET,
     VIP4,
@@ -24,7 +23,8 @@ from tests.plugins.announce_arp.address_rig import (
     leading,
     strip,
 )
-from tests.waiting import until
+from tests.support.networks.links import wait_for_link
+from tests.support.waiting import until
 
 from kubevip import Duration, Health, Level, Place, Places, VirtualIP
 from kubevip.abc import SupportsPreparation

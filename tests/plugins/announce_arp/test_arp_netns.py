@@ -12,9 +12,9 @@ import anyio
 import attrs
 import pytest
 from anyio import sleep
-from tests.links import wait_for_link
 from tests.plugins.announce_arp.arp_rig import RIVAL, VIP4, VIP6, Wire, gratuitous, taken
-from tests.waiting import until
+from tests.support.networks.links import wait_for_link
+from tests.support.waiting import until
 
 from kubevip import Duration, Health, Level, VirtualIP
 from kubevip.errors import AnnounceError

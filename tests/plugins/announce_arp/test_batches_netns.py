@@ -16,7 +16,7 @@ import pytest
 from anyio import fail_after, sleep
 from anyio.to_thread import run_sync
 from attrs import evolve
-from tests.waiting import until
+from tests.support.waiting import until
 
 from kubevip import Handover, Health, Lease, Tenure, VirtualIP
 from kubevip.errors import AnnounceError

@@ -14,7 +14,7 @@ import pytest
 from anyio import create_task_group, current_time, fail_after, move_on_after, sleep
 from anyio.to_thread import run_sync
 from attrs import evolve
-from tests.waiting import until
+from tests.support.waiting import until
 
 from kubevip import Duration, Health, Latest, VirtualIP
 from kubevip.errors import AnnounceError

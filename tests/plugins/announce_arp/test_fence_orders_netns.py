@@ -11,7 +11,7 @@ from contextlib import suppress
 
 import pytest
 from tests.plugins.announce_arp.fence_rig import GATE, PACKED, make_fence
-from tests.users import needs_other_users
+from tests.support.users import needs_other_users
 
 from kubevip_announce_arp._address.assigning import will
 from kubevip_announce_arp._address.fence.tables import LIFETIMES_MS, order

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, cast
 
 import pytest
 from anyio import Event, create_task_group, fail_after
-from tests.waiting import until
+from tests.support.waiting import until
 
 from kubevip_announce_arp._address.assigning.kernel import Outcome, Work
 from kubevip_announce_arp._address.assigning.kernel_thread import KernelThread

@@ -11,7 +11,7 @@ import pytest
 from anyio import create_task_group, fail_after, sleep
 from anyio.to_thread import run_sync
 from tests.plugins.announce_arp.instances import VIP4, VIP6, hold, instance, standing_by, tell
-from tests.waiting import until
+from tests.support.waiting import until
 
 from kubevip import VirtualIP
 from kubevip.errors import AnnounceError

@@ -9,7 +9,7 @@ import pytest
 from anyio.to_thread import run_sync
 from tests.plugins.announce_arp.address_rig import QUIET, VIP4, Recorded, Shell, Wire, addresses
 from tests.plugins.announce_arp.connections import Server, is_ended
-from tests.waiting import until
+from tests.support.waiting import until
 
 from kubevip.errors import AnnounceError
 from kubevip.testing import make_tenure

@@ -8,7 +8,7 @@ import pytest
 from anyio import create_task_group
 from anyio.to_thread import run_sync
 from tests.plugins.announce_arp.instances import VIP4, VIP6, hold, instance, standing_by
-from tests.waiting import until
+from tests.support.waiting import until
 
 from kubevip_announce_arp._address.instance import cleanup
 

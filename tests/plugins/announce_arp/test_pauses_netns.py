@@ -9,7 +9,7 @@ import attrs
 import pytest
 from anyio import fail_after, sleep
 from tests.plugins.announce_arp.arp_rig import RIVAL, VIP4, taken
-from tests.waiting import until
+from tests.support.waiting import until
 
 from kubevip import Duration, Level
 from kubevip.testing import make_host, make_tenure

@@ -10,7 +10,7 @@ import pytest
 from anyio import sleep
 from attrs import evolve
 from tests.plugins.announce_arp.address_rig import QUIET, VIP4, VIP6, Recorded, addresses, holding, routes
-from tests.waiting import until
+from tests.support.waiting import until
 
 from kubevip import Duration, Level, VirtualIP
 from kubevip._plugins.machine import read_machine

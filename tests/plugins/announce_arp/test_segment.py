@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 from anyio import create_task_group
-from tests.waiting import until
+from tests.support.waiting import until
 
 from kubevip_announce_arp._arp.packet_socket import claims_filter, every_claim_filter
 from kubevip_announce_arp._arp.segment import Segment

@@ -6,7 +6,7 @@ import subprocess
 import sys
 
 import pytest
-from tests.plugins.announce_bgp.routers import Bird
+from tests.support.servers.routers import Bird
 
 pytestmark = [pytest.mark.netns, pytest.mark.slow, pytest.mark.long]
 

@@ -5,8 +5,8 @@ from ipaddress import IPv4Address, ip_address
 import anyio
 import pytest
 from attrs import evolve
-from tests.plugins.announce_bgp.network import ip, kernel_routes, open_network
-from tests.plugins.announce_bgp.routers import NODE_AS, ROUTER_AS, Bird, Neighbor, open_router
+from tests.support.networks.routed import ip, kernel_routes, open_network
+from tests.support.servers.routers import NODE_AS, ROUTER_AS, Bird, Neighbor, open_router
 
 from kubevip import Level, VirtualIP
 from kubevip.errors import AnnounceError

@@ -3,8 +3,8 @@
 import re
 
 import pytest
-from tests.plugins.announce_bgp.network import Node, kernel_routes, open_network, run, watching_routes
-from tests.plugins.announce_bgp.routers import ROUTER_AS, Bird, Neighbor, open_router
+from tests.support.networks.routed import Node, kernel_routes, open_network, run, watching_routes
+from tests.support.servers.routers import ROUTER_AS, Bird, Neighbor, open_router
 
 from kubevip.errors import KubevipError
 

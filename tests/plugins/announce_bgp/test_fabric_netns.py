@@ -5,8 +5,8 @@ import socket
 from contextlib import ExitStack
 
 import pytest
-from tests.plugins.announce_bgp.network import Node, ip, make_host, open_network
-from tests.plugins.announce_bgp.routers import Bird, open_router
+from tests.support.networks.routed import Node, ip, make_host, open_network
+from tests.support.servers.routers import Bird, open_router
 
 pytestmark = [pytest.mark.netns, pytest.mark.slow, pytest.mark.long]
 

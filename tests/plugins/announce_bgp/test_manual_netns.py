@@ -1,15 +1,15 @@
 """The routers' configurations in docs/how-to/serve/bgp.md work."""
 
 import re
-from pathlib import Path
 
 import pytest
-from tests.plugins.announce_bgp.network import Node, open_network
-from tests.plugins.announce_bgp.routers import Bird, Frr, Neighbor, open_router
+from tests.support.checkout import ROOT
+from tests.support.networks.routed import Node, open_network
+from tests.support.servers.routers import Bird, Frr, Neighbor, open_router
 
 pytestmark = [pytest.mark.netns, pytest.mark.slow, pytest.mark.long]
 
-GUIDES = Path(__file__).parents[3] / "docs/how-to/serve"
+GUIDES = ROOT / "docs/how-to/serve"
 TEXT = (GUIDES / "bgp.md").read_text().replace("192.168.0.0/24", "10.0.1.0/24")
 BLOCKS = re.findall(r"^```\w*\n(.*?)^```$", TEXT, re.M | re.S)
 BIRD_BEGINS = "router id 10.0.0.9;\nprotocol device {}\n"

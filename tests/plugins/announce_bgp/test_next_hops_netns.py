@@ -4,10 +4,10 @@ from ipaddress import ip_address
 
 import anyio
 import pytest
-from tests.ipv6 import wait_for_local_routes
 from tests.plugins.announce_bgp.configs import read_peer
-from tests.plugins.announce_bgp.network import Node, ip, open_network, run
-from tests.plugins.announce_bgp.routers import ROUTER_AS, Bird, Neighbor, open_router
+from tests.support.networks.ipv6 import wait_for_local_routes
+from tests.support.networks.routed import Node, ip, open_network, run
+from tests.support.servers.routers import ROUTER_AS, Bird, Neighbor, open_router
 
 from kubevip import Level, VirtualIP
 from kubevip.testing import make_host

@@ -7,16 +7,9 @@ import sys
 from contextlib import contextmanager
 
 import pytest
-from tests.plugins.announce_bgp.network import Node, cut_off, kernel_routes, open_network, run, watching_routes
-from tests.plugins.announce_bgp.routers import (
-    NODE_AS,
-    ROUTER_AS,
-    Bird,
-    Frr,
-    Neighbor,
-    open_router,
-)
 from tests.stages import long_except
+from tests.support.networks.routed import Node, cut_off, kernel_routes, open_network, run, watching_routes
+from tests.support.servers.routers import NODE_AS, ROUTER_AS, Bird, Frr, Neighbor, open_router
 
 from kubevip.control import HungUpError
 from kubevip_daemon._cli.status import render

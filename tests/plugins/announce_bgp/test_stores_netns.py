@@ -4,11 +4,11 @@ from contextlib import ExitStack, contextmanager
 from types import SimpleNamespace
 
 import pytest
-from tests.plugins.announce_bgp.network import Node, cut_off, ip, open_network, run
-from tests.plugins.announce_bgp.routers import NODE_AS, ROUTER_AS, Bird, Neighbor, open_router
-from tests.plugins.election_etcd import servers
-from tests.plugins.source_k8s.objects import endpoint_slice, service
 from tests.support.k8s.lab_cluster import Kubectl
+from tests.support.k8s.objects import endpoint_slice, service
+from tests.support.networks.routed import Node, cut_off, ip, open_network, run
+from tests.support.servers import etcd_members
+from tests.support.servers.routers import NODE_AS, ROUTER_AS, Bird, Neighbor, open_router
 
 from kubevip_k8s import ENDPOINT_SLICES, LEASES, NAMESPACES, SERVICES
 from kubevip_lab._subjects.api_server import ADDRESS, PORT, open_api_server
@@ -99,14 +99,14 @@ def test_holder_of_a_lease_outbids_the_one_before_also_after_the_lease_was_delet
     site.outbid()
 
 
-@pytest.mark.skipif(bool(servers.missing()), reason=servers.HOW)
+@pytest.mark.skipif(bool(etcd_members.missing()), reason=etcd_members.HOW)
 def test_holder_in_etcd_outbids_the_one_before(site, tmp_path):
-    etcd = servers.Member("e1", tmp_path)
+    etcd = etcd_members.Member("e1", tmp_path)
     etcd.url = f"http://{ADDRESS}:2379"
     try:
         with site.host.entered():
             etcd.start([etcd])
-            servers.await_listening(etcd)
+            etcd_members.await_listening(etcd)
         site.elect(etcd={"endpoints": etcd.url})
         site.outbid()
     finally:

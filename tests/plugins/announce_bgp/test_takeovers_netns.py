@@ -6,9 +6,9 @@ from collections import Counter
 from contextlib import ExitStack
 
 import pytest
-from tests.plugins.announce_bgp.network import Node, cut_off, open_network
-from tests.plugins.announce_bgp.routers import NODE_AS, ROUTER_AS, Bird, Frr, Neighbor, open_router
 from tests.stages import long_except
+from tests.support.networks.routed import Node, cut_off, open_network
+from tests.support.servers.routers import NODE_AS, ROUTER_AS, Bird, Frr, Neighbor, open_router
 
 from kubevip_announce_bgp._protocol.session_state import GRACEFUL_SHUTDOWN, WORST_MED
 from kubevip_lab._network.daemon import send

@@ -2,9 +2,9 @@
 
 from contextlib import contextmanager
 
-from tests.plugins.announce_cloud.aws import REGION, Moto
-from tests.plugins.announce_cloud.hetzner import FakeHetzner
-from tests.plugins.announce_cloud.isolation import MAC, OWN, TOKEN, served
+from tests.support.networks.isolated import MAC, OWN, TOKEN, served
+from tests.support.servers.aws import REGION, Moto
+from tests.support.servers.hetzner import FakeHetzner
 
 
 @contextmanager

@@ -17,12 +17,12 @@ from ipaddress import ip_address
 from itertools import pairwise
 from pathlib import Path
 
-from tests.integration.pair import KUBEVIP
-from tests.ipv6 import wait_for_local_routes
-from tests.plugins.announce_cloud.aws import REGION, Moto
-from tests.plugins.announce_cloud.hetzner import FakeHetzner
-from tests.plugins.announce_cloud.isolation import TOKEN, run, served
-from tests.waiting import wait_until
+from tests.support.networks.ipv6 import wait_for_local_routes
+from tests.support.networks.isolated import TOKEN, run, served
+from tests.support.networks.pair import KUBEVIP
+from tests.support.servers.aws import REGION, Moto
+from tests.support.servers.hetzner import FakeHetzner
+from tests.support.waiting import wait_until
 
 from kubevip.control import Client
 from kubevip.errors import KubevipError

@@ -5,8 +5,8 @@ from contextlib import asynccontextmanager
 from ipaddress import IPv4Address, IPv4Network
 
 from anyio import create_task_group
-from tests.plugins.announce_cloud.isolation import MAC, isolated, run
-from tests.waiting import until
+from tests.support.networks.isolated import MAC, isolated, run
+from tests.support.waiting import until
 
 from kubevip import Latest
 from kubevip_announce_cloud._driver import Anchor

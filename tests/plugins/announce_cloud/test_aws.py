@@ -8,10 +8,10 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from anyio import sleep
 from tests.plugins.announce_cloud.accounts import account
-from tests.plugins.announce_cloud.aws import REGION
-from tests.plugins.announce_cloud.isolation import AWS_SECRET, AWS_SESSION, isolated, run
 from tests.plugins.announce_cloud.nodes import find_faults, make_vip, open_node, read_keys
-from tests.waiting import until
+from tests.support.networks.isolated import AWS_SECRET, AWS_SESSION, isolated, run
+from tests.support.servers.aws import REGION
+from tests.support.waiting import until
 
 from kubevip.testing import Wire, check_announcer, make_host
 from kubevip_announce_cloud._drivers import aws_credentials

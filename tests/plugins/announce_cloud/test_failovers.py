@@ -8,12 +8,12 @@ from itertools import pairwise
 
 import anyio
 import pytest
-from tests.integration.pair import KUBEVIP
 from tests.plugins.announce_cloud.cloud_site import NODES, PROVIDER_SECONDS, open_site
-from tests.plugins.announce_cloud.isolation import AWS_SECRET, AWS_SESSION, TOKEN, isolated, run
 from tests.stages import long_except
 from tests.support.installations import install, use
 from tests.support.k8s.lab_cluster import Kubectl, service
+from tests.support.networks.isolated import AWS_SECRET, AWS_SESSION, TOKEN, isolated, run
+from tests.support.networks.pair import KUBEVIP
 
 from kubevip_announce_cloud._reconciling.rules import CONTESTED
 from kubevip_k8s import NAMESPACES, SERVICES

@@ -6,10 +6,10 @@ from ipaddress import IPv4Address, ip_address
 import pytest
 from anyio import create_task_group, sleep
 from tests.plugins.announce_cloud.accounts import project
-from tests.plugins.announce_cloud.hetzner import NETWORK
-from tests.plugins.announce_cloud.isolation import MAC, OWN, TOKEN, isolated, run, served
 from tests.plugins.announce_cloud.nodes import find_faults, make_vip, open_node, read_keys
-from tests.waiting import until
+from tests.support.networks.isolated import MAC, OWN, TOKEN, isolated, run, served
+from tests.support.servers.hetzner import NETWORK
+from tests.support.waiting import until
 
 from kubevip.testing import Wire, check_announcer, make_host
 from kubevip_announce_cloud._driver import CloudError

@@ -7,10 +7,10 @@ import subprocess
 
 import pytest
 from tests.plugins.announce_cloud.accounts import commands
-from tests.plugins.announce_cloud.isolation import OWN, isolated, run, served
 from tests.plugins.announce_cloud.nodes import find_faults, make_outlook, make_vip, open_node, read_keys
 from tests.support.manual import blocks
-from tests.waiting import until
+from tests.support.networks.isolated import OWN, isolated, run, served
+from tests.support.waiting import until
 
 from kubevip.errors import ConfigError
 from kubevip.testing import Wire, check_announcer, make_host

@@ -3,8 +3,8 @@
 import os
 
 from tests.plugins.announce_cloud.accounts import project
-from tests.plugins.announce_cloud.isolation import OWN, TOKEN, isolated, served
 from tests.plugins.announce_cloud.nodes import find_faults, make_outlook, read_keys
+from tests.support.networks.isolated import OWN, TOKEN, isolated, served
 
 from kubevip_announce_cloud._drivers.aws_credentials import Credentials
 from kubevip_announce_cloud.plugin import AWS, HETZNER

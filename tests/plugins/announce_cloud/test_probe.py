@@ -5,8 +5,8 @@ import os
 import anyio
 import pytest
 from attrs import evolve
-from tests.ipv6 import has_ipv6_loopback
 from tests.plugins.announce_cloud.nodes import make_vip, open_node, prepared, read_keys
+from tests.support.networks.ipv6 import has_ipv6_loopback
 
 from kubevip.testing import Wire, check_announcer, free_port, make_host
 from kubevip_announce_cloud.plugin import PROBE

@@ -8,7 +8,7 @@ import pytest
 from anyio import create_task_group, current_time, sleep
 from attrs import evolve
 from tests.plugins.announce_cloud.nodes import RENEWAL_SECONDS, make_vip, prepared
-from tests.waiting import until, until_thread_is_done
+from tests.support.waiting import until, until_thread_is_done
 
 from kubevip import Health
 from kubevip.testing import Wire, check_announcer

@@ -4,10 +4,10 @@ from contextlib import contextmanager
 
 import pytest
 from tests.plugins.announce_cloud.accounts import account, commands, project
-from tests.plugins.announce_cloud.isolation import isolated, run
 from tests.plugins.announce_cloud.nodes import open_node
-from tests.users import outside_user_namespace
-from tests.waiting import until
+from tests.support.networks.isolated import isolated, run
+from tests.support.users import outside_user_namespace
+from tests.support.waiting import until
 
 from kubevip_announce_cloud.plugin import AWS, HETZNER, HOSTER, PROBE, kubevip_announcers
 

@@ -6,10 +6,10 @@ from ipaddress import ip_address
 import pytest
 from anyio import create_task_group
 from tests.plugins.announce_cloud.accounts import account, commands, project
-from tests.plugins.announce_cloud.hetzner import NETWORK
-from tests.plugins.announce_cloud.isolation import OWN, isolated
 from tests.plugins.announce_cloud.nodes import read_keys
-from tests.users import outside_user_namespace
+from tests.support.networks.isolated import OWN, isolated
+from tests.support.servers.hetzner import NETWORK
+from tests.support.users import outside_user_namespace
 
 from kubevip.testing import make_host
 from kubevip_announce_cloud._driver import CloudError

@@ -20,7 +20,7 @@ from anyio import (
     sleep_forever,
 )
 from anyio.streams.tls import TLSListener
-from tests.ipv6 import has_ipv6_loopback
+from tests.support.networks.ipv6 import has_ipv6_loopback
 
 from kubevip import CheckResult, Machine, Outlook, Section, Target, VirtualIP, structure
 from kubevip.errors import ConfigError

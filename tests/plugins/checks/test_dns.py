@@ -7,8 +7,8 @@ from typing import get_type_hints
 
 import pytest
 from anyio import create_task_group, create_udp_socket
-from tests.integration.pair import find_program
-from tests.ipv6 import has_ipv6_loopback
+from tests.support.networks.ipv6 import has_ipv6_loopback
+from tests.support.networks.pair import find_program
 
 from kubevip import BackendCheck, CheckResult, Machine, Outlook, Section, Target, VirtualIP, structure
 from kubevip.errors import ConfigError

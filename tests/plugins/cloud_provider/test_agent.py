@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 from anyio import sleep
-from tests.plugins.cloud_provider.running import (
+from tests.support.k8s.cloud_provider import (
     Late,
     addresses,
     cluster_with,

@@ -2,7 +2,7 @@
 
 import pytest
 from anyio import sleep
-from tests.plugins.cloud_provider.running import change, cluster_with, providing, put_pools, put_service, service, show
+from tests.support.k8s.cloud_provider import change, cluster_with, providing, put_pools, put_service, service, show
 
 from kubevip_cloud_provider._allocation.claim import INTERFACE
 from kubevip_k8s.options import POOL_INTERFACE

@@ -2,7 +2,7 @@
 
 import pytest
 from anyio import sleep
-from tests.plugins.cloud_provider.running import (
+from tests.support.k8s.cloud_provider import (
     addresses,
     change,
     cluster_with,

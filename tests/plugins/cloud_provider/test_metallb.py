@@ -4,8 +4,8 @@ import base64
 
 import pytest
 from anyio import sleep
-from tests.plugins.cloud_provider.metallb import NAMESPACE, OLD_FORMAT, PEER, make, pool, put, selecting
-from tests.plugins.cloud_provider.running import addresses, change, cluster_with, providing, put_service, show
+from tests.support.k8s.cloud_provider import addresses, change, cluster_with, providing, put_service, show
+from tests.support.k8s.metallb import NAMESPACE, OLD_FORMAT, PEER, make, pool, put, selecting
 
 from kubevip import Section
 from kubevip._structuring.structure import structure

@@ -3,8 +3,8 @@
 import json
 
 import pytest
-from tests.plugins.cloud_provider.metallb import selecting
 from tests.plugins.cloud_provider.services import Cluster, pools
+from tests.support.k8s.metallb import selecting
 
 
 def named(*addresses, **more):

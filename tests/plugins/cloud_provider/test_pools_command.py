@@ -5,7 +5,7 @@ from random import Random
 
 import anyio
 import pytest
-from tests.plugins.cloud_provider.running import cluster_with, providing, put_pools, put_service, show
+from tests.support.k8s.cloud_provider import cluster_with, providing, put_pools, put_service, show
 
 from kubevip_cloud_provider._allocation.allocator import Allocator
 from kubevip_cloud_provider._allocation.overview import overview

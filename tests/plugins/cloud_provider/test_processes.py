@@ -7,7 +7,7 @@ import sys
 from contextlib import contextmanager
 
 import pytest
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 from kubevip_cloud_provider._allocation.claim import Rules, read_claim
 from kubevip_k8s import CONFIG_MAPS, EVENTS, NAMESPACES, SERVICES

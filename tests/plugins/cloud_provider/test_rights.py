@@ -7,11 +7,11 @@ from random import Random
 import pytest
 import yaml
 from anyio import create_task_group, sleep
-from tests.plugins.cloud_provider.metallb import NAMESPACE, put
-from tests.plugins.cloud_provider.running import addresses, cluster_with, providing, put_pools, put_service, service
-from tests.plugins.source_k8s.following import following
+from tests.support.k8s.cloud_provider import addresses, cluster_with, providing, put_pools, put_service, service
+from tests.support.k8s.metallb import NAMESPACE, put
 from tests.support.k8s.permissions import KINDS, manifest, without_one
-from tests.waiting import until_thread_is_done
+from tests.support.k8s.source import following
+from tests.support.waiting import until_thread_is_done
 
 from kubevip import Latest
 from kubevip_k8s import CONFIG_MAPS, LEASES, NODES, SECRETS, SERVICES, ApiError, Forbidden

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 from anyio import create_task_group, fail_after, run, sleep
-from tests.apiserver import servers
+from tests.support.k8s import api_servers
 
 from kubevip_cloud_provider._allocation.claim import ADDRESSES, FINALIZER, INTERFACE
 from kubevip_cloud_provider._cluster.agent import CloudProvider
@@ -34,7 +34,7 @@ OTHER_CONDITION = {
 @pytest.fixture(scope="module")
 def own_server(tmp_path_factory):
     """The command changes the whole cluster, so no other test shares it."""
-    with servers.real_server(tmp_path_factory.mktemp("apiserver")) as server:
+    with api_servers.real_server(tmp_path_factory.mktemp("apiserver")) as server:
         server.ask("POST", NAMESPACES.path(), {"metadata": {"name": "shop"}})
         yield server
 

@@ -1,11 +1,10 @@
 """A machine on which a test runs `kubevip init` or `kubevip join`, without a daemon."""
 
-from contextlib import ExitStack, redirect_stdout
+from contextlib import ExitStack, contextmanager, redirect_stdout
 from io import StringIO
 from ipaddress import ip_interface
 from types import SimpleNamespace
 
-import pytest
 from anyio.from_thread import start_blocking_portal
 from attrs import evolve
 
@@ -117,8 +116,8 @@ class Site:
         self.seconds += seconds
 
 
-@pytest.fixture
-def site(tmp_path, capsys, monkeypatch):
+@contextmanager
+def open_site(tmp_path, capsys, monkeypatch):
     site = Site(tmp_path, capsys)
 
     async def find_file(*_):

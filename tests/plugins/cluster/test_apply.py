@@ -11,8 +11,8 @@ import yaml
 from attrs import evolve
 from cryptography import x509
 from tests.plugins.cluster.loopback import HEARS_N3, SITE, VIP, with_tls
-from tests.plugins.proxy_http.authority import Authority
-from tests.users import outside_user_namespace
+from tests.support.certificates import Authority
+from tests.support.users import outside_user_namespace
 
 from kubevip import Severity
 from kubevip.cli import survey

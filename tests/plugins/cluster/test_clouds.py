@@ -10,7 +10,6 @@ from tests.plugins.cluster.loopback import SITE, VIP
 from tests.plugins.cluster.new_machine import (
     MEMBER,
     make_status,
-    site,  # noqa: F401 -- a fixture
 )
 
 from kubevip import Finding
@@ -31,7 +30,7 @@ def with_announcer(token_file):
 
 
 @pytest.fixture
-def lan(site, monkeypatch):  # noqa: F811
+def lan(site, monkeypatch):
     for module in (checks, token):
         monkeypatch.setattr(module, "find_outward_route", lambda _: Route(ip_address(OWN).packed, False, True))
     return site

@@ -8,7 +8,7 @@ import tempfile
 
 import pytest
 from tests.plugins.cluster.loopback import SITE, with_tls
-from tests.plugins.proxy_http.authority import Authority
+from tests.support.certificates import Authority
 
 from kubevip.errors import ControlError, KubevipError
 from kubevip_cluster._commands import edit

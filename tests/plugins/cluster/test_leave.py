@@ -4,7 +4,7 @@ from contextlib import suppress
 
 import pytest
 from tests.plugins.cluster.loopback import HEARS_N3, SITE, VIP, Machine, shake_hands, with_tls
-from tests.plugins.proxy_http.authority import Authority
+from tests.support.certificates import Authority
 
 from kubevip.cli import survey
 from kubevip.errors import KubevipError

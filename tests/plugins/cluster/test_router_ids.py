@@ -3,7 +3,7 @@
 from ipaddress import ip_address
 
 import pytest
-from tests.integration.pair import ADDRESSES, open_pair
+from tests.support.networks.pair import ADDRESSES, open_pair
 
 from kubevip_cluster._setup.router_ids import choose_id, listen_for_ids
 from kubevip_lab._network import sandbox

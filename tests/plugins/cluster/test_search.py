@@ -3,7 +3,7 @@
 import pytest
 from attrs import evolve
 from tests.plugins.cluster.members import make_keys
-from tests.waiting import until
+from tests.support.waiting import until
 
 from kubevip.testing import free_port, make_host
 from kubevip_cluster._config import ClusterConfig

@@ -4,7 +4,7 @@ import os
 import shutil
 
 import pytest
-from tests.users import needs_other_users
+from tests.support.users import needs_other_users
 
 from kubevip_daemon._cli.main import main
 from kubevip_election_raft._tls.keys import KeysError, load_keys

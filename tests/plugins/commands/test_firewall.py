@@ -10,8 +10,8 @@ from ipaddress import ip_address
 from pathlib import Path
 
 import pytest
-from tests.checkout import PARTS, find_in_sources
-from tests.integration.pair import ADDRESSES, find_program, open_pair
+from tests.support.checkout import PARTS, find_in_sources
+from tests.support.networks.pair import ADDRESSES, find_program, open_pair
 
 from kubevip import Opening
 from kubevip.cli import survey

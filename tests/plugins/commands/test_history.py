@@ -8,7 +8,7 @@ import time
 
 import anyio
 import pytest
-from tests.waiting import until
+from tests.support.waiting import until
 
 from kubevip import Event
 from kubevip.status import HistoryRow

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from tests.users import outside_user_namespace
+from tests.support.users import outside_user_namespace
 
 from kubevip import Place, Severity
 from kubevip.cli import ConfiguredFile, Options, survey

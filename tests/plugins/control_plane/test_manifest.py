@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 import yaml
 from tests.plugins.control_plane.command_lines import EVERY, K8S, RAFT, SERVICES, words
+from tests.support.checkout import ROOT
 
 from kubevip import IMAGE_REGISTRY, Desired, Kind, NodeCheck, Section, structure
 from kubevip._plugins.registry import PluginRegistry
@@ -30,8 +31,6 @@ from kubevip_keeper._state.place import instance_name
 from kubevip_metrics._config import MetricsConfig
 from kubevip_source_file._reading import digest_of_text, read_configuration
 from kubevip_source_k8s._config import K8sSourceConfig, Mode
-
-ROOT = Path(__file__).parents[3]
 
 WITH_POD = [arguments for arguments in EVERY if arguments[0] != "rbac"]
 

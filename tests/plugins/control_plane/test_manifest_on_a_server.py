@@ -10,15 +10,15 @@ from urllib.error import HTTPError
 
 import pytest
 import yaml
-from tests.apiserver.servers import find_kubectl
 from tests.plugins.control_plane.command_lines import EVERY, K8S, SERVICES, words
+from tests.support.k8s.api_servers import find_kubectl
 
 from kubevip_daemon._cli.main import main
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.apiserver.servers import ApiServer
+    from tests.support.k8s.api_servers import ApiServer
 
 pytestmark = [pytest.mark.apiserver, pytest.mark.kubectl]
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Generator, Sequence
     from pathlib import Path
 
-    from tests.apiserver.servers import ApiServer
+    from tests.support.k8s.api_servers import ApiServer
 
 pytestmark = [pytest.mark.anyio, pytest.mark.apiserver, pytest.mark.on_asyncio]  # aiohttp runs on nothing else
 

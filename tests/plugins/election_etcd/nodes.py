@@ -9,7 +9,7 @@ from typing import Any
 
 from anyio import CancelScope, create_task_group, current_time, fail_after, sleep
 from anyio.lowlevel import checkpoint
-from tests.waiting import until
+from tests.support.waiting import until
 
 from kubevip import Candidacy, Duration, Following, Latest, Leadership, Leading, Placement
 from kubevip.testing import make_host

@@ -12,9 +12,9 @@ import pytest
 from anyio import create_task_group, fail_after, sleep
 from cryptography import x509
 from tests.plugins.election_etcd.nodes import opened, standing
-from tests.plugins.election_etcd.servers import Member, running
 from tests.plugins.election_raft.certificates import make_own
-from tests.waiting import until
+from tests.support.servers.etcd_members import Member, running
+from tests.support.waiting import until
 
 from kubevip_election_raft._tls.authority import new_authority
 

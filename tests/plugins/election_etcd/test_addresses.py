@@ -11,7 +11,7 @@ from anyio import Event, create_task_group
 from tests.plugins.election_etcd.nodes import opened
 from tests.plugins.election_etcd.store import KEYS, Store
 from tests.stages import two_quick
-from tests.waiting import until
+from tests.support.waiting import until
 
 from kubevip import Following, Latest, Placement
 from kubevip_election_etcd._client.connection import Connection

@@ -7,8 +7,8 @@ import logging
 import pytest
 from anyio import create_task_group, sleep
 from tests.plugins.election_etcd.nodes import opened, standing
-from tests.plugins.election_etcd.servers import running
-from tests.waiting import until
+from tests.support.servers.etcd_members import running
+from tests.support.waiting import until
 
 from kubevip import Placement
 from kubevip.errors import ElectionError

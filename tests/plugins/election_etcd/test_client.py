@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from anyio import BrokenResourceError, EndOfStream, create_task_group, create_tcp_listener, fail_after
 from anyio.abc import SocketAttribute, SocketStream
-from tests.plugins.election_etcd.servers import Member
+from tests.support.servers.etcd_members import Member
 
 from kubevip.testing import free_port
 from kubevip_election_etcd._client.connection import MAX_WRITES, Connection, connect

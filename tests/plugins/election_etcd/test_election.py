@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from anyio import create_task_group, current_time, fail_after, sleep, to_thread
 from tests.plugins.election_etcd.nodes import opened, standing
-from tests.plugins.election_etcd.servers import Member
-from tests.waiting import until
+from tests.support.servers.etcd_members import Member
+from tests.support.waiting import until
 
 from kubevip import Duration, Following, Leading, Placement
 from kubevip.abc import SupportsFitness, SupportsMarks, SupportsPlacement, SupportsStatus

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 from anyio import current_time
 from tests.plugins.election_etcd.nodes import standing
-from tests.plugins.election_etcd.servers import Member, running
-from tests.waiting import until
+from tests.support.servers.etcd_members import Member, running
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.etcd, pytest.mark.on_asyncio]
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from anyio import Event, create_task_group, fail_after
 from attrs import evolve
-from tests.plugins.election_etcd.servers import Member
+from tests.support.servers.etcd_members import Member
 
 from kubevip_election_etcd._client.connection import Connection, connect
 from kubevip_election_etcd._client.credentials import Credentials

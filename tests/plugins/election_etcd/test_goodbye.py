@@ -13,8 +13,8 @@ import pytest
 from anyio import create_task_group, current_time, to_thread
 from attrs import evolve
 from tests.plugins.election_etcd.nodes import Node, opened
-from tests.plugins.election_etcd.servers import Member
-from tests.waiting import until
+from tests.support.servers.etcd_members import Member
+from tests.support.waiting import until
 
 from kubevip import Following
 from kubevip.testing import free_port, make_host

@@ -1,7 +1,7 @@
 from __future__ import annotations
 
 import pytest
-from tests.plugins.election_k8s.leases import Leases
+from tests.support.k8s.leases import Leases
 
 
 @pytest.fixture

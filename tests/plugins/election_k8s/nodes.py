@@ -10,7 +10,7 @@ from typing import Any
 from anyio import CancelScope, create_task_group, current_time, fail_after, sleep
 from anyio.lowlevel import checkpoint
 from attrs import evolve
-from tests.plugins.election_k8s.leases import Leases, LoopClock, Way
+from tests.support.k8s.leases import Leases, LoopClock, Way
 
 from kubevip import Candidacy, Following, Latest, Leading, Placement
 from kubevip.testing import make_host

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any, cast
 
 import pytest
 from anyio import create_task_group, sleep
-from tests.plugins.election_k8s.leases import LoopClock
 from tests.plugins.election_k8s.nodes import CONFIG, Node
+from tests.support.k8s.leases import LoopClock
 
 from kubevip.testing import make_host
 from kubevip_election_k8s._election.instance import open_election

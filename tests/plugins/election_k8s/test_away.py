@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 from anyio import current_time, fail_after, move_on_after, sleep
-from tests.plugins.election_k8s.leases import Leases
 from tests.plugins.election_k8s.nodes import held_and_followed, led, opened, running
+from tests.support.k8s.leases import Leases
 
 from kubevip import Following
 

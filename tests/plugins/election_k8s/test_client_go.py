@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Generator
     from pathlib import Path
 
-    from tests.apiserver.servers import ApiServer
+    from tests.support.k8s.api_servers import ApiServer
 
     from kubevip_election_k8s._election.election import LeaseElection
 

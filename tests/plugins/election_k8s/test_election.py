@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from anyio import current_time, fail_after, sleep
 from attrs import evolve
-from tests.plugins.election_k8s.leases import COLLECTION, Leases
 from tests.plugins.election_k8s.nodes import CONFIG, held_and_followed, led, opened, running
+from tests.support.k8s.leases import COLLECTION, Leases
 
 from kubevip import Cause, Following, Leading, Placement
 from kubevip_election_k8s._config import LeaseConfig, Scope

@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 from anyio import create_task_group, current_time, sleep
 from anyio.abc import TaskGroup
-from tests.plugins.election_k8s.leases import Leases
 from tests.plugins.election_k8s.nodes import Node, opened
+from tests.support.k8s.leases import Leases
 
 from kubevip import Group, Health, Latest, Level, Tenure, VirtualIP
 from kubevip._runtime.address_mover import AddressMover

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from anyio import sleep
 from attrs import evolve
-from tests.plugins.election_k8s.leases import Leases, Way
 from tests.plugins.election_k8s.nodes import CONFIG, opened, running
+from tests.support.k8s.leases import Leases, Way
 
 from kubevip_election_k8s._config import Scope
 from kubevip_election_k8s._lease.leftovers import FORGOTTEN_SECONDS

@@ -6,8 +6,8 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 
 import pytest
-from tests.plugins.election_k8s.leases import Leases
 from tests.plugins.election_k8s.nodes import held_and_followed, opened
+from tests.support.k8s.leases import Leases
 
 pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 

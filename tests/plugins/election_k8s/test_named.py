@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 from anyio import create_task_group, sleep
-from tests.plugins.election_k8s.leases import LoopClock
 from tests.plugins.election_k8s.nodes import Stand, led
+from tests.support.k8s.leases import LoopClock
 
 from kubevip.testing import make_host
 from kubevip_election_k8s._config import LeaseConfig, Scope

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from anyio import create_task_group, sleep
 from attrs import evolve
-from tests.plugins.election_k8s.leases import Leases, LoopClock
 from tests.plugins.election_k8s.nodes import CONFIG, opened
+from tests.support.k8s.leases import Leases, LoopClock
 
 from kubevip_election_k8s._config import Scope
 from kubevip_election_k8s._election import election

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 from attrs import evolve
-from tests.plugins.election_k8s.simulator import Broken, play
+from tests.simulators.lease import Broken, play
 from tests.stages import two_quick
 
 from kubevip_election_k8s._lease.candidate import Candidate, Write

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 from anyio import create_task_group, current_time, sleep
 from attrs import evolve
-from tests.plugins.election_k8s.leases import Leases
 from tests.plugins.election_k8s.nodes import CONFIG, Node, Stand, held_and_followed, opened
+from tests.support.k8s.leases import Leases
 
 from kubevip import Following, Leading, Placement
 from kubevip.abc import SupportsPlacement

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from anyio import current_time, fail_after, sleep
 from attrs import evolve
-from tests.plugins.election_k8s.leases import Leases
 from tests.plugins.election_k8s.nodes import CONFIG, held_and_followed, opened, running
+from tests.support.k8s.leases import Leases
 
 from kubevip import Following
 from kubevip_election_k8s._config import Scope

@@ -10,8 +10,8 @@ from threading import Event as ThreadEvent  # noqa: TID251  a disk that takes as
 from typing import Any
 
 from anyio import create_task_group, wait_all_tasks_blocked
-from tests.plugins.election_raft.group import initial_cluster
-from tests.waiting import until
+from tests.simulators.raft.group import initial_cluster
+from tests.support.waiting import until
 
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.entries import HardState, Saved

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.plugins.election_raft.group import Group
+from tests.simulators.raft.group import Group
 
 
 def lead(*guests: str, **options: int) -> Group:

@@ -9,12 +9,10 @@ from ipaddress import ip_address
 from pathlib import Path
 from random import Random
 
-import pytest
 from anyio import create_task_group, to_thread
 from tests.plugins.election_raft.certificates import NAMES
-from tests.plugins.election_raft.group import encode
+from tests.simulators.raft.group import encode
 
-from kubevip.testing import free_port
 from kubevip_election_raft._consensus.values.entries import MemberRecord
 from kubevip_election_raft._consensus.values.messages import (
     Introduction,
@@ -30,8 +28,6 @@ from kubevip_election_raft._wire.codec import (
 from kubevip_election_raft._wire.identity import Identity
 from kubevip_election_raft._wire.tcp.sockets import Endpoint, listening
 from kubevip_election_raft._wire.transport import Transport
-
-NAMES = ("n1", "n2", "n3")
 
 
 class Peer:
@@ -113,11 +109,6 @@ class Peer:
 
     def problem(self, peer: str) -> str:
         return self.transport.links[peer].problem
-
-
-@pytest.fixture
-def port() -> int:
-    return free_port("127.0.0.1", "127.0.0.2", "127.0.0.3")
 
 
 async def talk(port: int, *data: bytes, source: str = "127.0.0.9", wait: bool = True) -> bytes:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from ipaddress import ip_address
 
 from anyio import sleep
-from tests.plugins.election_vrrp.segment import VIP, config_of
+from tests.support.networks.vrrp_segment import VIP, config_of
 
 from kubevip_election_vrrp._protocol.advertisement import Advertisement, Packet
 

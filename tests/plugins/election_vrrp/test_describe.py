@@ -6,7 +6,7 @@ from ipaddress import ip_address, ip_interface
 
 import pytest
 from attrs import evolve
-from tests.plugins.election_vrrp.segment import VIP, config_of, machine_of
+from tests.support.networks.vrrp_segment import VIP, config_of, machine_of
 
 from kubevip import Interface, Machine, Outlook, Severity
 from kubevip.errors import ConfigError

@@ -11,7 +11,7 @@ import pytest
 from anyio import current_time, sleep
 from attrs import evolve
 from tests.plugins.election_vrrp.pair import ADVERT, MEMBERS, PAIR, STRANGER, deliver, start_pair
-from tests.plugins.election_vrrp.segment import VIP, config_of, open_segment
+from tests.support.networks.vrrp_segment import VIP, config_of, open_segment
 
 from kubevip import Following, Leading
 from kubevip.errors import ElectionError

@@ -7,7 +7,7 @@ import pytest
 from scapy.layers.inet import IP, UDP
 from scapy.layers.inet6 import ICMPv6MLQuery, IPv6
 from scapy.layers.l2 import ARP, LLC, STP, Dot1Q, Dot3, Ether
-from tests.integration.pair import open_pair
+from tests.support.networks.pair import open_pair
 
 from kubevip_election_vrrp._network.forwarding import wait_for_forwarding
 from kubevip_election_vrrp._site import Site

@@ -8,7 +8,7 @@ import pytest
 from anyio import current_time, sleep
 from attrs import evolve
 from tests.plugins.election_vrrp.pair import ADVERT, MEMBERS, STRANGER, deliver, start_pair
-from tests.plugins.election_vrrp.segment import config_of, open_segment
+from tests.support.networks.vrrp_segment import config_of, open_segment
 
 from kubevip import Leading
 from kubevip_election_vrrp._protocol.advertisement import MULTICAST, Packet, encode

@@ -10,7 +10,7 @@ import anyio
 import pytest
 from scapy.layers.inet6 import ICMPv6ND_RA, ICMPv6NDOptSrcLLAddr, IPv6
 from scapy.layers.l2 import Ether
-from tests.integration.pair import open_pair
+from tests.support.networks.pair import open_pair
 
 from kubevip_election_vrrp._network import neighbours
 from kubevip_lab._network.sandbox import call

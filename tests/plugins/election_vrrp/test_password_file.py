@@ -2,8 +2,8 @@
 
 import anyio
 import pytest
-from tests.plugins.election_vrrp.segment import config_of, open_segment
-from tests.waiting import until
+from tests.support.networks.vrrp_segment import config_of, open_segment
+from tests.support.waiting import until
 
 from kubevip.testing import make_host
 from kubevip_election_vrrp._config import VrrpConfig

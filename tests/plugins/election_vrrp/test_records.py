@@ -3,8 +3,8 @@
 import pytest
 from anyio import sleep
 from tests.plugins.election_vrrp.pair import MEMBERS, PAIR, start_pair
-from tests.plugins.election_vrrp.segment import config_of, open_segment
-from tests.waiting import until
+from tests.support.networks.vrrp_segment import config_of, open_segment
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 

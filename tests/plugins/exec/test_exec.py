@@ -11,8 +11,8 @@ import pytest
 from anyio import create_task_group, fail_after
 from attrs import evolve
 from tests.plugins.exec.configs import config
-from tests.users import needs_other_users, outside_user_namespace
-from tests.waiting import until
+from tests.support.users import needs_other_users, outside_user_namespace
+from tests.support.waiting import until
 
 from kubevip import Machine, Outlook, Severity, VirtualIP
 from kubevip.errors import AnnounceError, ConfigError

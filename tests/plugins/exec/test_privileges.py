@@ -10,9 +10,9 @@ import sys
 from pathlib import Path
 
 import pytest
-from tests.integration.looking import eventually
 from tests.plugins.exec.configs import config
-from tests.users import needs_other_users
+from tests.support.lab_hosts import eventually
+from tests.support.users import needs_other_users
 
 from kubevip import Machine, Outlook, Severity
 from kubevip_exec.plugin import ANNOUNCER, CHECK, OBSERVER

@@ -5,13 +5,18 @@ import math
 import pytest
 from anyio import current_time, move_on_after, sleep
 from attrs import evolve
-from tests.support.observed_node import node as node
+from tests.support.observed_node import make_node
 
 from kubevip import Section, structure
 from kubevip_exec import _running
 from kubevip_exec.plugin import OBSERVER
 
 pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
+
+
+@pytest.fixture
+def node(tmp_path, monkeypatch):
+    return make_node(tmp_path, monkeypatch)
 
 
 @pytest.fixture

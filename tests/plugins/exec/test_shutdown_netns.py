@@ -3,7 +3,7 @@
 import socket
 
 import pytest
-from tests.plugins.announce_bgp.network import Node, open_network
+from tests.support.networks.routed import Node, open_network
 
 pytestmark = [pytest.mark.netns, pytest.mark.slow, pytest.mark.long]
 

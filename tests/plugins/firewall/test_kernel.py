@@ -8,7 +8,7 @@ from ipaddress import IPv4Address, ip_address
 from pathlib import Path
 
 import pytest
-from tests.integration import looking
+from tests.support import lab_hosts
 
 from kubevip import Section, structure
 from kubevip.errors import ConfigError
@@ -28,7 +28,7 @@ SIX = {"node": "fd77::11", "server": "fd77::21", "vip": "fd77::100", "pod": "fd4
 
 
 def run(host, *arguments):
-    said = looking.output(host, *arguments)
+    said = lab_hosts.output(host, *arguments)
     assert not said, (arguments, said)
 
 
@@ -239,6 +239,6 @@ def test_kernel_answers_arp_only_on_the_listed_devices(tmp_path):
             run(node, "sh", "-c", f"nft list ruleset >{tmp_path}/saved; nft flush ruleset; nft -f {tmp_path}/saved")
             run(server, "ip", "neighbour", "flush", "all")
             seen += [seen_as(server, node, FOUR["vip"], 80), is_answered({})]
-            return [*map(bool, seen), looking.output(node, "nft", "list", "tables", "arp")]
+            return [*map(bool, seen), lab_hosts.output(node, "nft", "list", "tables", "arp")]
 
     assert sandbox.call(body) == [True, False, True, True, ""]

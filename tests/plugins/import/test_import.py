@@ -10,7 +10,7 @@ from random import Random
 
 import pytest
 import yaml
-from tests.users import outside_user_namespace
+from tests.support.users import outside_user_namespace
 
 from kubevip import Kind, Machine
 from kubevip.errors import ConfigError

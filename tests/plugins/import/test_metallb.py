@@ -2,7 +2,7 @@
 
 import pytest
 import yaml
-from tests.plugins.cloud_provider.metallb import OLD_FORMAT
+from tests.support.k8s.metallb import OLD_FORMAT
 
 from kubevip.errors import ConfigError
 from kubevip_import._command import run_import

@@ -11,7 +11,7 @@ import pytest
 import yaml
 from attrs import evolve
 from pyroute2 import IPRoute
-from tests.ipv6 import wait_for_local_routes
+from tests.support.networks.ipv6 import wait_for_local_routes
 
 from kubevip_lab._network.host import IPV6_SUBNET, Host
 from kubevip_lab._network.lab import plan

@@ -9,7 +9,7 @@ from itertools import permutations
 from typing import TYPE_CHECKING
 
 import pytest
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 from kubevip.errors import NotPermittedError
 from kubevip_lab._network.network import SUBNET, Network, open_network

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from time import monotonic, thread_time
 
 import pytest
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 from kubevip_lab._watch.usage import usage
 

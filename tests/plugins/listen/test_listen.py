@@ -1,4 +1,4 @@
-"""`kubevip listen` on capture files, and on a device. tests/integration/test_pair.py has it see two real holders."""
+"""`kubevip listen` on capture files, and on a device. In integration's test_pair.py, it sees two real holders."""
 
 from __future__ import annotations
 

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 from anyio import create_task_group, sleep
 from attrs import evolve
-from tests.plugins.source_k8s.following import Following
-from tests.plugins.source_k8s.objects import service
+from tests.support.k8s.objects import service
+from tests.support.k8s.source import Following
 
 from kubevip import Interface, Machine, Section, Snapshot, structure
 from kubevip._contract.snapshot import VipStatus

@@ -2,7 +2,7 @@
 
 import pytest
 from tests.plugins.manager.variables import BGP, CONTROL_PLANE, IN_CLUSTER, SERVICES, written
-from tests.plugins.source_k8s.objects import service
+from tests.support.k8s.objects import service
 
 import kubevip_k8s
 from kubevip_k8s.testing import CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ROLE_BINDINGS, ROLES, Fail, FakeCluster

@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path
 from typing import Any
 
 import pytest
 import yaml
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as parse_openmetrics
 from prometheus_client.parser import text_string_to_metric_families as parse
+from tests.support.checkout import ROOT
 
 from kubevip import Event, Latencies
 from kubevip_metrics._observer import Metrics
 
-EXAMPLES = Path(__file__).parents[3] / "examples"
+EXAMPLES = ROOT / "examples"
 
 #: Every key of the status that has a metric, as `_daemon/status.py` describes them.
 STATUS: dict[str, Any] = {

@@ -8,7 +8,7 @@ from ipaddress import ip_address
 import anyio
 import httpx
 from aiohttp import web
-from tests.plugins.proxy_http.authority import Authority
+from tests.support.certificates import Authority
 
 from kubevip import Backend, Listener
 from kubevip.testing import free_port, make_host

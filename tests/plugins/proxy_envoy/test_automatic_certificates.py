@@ -9,7 +9,7 @@ import anyio
 import pytest
 from tests.plugins.proxy_envoy.site import TEXT, Site, read_der
 from tests.stages import long_except
-from tests.waiting import until
+from tests.support.waiting import until
 
 from kubevip_dataplane.options import BackendTls, Certificate, FrontTls
 from kubevip_proxy_envoy._admin import Admin

@@ -21,8 +21,8 @@ from grpclib.const import Cardinality, Handler
 from grpclib.encoding.base import CodecBase
 from grpclib.exceptions import GRPCError, StreamTerminatedError
 from grpclib.server import Server, Stream
-from tests.plugins.proxy_http.authority import Authority
-from tests.waiting import until
+from tests.support.certificates import Authority
+from tests.support.waiting import until
 
 from kubevip import Backend, BackendCheck, Duration, Listener, ListenerHealth
 from kubevip.errors import ProxyError

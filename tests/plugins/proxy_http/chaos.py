@@ -7,8 +7,8 @@ import socket
 from contextlib import suppress
 from random import Random
 
-from tests.libs.dataplane.bench import Server, is_readable, reset
-from tests.plugins.proxy_http.bench import HttpBench
+from tests.support.proxies.bench import Server, is_readable, reset
+from tests.support.proxies.http_bench import HttpBench
 
 
 class Peer:

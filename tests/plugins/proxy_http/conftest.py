@@ -4,8 +4,8 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from tests.libs.dataplane.bench import Server
-from tests.plugins.proxy_http.bench import HttpBench
+from tests.support.proxies.bench import Server
+from tests.support.proxies.http_bench import HttpBench
 
 
 @pytest.fixture

@@ -3,8 +3,8 @@
 import socket
 
 import pytest
-from tests.libs.dataplane.bench import Server
-from tests.plugins.proxy_http.bench import GET, OK
+from tests.support.proxies.bench import Server
+from tests.support.proxies.http_bench import GET, OK
 
 
 @pytest.mark.parametrize(("options", "seconds"), [({}, 5), ({"half_closed_timeout": 1.0}, 1)])

@@ -1,7 +1,7 @@
 """Backends that are forward proxies get the whole URL of a request."""
 
 import pytest
-from tests.libs.dataplane.bench import Server
+from tests.support.proxies.bench import Server
 
 from kubevip_proxy_http._route_config import RequestHeaders
 

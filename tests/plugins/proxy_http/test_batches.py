@@ -1,7 +1,7 @@
 """New requests are forwarded at the end of their batch of events, so a command may come first."""
 
-from tests.libs.dataplane.bench import Server, is_readable
-from tests.plugins.proxy_http.bench import GET, OK
+from tests.support.proxies.bench import Server, is_readable
+from tests.support.proxies.http_bench import GET, OK
 
 from kubevip_proxy_http._config import Route
 

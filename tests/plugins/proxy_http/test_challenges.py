@@ -3,7 +3,7 @@
 from ipaddress import IPv4Network
 
 import pytest
-from tests.plugins.proxy_http.bench import HttpBench
+from tests.support.proxies.http_bench import HttpBench
 
 from kubevip_proxy_http._config import HttpOptions, wire_options
 

@@ -6,9 +6,9 @@ from collections.abc import Callable
 from random import Random
 
 import pytest
-from tests.libs.dataplane.bench import Server
-from tests.plugins.proxy_http.bench import HttpBench
 from tests.plugins.proxy_http.chaos import Chaos
+from tests.support.proxies.bench import Server
+from tests.support.proxies.http_bench import HttpBench
 
 Make = Callable[..., HttpBench]
 

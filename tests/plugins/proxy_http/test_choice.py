@@ -8,8 +8,8 @@ from ipaddress import IPv4Network
 from pathlib import Path
 
 import pytest
-from tests.libs.dataplane.bench import Server
-from tests.plugins.proxy_http.bench import GET, OK, HttpBench, asked, request_for
+from tests.support.proxies.bench import Server
+from tests.support.proxies.http_bench import GET, OK, HttpBench, asked, request_for
 
 from kubevip_proxy_http._config import AccessLog, Route
 from kubevip_proxy_http._message.conditions import Matcher

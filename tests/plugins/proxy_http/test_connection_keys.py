@@ -3,8 +3,8 @@
 from ipaddress import ip_network
 
 import pytest
-from tests.libs.dataplane.bench import Server
-from tests.plugins.proxy_http.bench import GET, OK
+from tests.support.proxies.bench import Server
+from tests.support.proxies.http_bench import GET, OK
 
 from kubevip_proxy_http._config import RequestHeaders, Route
 

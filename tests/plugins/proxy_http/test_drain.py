@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from contextlib import closing
 
-from tests.libs.dataplane.bench import Server
-from tests.plugins.proxy_http.bench import HttpBench
+from tests.support.proxies.bench import Server
+from tests.support.proxies.http_bench import HttpBench
 
 
 def test_draining_listener_answers_a_request_on_its_way() -> None:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import pytest
-from tests.libs.dataplane.bench import Server, SilentServer, reset
-from tests.plugins.proxy_http.bench import GET, OK, HttpBench
+from tests.support.proxies.bench import Server, SilentServer, reset
+from tests.support.proxies.http_bench import GET, OK, HttpBench
 
 Make = Callable[..., HttpBench]
 

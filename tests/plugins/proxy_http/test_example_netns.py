@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
-from tests.plugins.proxy_http.authority import Authority
 from tests.plugins.proxy_http.samples import ORIGINAL
-from tests.waiting import wait_until
+from tests.support.certificates import Authority
+from tests.support.waiting import wait_until
 
 from kubevip.control import Client
 from kubevip.errors import KubevipError

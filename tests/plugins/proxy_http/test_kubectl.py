@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING
 
 import anyio
 import pytest
-from tests.apiserver.kubelet import EXIT_CODE, open_kubelet
-from tests.apiserver.servers import ApiServer, find_kubectl
-from tests.plugins.proxy_http.authority import Authority
+from tests.plugins.proxy_http.kubelet import EXIT_CODE, open_kubelet
+from tests.support.certificates import Authority
+from tests.support.k8s.api_servers import ApiServer, find_kubectl
 
 from kubevip import Backend, Listener
 from kubevip.testing import free_port, make_host

@@ -6,8 +6,8 @@ import json
 from ipaddress import IPv4Network
 
 import pytest
-from tests.libs.dataplane.bench import Server
-from tests.plugins.proxy_http.bench import CHUNKED, GET, OK, asked, begin
+from tests.support.proxies.bench import Server
+from tests.support.proxies.http_bench import CHUNKED, GET, OK, asked, begin
 
 from kubevip import RequestCounts
 from kubevip_proxy_http._config import AccessLog

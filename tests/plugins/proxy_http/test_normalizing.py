@@ -4,8 +4,8 @@ import socket
 from ipaddress import ip_address
 
 import pytest
-from tests.libs.dataplane.bench import Server, is_readable, own_address
-from tests.plugins.proxy_http.bench import CHUNKED, GET, OK, begin
+from tests.support.proxies.bench import Server, is_readable, own_address
+from tests.support.proxies.http_bench import CHUNKED, GET, OK, begin
 from tests.support.samples.http_messages import CHUNKS, HEADERS
 
 from kubevip_proxy_http._message.bodies import Chunks

@@ -7,8 +7,8 @@ import socket
 from collections.abc import Callable
 
 import pytest
-from tests.libs.dataplane.bench import Server, is_writable
-from tests.plugins.proxy_http.bench import GET, OK, HttpBench
+from tests.support.proxies.bench import Server, is_writable
+from tests.support.proxies.http_bench import GET, OK, HttpBench
 
 Make = Callable[..., HttpBench]
 

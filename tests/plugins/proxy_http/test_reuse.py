@@ -6,8 +6,8 @@ import socket
 from collections.abc import Callable
 
 import pytest
-from tests.libs.dataplane.bench import Server, is_readable
-from tests.plugins.proxy_http.bench import GET, OK, HttpBench, begin
+from tests.support.proxies.bench import Server, is_readable
+from tests.support.proxies.http_bench import GET, OK, HttpBench, begin
 
 from kubevip_dataplane.worker import RETRY_SECONDS
 

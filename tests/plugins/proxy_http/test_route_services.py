@@ -7,12 +7,12 @@ import time
 import pytest
 from anyio import to_thread
 from attrs import evolve
-from tests.integration.traffic import backend
-from tests.plugins.proxy_http.authority import Authority
-from tests.plugins.proxy_http.bench import request_for
+from tests.support.certificates import Authority
 from tests.support.proxies.every_proxy import ONCE, open_rig
+from tests.support.proxies.http_bench import request_for
 from tests.support.proxies.http_routes import get, read, serving
-from tests.waiting import until
+from tests.support.proxies.traffic import backend
+from tests.support.waiting import until
 
 from kubevip import Backend
 from kubevip.errors import ConfigError

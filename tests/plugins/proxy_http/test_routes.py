@@ -6,8 +6,8 @@ from contextlib import suppress
 from ipaddress import IPv4Network
 
 import pytest
-from tests.libs.dataplane.bench import Server
-from tests.plugins.proxy_http.bench import GET, OK, asked, begin, request_for
+from tests.support.proxies.bench import Server
+from tests.support.proxies.http_bench import GET, OK, asked, begin, request_for
 
 from kubevip_proxy_http._config import Headers, Route
 from kubevip_proxy_http._message import routing

@@ -7,9 +7,9 @@ import time
 from pathlib import Path
 
 import pytest
-from tests.libs.dataplane.bench import Server, reset
-from tests.plugins.proxy_http.bench import GET, OK
-from tests.waiting import wait_until
+from tests.support.proxies.bench import Server, reset
+from tests.support.proxies.http_bench import GET, OK
+from tests.support.waiting import wait_until
 
 from kubevip_dataplane.options import BackendLimit
 from kubevip_proxy_http._config import Route

@@ -6,9 +6,9 @@ from contextlib import suppress
 from random import Random
 
 import pytest
-from tests.libs.dataplane.bench import Server
-from tests.plugins.proxy_http.bench import GET, OK
 from tests.plugins.proxy_http.chaos import Chaos
+from tests.support.proxies.bench import Server
+from tests.support.proxies.http_bench import GET, OK
 
 SEEDS = int(os.environ.get("KUBEVIP_SEEDS", "2"))
 

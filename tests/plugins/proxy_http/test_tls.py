@@ -9,9 +9,9 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from tests.libs.dataplane.bench import Server, is_readable, reset
-from tests.plugins.proxy_http.authority import Authority
-from tests.plugins.proxy_http.bench import GET, OK, HttpBench
+from tests.support.certificates import Authority
+from tests.support.proxies.bench import Server, is_readable, reset
+from tests.support.proxies.http_bench import GET, OK, HttpBench
 from tests.support.proxies.tls_bench import TlsPeer, ask_site, encrypted, serve_sites
 
 from kubevip_proxy_http._config import BackendTls, Certificate, FrontTls

@@ -4,9 +4,9 @@ import ssl
 from pathlib import Path
 
 import pytest
-from tests.libs.dataplane.bench import reset
-from tests.plugins.proxy_http.authority import Authority
-from tests.plugins.proxy_http.bench import OK
+from tests.support.certificates import Authority
+from tests.support.proxies.bench import reset
+from tests.support.proxies.http_bench import OK
 from tests.support.proxies.tls_bench import TlsPeer, ask_site, encrypted, serve_sites
 
 from kubevip_proxy_http._config import BackendTls

@@ -2,8 +2,8 @@
 
 import pytest
 from attrs import evolve
-from tests.plugins.proxy_nft.kernels import ask, listener, open_proxy, play, say, who
-from tests.waiting import until
+from tests.support.proxies.nft_hosts import ask, listener, open_proxy, play, say, who
+from tests.support.waiting import until
 
 from kubevip import BackendCheck
 from kubevip_proxy_nft.plugin import NFT

@@ -10,8 +10,8 @@ from typing import Any
 import anyio
 import pytest
 from attrs import evolve
-from tests.plugins.proxy_nft.kernels import PORT, VIPS, Scene, ignore, listener, play, run, say, say_soon
-from tests.waiting import until
+from tests.support.proxies.nft_hosts import PORT, VIPS, Scene, ignore, listener, play, run, say, say_soon
+from tests.support.waiting import until
 
 from kubevip.abc import Proxy
 from kubevip_proxy_nft._kernel.closer import ConnectionCloser

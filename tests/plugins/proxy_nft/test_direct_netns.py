@@ -10,8 +10,8 @@ import anyio
 import pytest
 from anyio.to_thread import run_sync
 from attrs import evolve
-from tests.ipv6 import wait_for_local_routes
-from tests.plugins.proxy_nft.kernels import (
+from tests.support.networks.ipv6 import wait_for_local_routes
+from tests.support.proxies.nft_hosts import (
     PORT,
     VIPS,
     address_of,
@@ -27,7 +27,7 @@ from tests.plugins.proxy_nft.kernels import (
     until_used,
     who,
 )
-from tests.waiting import until
+from tests.support.waiting import until
 
 from kubevip import BackendCheck, Duration, Handover
 from kubevip._plugins.machine import read_machine

@@ -3,8 +3,8 @@
 import pytest
 from anyio import sleep
 from attrs import evolve
-from tests.plugins.proxy_nft.kernels import ignore, listener, play, say, say_soon, until_used
-from tests.waiting import until
+from tests.support.proxies.nft_hosts import ignore, listener, play, say, say_soon, until_used
+from tests.support.waiting import until
 
 from kubevip import BackendCheck, Duration
 from kubevip_proxy_nft._config import NftOptions

@@ -12,8 +12,8 @@ import anyio
 import anyio.lowlevel
 import pytest
 from attrs import evolve, fields_dict
-from tests.plugins.proxy_nft.kernels import VIPS, ask, ignore, listener, play, run, say, scene, who
-from tests.waiting import until
+from tests.support.proxies.nft_hosts import VIPS, ask, ignore, listener, play, run, say, scene, who
+from tests.support.waiting import until
 
 from kubevip import BackendCheck, Duration, Handover
 from kubevip._plugins.machine import read_machine

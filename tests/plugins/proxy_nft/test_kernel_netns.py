@@ -12,8 +12,8 @@ from typing import Any
 import anyio
 import pytest
 from attrs import evolve
-from tests.plugins.proxy_nft.kernels import PORT, VIPS, Scene, ask, ignore, listener, play, run, say, say_soon, who
-from tests.waiting import until
+from tests.support.proxies.nft_hosts import PORT, VIPS, Scene, ask, ignore, listener, play, run, say, say_soon, who
+from tests.support.waiting import until
 
 from kubevip import Backend, BackendCheck, ListenerHealth
 from kubevip.abc import Proxy

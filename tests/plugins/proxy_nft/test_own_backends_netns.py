@@ -7,8 +7,8 @@ from ipaddress import ip_address
 import pytest
 from anyio import sleep
 from attrs import evolve
-from tests.plugins.proxy_nft.kernels import KINDS, PORT, VIPS, listener, play, run, say_soon, who
-from tests.waiting import until
+from tests.support.proxies.nft_hosts import KINDS, PORT, VIPS, listener, play, run, say_soon, who
+from tests.support.waiting import until
 
 from kubevip import Backend, BackendCheck
 from kubevip_lab._network import sandbox

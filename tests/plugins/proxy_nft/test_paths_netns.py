@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import pytest
 from anyio import to_thread
 from attrs import evolve
-from tests.plugins.proxy_nft.kernels import PORT, VIPS, ask, ignore, listener, play, run, say_soon
-from tests.waiting import until
+from tests.support.proxies.nft_hosts import PORT, VIPS, ask, ignore, listener, play, run, say_soon
+from tests.support.waiting import until
 
 from kubevip import Backend, LoadBalancer, VirtualIP
 from kubevip._plugins.machine import read_machine

@@ -9,8 +9,8 @@ from random import Random
 import anyio
 import pytest
 from attrs import evolve
-from tests.libs.dataplane.bench import reset
-from tests.plugins.proxy_nft.kernels import Scene, ask, ignore, listener, play, run, say_soon
+from tests.support.proxies.bench import reset
+from tests.support.proxies.nft_hosts import Scene, ask, ignore, listener, play, run, say_soon
 from tests.support.proxies.soak import SECONDS, kill, size
 
 from kubevip import BackendCheck, Duration

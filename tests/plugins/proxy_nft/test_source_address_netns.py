@@ -5,9 +5,9 @@ from ipaddress import ip_address
 import pytest
 from anyio import to_thread
 from attrs import evolve
-from tests.ipv6 import wait_for_local_routes
-from tests.plugins.proxy_nft.kernels import VIPS, listener, open_proxy, play, run
-from tests.waiting import until
+from tests.support.networks.ipv6 import wait_for_local_routes
+from tests.support.proxies.nft_hosts import VIPS, listener, open_proxy, play, run
+from tests.support.waiting import until
 
 from kubevip import BackendCheck
 from kubevip_proxy_nft.plugin import NFT

@@ -5,8 +5,8 @@ import socket
 import pytest
 from anyio import sleep
 from attrs import evolve
-from tests.plugins.proxy_nft.kernels import KINDS, PORT, VIPS, ask, listener, play, run, say
-from tests.waiting import until
+from tests.support.proxies.nft_hosts import KINDS, PORT, VIPS, ask, listener, play, run, say
+from tests.support.waiting import until
 
 from kubevip import Backend, BackendCheck
 from kubevip_netfilter import conntrack

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from tests.plugins.proxy_tcp.bench import Server, TcpBench
+from tests.support.proxies.tcp_bench import Server, TcpBench
 
 
 @pytest.fixture

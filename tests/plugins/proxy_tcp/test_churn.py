@@ -13,9 +13,9 @@ from anyio import create_task_group, current_time, fail_after
 from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.libs.dataplane.bench import PATIENCE_SECONDS, Server
-from tests.plugins.proxy_tcp.bench import TcpBench
 from tests.plugins.proxy_tcp.whole_proxy import Reports, _is_served, _listener, _open, _pair, _pids
+from tests.support.proxies.bench import PATIENCE_SECONDS, Server
+from tests.support.proxies.tcp_bench import TcpBench
 
 from kubevip import Backend, BackendCheck, Duration, Tenure
 from kubevip_dataplane._backends.differences import encode_update

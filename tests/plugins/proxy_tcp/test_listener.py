@@ -8,8 +8,8 @@ from collections import Counter
 from collections.abc import Callable
 
 import pytest
-from tests.ipv6 import has_ipv6_loopback
-from tests.plugins.proxy_tcp.bench import Server, SilentServer, TcpBench, is_readable
+from tests.support.networks.ipv6 import has_ipv6_loopback
+from tests.support.proxies.tcp_bench import Server, SilentServer, TcpBench, is_readable
 
 from kubevip_dataplane._worker import listener
 from kubevip_dataplane._worker.sockets import new_socket
@@ -211,7 +211,7 @@ def test_client_gets_another_backend_when_its_own_is_removed(make_bench: Make) -
 
 
 def test_listener_lets_go_of_a_client_that_gives_up_early(make_bench: Make) -> None:
-    from tests.plugins.proxy_tcp.bench import reset
+    from tests.support.proxies.tcp_bench import reset
 
     silent = SilentServer()
     bench = make_bench([silent])

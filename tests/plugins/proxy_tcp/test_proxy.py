@@ -11,8 +11,6 @@ from typing import Any
 import pytest
 from anyio import CancelScope, create_task_group, current_time, fail_after, sleep
 from anyio.lowlevel import checkpoint
-from tests.ipv6 import has_ipv6_loopback
-from tests.libs.dataplane.bench import PATIENCE_SECONDS, Server
 from tests.plugins.proxy_tcp.whole_proxy import (
     Reports,
     _backend,
@@ -26,7 +24,9 @@ from tests.plugins.proxy_tcp.whole_proxy import (
 )
 from tests.plugins.proxy_tcp.whole_proxy import proxy as proxy
 from tests.plugins.proxy_tcp.whole_proxy import server as server
-from tests.waiting import until
+from tests.support.networks.ipv6 import has_ipv6_loopback
+from tests.support.proxies.bench import PATIENCE_SECONDS, Server
+from tests.support.waiting import until
 
 from kubevip import Backend, Tenure
 from kubevip.abc import Proxy

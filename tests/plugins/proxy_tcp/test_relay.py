@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Literal
 
 import pytest
-from tests.plugins.proxy_tcp.bench import Server, TcpBench, is_readable, reset
+from tests.support.proxies.tcp_bench import Server, TcpBench, is_readable, reset
 
 from kubevip_dataplane._worker.resources import BUFFER_BYTES
 from kubevip_dataplane.worker import End, encode_header
@@ -180,7 +180,7 @@ def test_relay_passes_on_a_request_that_ended_early(make_bench: Make) -> None:
 
 def test_relay_passes_on_a_request_that_ended_during_tries(make_bench: Make) -> None:
     """The FIN was reported before there was a backend, and the kernel does not repeat that event."""
-    from tests.plugins.proxy_tcp.bench import SilentServer
+    from tests.support.proxies.tcp_bench import SilentServer
 
     silent, server = SilentServer(), Server()
     bench = make_bench([silent, server])

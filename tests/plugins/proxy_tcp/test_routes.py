@@ -5,7 +5,7 @@ from __future__ import annotations
 from random import Random
 
 import pytest
-from tests.plugins.proxy_tcp.bench import Server
+from tests.support.proxies.tcp_bench import Server
 from tests.support.samples.client_hello import hello_for
 
 from kubevip_daemon._cli.main import main

@@ -11,7 +11,6 @@ from contextlib import asynccontextmanager
 import pytest
 from anyio import create_task_group, current_time, fail_after, sleep
 from attrs import evolve
-from tests.libs.dataplane.bench import PATIENCE_SECONDS, Server
 from tests.plugins.proxy_tcp.whole_proxy import (
     Reports,
     _connect,
@@ -24,7 +23,8 @@ from tests.plugins.proxy_tcp.whole_proxy import (
 )
 from tests.plugins.proxy_tcp.whole_proxy import proxy as proxy
 from tests.plugins.proxy_tcp.whole_proxy import server as server
-from tests.waiting import until
+from tests.support.proxies.bench import PATIENCE_SECONDS, Server
+from tests.support.waiting import until
 
 from kubevip import Listener, Standby, Tenure
 from kubevip.abc import Proxy, SupportsStandby

@@ -6,8 +6,8 @@ import ssl
 from contextlib import suppress
 
 import pytest
-from tests.plugins.proxy_http.authority import Authority
-from tests.plugins.proxy_tcp.bench import Server, is_readable
+from tests.support.certificates import Authority
+from tests.support.proxies.tcp_bench import Server, is_readable
 from tests.support.proxies.tls_bench import TlsPeer
 
 from kubevip_dataplane.options import Certificate, WorkerTls

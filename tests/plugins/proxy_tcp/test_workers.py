@@ -15,7 +15,6 @@ from typing import Any, cast
 import pytest
 from anyio import CancelScope, sleep
 from anyio.lowlevel import checkpoint
-from tests.libs.dataplane.bench import PATIENCE_SECONDS, Server
 from tests.plugins.proxy_tcp.whole_proxy import (
     Reports,
     _connect,
@@ -31,7 +30,8 @@ from tests.plugins.proxy_tcp.whole_proxy import (
 )
 from tests.plugins.proxy_tcp.whole_proxy import proxy as proxy
 from tests.plugins.proxy_tcp.whole_proxy import server as server
-from tests.waiting import until
+from tests.support.proxies.bench import PATIENCE_SECONDS, Server
+from tests.support.waiting import until
 
 from kubevip import Duration
 from kubevip.abc import Proxy

@@ -12,8 +12,8 @@ from typing import Any, cast
 
 import pytest
 from anyio import current_time
-from tests.libs.dataplane.bench import PATIENCE_SECONDS, Server, is_readable, own_address
-from tests.waiting import until
+from tests.support.proxies.bench import PATIENCE_SECONDS, Server, is_readable, own_address
+from tests.support.waiting import until
 
 from kubevip import Backend, Host, Listener, ListenerHealth, Tenure
 from kubevip.abc import Proxy

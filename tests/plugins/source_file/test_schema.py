@@ -8,7 +8,7 @@ from contextlib import nullcontext
 import pytest
 from attrs import frozen
 from jsonschema import Draft7Validator
-from tests.checkout import ROOT
+from tests.support.checkout import ROOT
 
 from kubevip import Duration, Kind, Provider
 from kubevip.cli import installed_providers

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from tests.plugins.source_k8s.following import following
+from tests.support.k8s.source import following
 
 from kubevip_k8s import CONFIG_MAPS
 from kubevip_k8s.testing import FakeCluster

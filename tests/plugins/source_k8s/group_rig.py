@@ -11,10 +11,9 @@ from random import Random
 from types import SimpleNamespace
 from typing import Any
 
-import pytest
 from anyio import create_task_group
 from anyio.lowlevel import checkpoint
-from tests.waiting import until_thread_is_done
+from tests.support.waiting import until_thread_is_done
 
 from kubevip import Health
 from kubevip.testing import make_host
@@ -69,8 +68,7 @@ async def running(*nodes: Node) -> AsyncGenerator[None]:
         tg.cancel_scope.cancel()
 
 
-@pytest.fixture(autouse=True)
-def files_without_threads(monkeypatch):
+def write_files_without_threads(monkeypatch):
     """Virtual time would run on while a thread writes a file, and the agent's deadlines with it."""
 
     async def run_sync(function, *arguments, limiter):
@@ -80,8 +78,8 @@ def files_without_threads(monkeypatch):
     monkeypatch.setattr(files, "to_thread", SimpleNamespace(run_sync=run_sync))
 
 
-@pytest.fixture
-def cluster():
+def make_cluster():
+    """Return a cluster with three Nodes and an empty Secret."""
     cluster = cluster_of(*ADDRESSES)
     cluster.put(SECRETS, EMPTY)
     return cluster

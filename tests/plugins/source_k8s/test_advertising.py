@@ -5,10 +5,10 @@ from ipaddress import ip_address, ip_interface
 
 import pytest
 from anyio import sleep
-from tests.plugins.cloud_provider.metallb import NAMESPACE, PEER, make, pool, put, selecting
-from tests.plugins.cloud_provider.running import cluster_with, put_pools
-from tests.plugins.source_k8s.following import following
-from tests.plugins.source_k8s.objects import endpoint_slice, service
+from tests.support.k8s.cloud_provider import cluster_with, put_pools
+from tests.support.k8s.metallb import NAMESPACE, PEER, make, pool, put, selecting
+from tests.support.k8s.objects import endpoint_slice, service
+from tests.support.k8s.source import following
 
 from kubevip._plugins.registry import PluginRegistry
 from kubevip_daemon._config.resolve import resolve

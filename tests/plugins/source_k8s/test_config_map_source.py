@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 from anyio import sleep
 from tests.plugins.source_k8s.config_maps import WEB, follow, put
-from tests.plugins.source_k8s.following import Following, following
-from tests.plugins.source_k8s.objects import endpoint_slice, service
+from tests.support.k8s.objects import endpoint_slice, service
+from tests.support.k8s.source import Following, following
 
 from kubevip import Health, Level, Snapshot
 from kubevip._contract.snapshot import VipStatus

@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from anyio import CancelScope, create_task_group, current_time, sleep
-from tests.plugins.election_k8s.leases import LoopClock
-from tests.plugins.source_k8s.following import Following, following
-from tests.plugins.source_k8s.objects import TAKES_PART, endpoint_slice, service
-from tests.waiting import until, until_thread_is_done
+from tests.support.k8s.leases import LoopClock
+from tests.support.k8s.objects import TAKES_PART, endpoint_slice, service
+from tests.support.k8s.source import Following, following
+from tests.support.waiting import until, until_thread_is_done
 
 from kubevip import Candidacy, Host, Latest, Leading, Placement
 from kubevip_election_k8s._config import LeaseConfig, Scope

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from anyio import sleep
 from tests.plugins.source_k8s.group_rig import ADDRESSES, EMPTY, SECRET, Node, cluster_of, running
-from tests.waiting import until_thread_is_done
+from tests.support.waiting import until_thread_is_done
 
 from kubevip import Health, Level
 from kubevip_k8s import MERGE_PATCH, NODES

@@ -9,10 +9,12 @@ from tests.plugins.source_k8s.group_rig import (
     SECRET,
     Election,
     Node,
+    make_cluster,
     record,
     running,
+    write_files_without_threads,
 )
-from tests.waiting import until
+from tests.support.waiting import until
 
 from kubevip import Health
 from kubevip_k8s import EVENTS, MERGE_PATCH, NODES
@@ -23,6 +25,12 @@ from kubevip_source_k8s._objects.quorum.epoch import EPOCH_STEP, EpochRecord, Ep
 from kubevip_source_k8s._objects.quorum.group import RECORD, record_patch
 
 pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
+
+
+@pytest.fixture
+def cluster(monkeypatch):
+    write_files_without_threads(monkeypatch)
+    return make_cluster()
 
 
 async def record_voters(node):

@@ -5,8 +5,14 @@ from contextlib import asynccontextmanager
 import pytest
 from anyio import current_time, sleep
 from attrs import evolve
-from tests.plugins.source_k8s import test_group_epochs
-from tests.plugins.source_k8s.group_rig import Election, Node, record, running
+from tests.plugins.source_k8s.group_rig import (
+    Election,
+    Node,
+    make_cluster,
+    record,
+    running,
+    write_files_without_threads,
+)
 
 from kubevip_k8s.testing import Delay, Drop, Fail, Stall
 from kubevip_source_k8s._objects.quorum.api_lease import ABSENCE_SECONDS, CONTACT_SECONDS, LEASE_SECONDS, LeaseWatch
@@ -15,12 +21,16 @@ from kubevip_source_k8s._objects.quorum.record import EpochRecord, MemberReport,
 
 pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
-cluster = test_group_epochs.cluster
-files_without_threads = test_group_epochs.files_without_threads
 
 BOTH = frozenset({"n1", "n2"})
 PAIR = EpochRecord(index=7, voters=BOTH, leased=BOTH, promise_seconds=0.2)
 NODES = Nodes(names=BOTH | {"n3"})
+
+
+@pytest.fixture
+def cluster(monkeypatch):
+    write_files_without_threads(monkeypatch)
+    return make_cluster()
 
 
 class Voter(Node):

@@ -6,8 +6,8 @@ from ipaddress import ip_address, ip_interface, ip_network
 
 import pytest
 from anyio import sleep
-from tests.plugins.source_k8s.following import following
-from tests.plugins.source_k8s.objects import endpoint_slice, service
+from tests.support.k8s.objects import endpoint_slice, service
+from tests.support.k8s.source import following
 
 from kubevip import Health, Level, Snapshot
 from kubevip._contract.snapshot import VipStatus

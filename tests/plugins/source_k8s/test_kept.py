@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.plugins.source_k8s.objects import endpoint_slice, service
+from tests.support.k8s.objects import endpoint_slice, service
 
 from kubevip_source_k8s._objects.kept import (
     EndpointIndex,

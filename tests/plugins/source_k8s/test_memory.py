@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from anyio import create_task_group, sleep
-from tests.plugins.cloud_provider.metallb import NAMESPACE, make, pool, put
-from tests.plugins.source_k8s.following import Following
-from tests.plugins.source_k8s.objects import endpoint_slice, service
-from tests.waiting import until_thread_is_done
+from tests.support.k8s.metallb import NAMESPACE, make, pool, put
+from tests.support.k8s.objects import endpoint_slice, service
+from tests.support.k8s.source import Following
+from tests.support.waiting import until_thread_is_done
 
 from kubevip_k8s import ENDPOINT_SLICES, ENDPOINTS, NODES, SERVICES
 from kubevip_k8s.options import PoolPlaces

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 from anyio import sleep
-from tests.plugins.source_k8s.following import following
-from tests.plugins.source_k8s.objects import TAKES_PART, endpoint_slice, service
+from tests.support.k8s.objects import TAKES_PART, endpoint_slice, service
+from tests.support.k8s.source import following
 
 from kubevip_k8s import ENDPOINT_SLICES, EVENTS, LEASES, NAMESPACES, NODES, SERVICES
 from kubevip_k8s.testing import Delay, Drop, Fail, FakeCluster

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 from anyio import sleep
-from tests.plugins.source_k8s.following import following
-from tests.plugins.source_k8s.objects import endpoint_slice, service
+from tests.support.k8s.objects import endpoint_slice, service
+from tests.support.k8s.source import following
 
 from kubevip import Snapshot
 from kubevip._contract.snapshot import GroupStatus

@@ -2,7 +2,7 @@
 
 import pytest
 from anyio import sleep
-from tests.plugins.source_k8s.following import following
+from tests.support.k8s.source import following
 
 from kubevip import structure
 from kubevip_announce_bgp._config import BgpConfig

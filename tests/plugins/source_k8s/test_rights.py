@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from anyio import sleep
 from attrs import evolve
-from tests.plugins.source_k8s.following import following
-from tests.plugins.source_k8s.objects import endpoint_slice, service
+from tests.support.k8s.objects import endpoint_slice, service
+from tests.support.k8s.source import following
 
 from kubevip_control_plane._manifest.rights import SERVICE_RIGHTS, Right, config_map_rights, rules
 from kubevip_k8s import CONFIG_MAPS, ENDPOINT_SLICES, EVENTS, NAMESPACES, SERVICES, Forbidden

@@ -4,7 +4,7 @@ from ipaddress import ip_address, ip_network
 from typing import Any
 
 import pytest
-from tests.plugins.source_k8s.objects import service
+from tests.support.k8s.objects import service
 
 from kubevip import Severity
 from kubevip_source_k8s._config import KUBE_VIP_CLASS

@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING, Any, cast
 
 import pytest
 from anyio import sleep
-from tests.plugins.source_k8s.following import following
-from tests.plugins.source_k8s.objects import endpoint_slice, service
+from tests.support.k8s.objects import endpoint_slice, service
+from tests.support.k8s.source import following
 
 from kubevip import Place, Problem, Snapshot, structure
 from kubevip._contract.snapshot import GroupStatus

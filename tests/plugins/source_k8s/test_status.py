@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 from attrs import evolve
-from tests.plugins.source_k8s.objects import service
+from tests.support.k8s.objects import service
 
 from kubevip_k8s._events import EVENT_BURST, EventLimit, Notice, event_of
 from kubevip_source_k8s._objects.status import WRITTEN, clearing_patch, knows_ip_mode, status_patch

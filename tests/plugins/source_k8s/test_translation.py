@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 from attrs import evolve
-from tests.plugins.source_k8s.objects import endpoint_slice, service
+from tests.support.k8s.objects import endpoint_slice, service
 
 from kubevip import Backend, Group, Instance, Kind, LoadBalancer, Section, VirtualIP
 from kubevip_election_raft._consensus.values.subgroups import parent_of

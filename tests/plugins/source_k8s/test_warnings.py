@@ -5,8 +5,8 @@ from ipaddress import ip_address
 import pytest
 from anyio import sleep
 from tests.plugins.source_k8s.config_maps import WEB, follow, put
-from tests.plugins.source_k8s.following import following
-from tests.plugins.source_k8s.objects import endpoint_slice, service
+from tests.support.k8s.objects import endpoint_slice, service
+from tests.support.k8s.source import following
 
 from kubevip import Snapshot
 from kubevip._contract.snapshot import GroupStatus

@@ -14,7 +14,7 @@ from typing import Any
 import anyio
 import pytest
 from attrs import evolve
-from tests.waiting import until
+from tests.support.waiting import until
 
 from kubevip import Health, Interface, Level, Machine
 from kubevip._plugins.machine import read_machine

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
-from tests.ipv6 import wait_for_local_routes
+from tests.support.networks.ipv6 import wait_for_local_routes
 
 from kubevip.errors import AgentError
 from kubevip_lab._network import sandbox

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 from anyio import to_thread
-from tests.plugins.web.browser import PROGRAM, Browser, open_browser
 from tests.plugins.web.states import DOWN, NOW, backend, election, listener, member, status, vip
+from tests.support.browser import PROGRAM, Browser, open_browser
 
 from kubevip.testing import free_port
 from kubevip_observing import server

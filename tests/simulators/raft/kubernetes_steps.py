@@ -1,8 +1,8 @@
 """Steps with which a test plays its own schedule in the Kubernetes simulation."""
 
-from tests.plugins.election_raft.weather import Weather
+from tests.simulators.raft.scenarios import Scenario
 
-CALM = Weather(loss=0.0, slow=0.0, duplication=0.0, groups=1)
+CALM = Scenario(loss=0.0, slow=0.0, duplication=0.0, groups=1)
 
 
 def wait(world, seconds):

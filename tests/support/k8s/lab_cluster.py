@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 import yaml
-from tests.integration import looking
+from tests.support import lab_hosts
 
 from kubevip.control import Client
 from kubevip_k8s import CONFIG_MAPS, EVENTS, NAMESPACES, NODES, SECRETS, SERVICES, Resource
@@ -145,7 +145,7 @@ def get(host: Host, port: int, address: str = VIP) -> str:
 
 
 def addresses(host: Host) -> list[str]:
-    return [address for address in looking.addresses(host) if address in (VIP, OTHER_VIP)]
+    return [address for address in lab_hosts.addresses(host) if address in (VIP, OTHER_VIP)]
 
 
 def bad(line: str) -> bool:

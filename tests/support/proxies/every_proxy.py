@@ -7,7 +7,7 @@ from ipaddress import ip_address
 
 import pytest
 from anyio import to_thread
-from tests.integration.traffic import Connection, backend
+from tests.support.proxies.traffic import Connection, backend
 
 from kubevip import Backend, BackendCheck, Listener
 from kubevip.testing import free_port, make_host

@@ -6,8 +6,8 @@ import socket
 import ssl
 from collections.abc import Callable
 
-from tests.libs.dataplane.bench import Server
-from tests.plugins.proxy_http.bench import HttpBench
+from tests.support.proxies.bench import Server
+from tests.support.proxies.http_bench import HttpBench
 
 from kubevip_dataplane.worker import Target
 from kubevip_proxy_http._config import BackendTls

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.plugins.election_raft.group import NoChance
+from tests.simulators.raft.group import NoChance
 
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.entries import (
