@@ -11,6 +11,7 @@ import sys
 
 import pytest
 from hypothesis import HealthCheck, is_hypothesis_test, settings
+from tests.support.checkout import ROOT
 from tests.support.durations import Durations
 from tests.support.idle_cpu import wait_for_idle_cpu
 
@@ -27,6 +28,8 @@ WORKERS = {
 
 REAL_TIME_MARKERS = {"process", "slow", "netns", "apiserver", "etcd", "kubectl", "kubeproxy"}
 STAGE_MARKERS = {"quick", "timed", "packaging", "computing", "long", *REAL_TIME_MARKERS}
+
+DIRECTORIES_WITH_DAEMONS = ("tests/integration", "tests/judges", "tests/plugins/lab")
 
 SEEDS_IN_CI = 30
 
@@ -61,6 +64,11 @@ def is_selected(item, stage, *, long):
         return False
     own = find_stage(item)
     return own == stage or (own == "quick" and stage == "computing" and is_hypothesis_test(item.obj))
+
+
+def needs_idle_cpu(item):
+    """Return whether a test of the stage `realtime` runs for so long that it should not start on a busy machine."""
+    return "slow" in _markers(item) or any(item.path.is_relative_to(ROOT / it) for it in DIRECTORIES_WITH_DAEMONS)
 
 
 def two_quick(seeds):
@@ -141,8 +149,7 @@ def _add_implied_markers(item):
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_runtest_protocol(item):
     """Let a long test wait for room, before its time limit begins."""
-    is_long = "slow" in _markers(item) or item.path.parent.name in ("integration", "lab", "judges")
-    if is_long and item.config.getoption("stage") == "realtime" and hasattr(item.config, "workerinput"):
+    if needs_idle_cpu(item) and item.config.getoption("stage") == "realtime" and hasattr(item.config, "workerinput"):
         wait_for_idle_cpu(CPUS)
     return (yield)
 

@@ -4,9 +4,10 @@ import re
 import subprocess
 import sys
 from itertools import combinations
+from types import SimpleNamespace
 
 import pytest
-from tests.stages import STAGE_MARKERS, WORKERS
+from tests.stages import DIRECTORIES_WITH_DAEMONS, STAGE_MARKERS, WORKERS, needs_idle_cpu
 from tests.support.checkout import ROOT
 
 pytestmark = pytest.mark.process
@@ -51,6 +52,15 @@ def test_only_realtime_tests_leave_ci_on_trio(tmp_path):
     listing = run_pytest(tmp_path, text, "-m", "long", "--collect-only", "--quiet")
 
     assert re.findall(r"::(test_\S+)", listing) == ["test_real[trio]"]
+
+
+def test_tests_with_daemons_wait_for_an_idle_cpu():
+    def waits(path):
+        return needs_idle_cpu(SimpleNamespace(path=path, iter_markers=list))
+
+    for directory in DIRECTORIES_WITH_DAEMONS:
+        assert {waits(path) for path in (ROOT / directory).rglob("test_*.py")} == {True}
+    assert not any(waits(path) for path in (ROOT / "tests/core").rglob("test_*.py"))
 
 
 def test_one_worker_builds_a_shared_fixture(tmp_path):

@@ -1,6 +1,6 @@
 """A configuration for each agent and each observer of the repository."""
 
-from tests.plugins.cluster.members import make_keys
+from tests.support.certificates import make_keys
 
 from kubevip.testing import free_port
 from kubevip_lab._network.network import DEVICE
@@ -18,7 +18,7 @@ AGENTS = {
     "starboard": lambda cluster, folder: {**cluster, "ranges": [f"{VIP}/32"]},
 }
 OBSERVERS = {
-    "cluster": lambda folder: {"port": free_port(), "pki": str(make_keys(folder / "keys", "n1") / "n1")},
+    "cluster": lambda folder: {"port": free_port(), "pki": str(make_keys(folder / "keys", ["n1"]) / "n1")},
     "exec": lambda folder: {"command": ["true"]},
     "history": lambda folder: {},
     "metrics": lambda folder: {"listen": f"127.0.0.1:{free_port()}", "kubeVipNames": True},

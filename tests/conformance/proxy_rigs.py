@@ -5,12 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from functools import partial
+from importlib.util import find_spec
 from pathlib import Path
 
 from attrs import frozen
 
 from kubevip.abc import Proxy, ProxyProvider
 from kubevip.testing import make_host
+from kubevip_proxy_envoy._config import EnvoyConfig
+from kubevip_proxy_envoy.plugin import ENVOY
 from kubevip_proxy_http._config import HttpConfig
 from kubevip_proxy_http.plugin import HTTP
 from kubevip_proxy_tcp._config import TcpConfig
@@ -39,3 +42,5 @@ RIGS = [
     for provider, config in ((TCP, TcpConfig), (HTTP, HttpConfig))
     for workers in (1, 2)
 ]
+if find_spec("envoy") is not None:  # there is one for x86_64 and aarch64
+    RIGS.append(Rig(name="envoy", protocol="http", open=partial(_open, ENVOY, EnvoyConfig())))

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
-from importlib.util import find_spec
 from pathlib import Path
 
 import anyio
@@ -13,16 +11,10 @@ from tests.conformance.proxy_rigs import RIGS, Rig, _open
 from kubevip.testing import check_proxy
 from kubevip_lab._network import sandbox
 from kubevip_lab._network.network import SUBNET, open_network
-from kubevip_proxy_envoy._config import EnvoyConfig
-from kubevip_proxy_envoy.plugin import ENVOY
 from kubevip_proxy_nft._config import NftConfig
 from kubevip_proxy_nft.plugin import NFT
 
 pytestmark = pytest.mark.anyio
-
-
-if find_spec("envoy") is not None:  # there is one for x86_64 and aarch64
-    RIGS.append(Rig(name="envoy", protocol="http", open=partial(_open, ENVOY, EnvoyConfig())))
 
 
 @pytest.fixture(params=RIGS, ids=lambda rig: rig.name)

@@ -6,6 +6,7 @@ import subprocess
 from contextlib import ExitStack, contextmanager
 
 import pytest
+from tests.support.certificates import make_certificate
 from tests.support.networks.pair import find_program
 from tests.support.waiting import wait_until
 
@@ -134,9 +135,7 @@ def test_directory_gives_the_certificates_that_haproxy_serves(tmp_path, files):
     directory = tmp_path / "certs"
     directory.mkdir()
     for file in files:
-        key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-keyout", f"{file}.key"]
-        command = ["openssl", "req", "-x509", *key, "-subj", f"/CN={file[0]}.test", "-out", file]
-        subprocess.run(command, cwd=directory, check=True, capture_output=True)
+        make_certificate(f"{file[0]}.test").write(directory / file, directory / f"{file}.key")
     port = free_port()
     text = f"listen site\nbind 127.0.0.1:{port} ssl crt {directory}\nserver a 127.0.0.1:{free_port()}\n"
     (tmp_path / "haproxy.cfg").write_text(text)

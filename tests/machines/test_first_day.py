@@ -29,7 +29,7 @@ loadBalancers:
 
 
 def wait_for_site(fleet):
-    curl = f"curl --silent --fail --max-time 5 --noproxy '*' --cacert {fleet.folder}/ca.pem https://{VIP}/page"
+    curl = f"curl --silent --fail --max-time 5 --noproxy '*' --cacert {fleet.folder}/ca.crt https://{VIP}/page"
     eventually(lambda: fleet.sh("client", curl) == "hello", "the site")
 
 

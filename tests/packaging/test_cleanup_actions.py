@@ -19,7 +19,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import cache
 
 import pytest
-from tests.checkout import PARTS, ROOT, list_sources
+from tests.support.checkout import PARTS, ROOT, list_sources
 
 from kubevip.abc import SupportsHandover
 from kubevip_announce_arp._address.assigning import will as address_action

@@ -15,6 +15,7 @@ from types import SimpleNamespace
 import httpx
 import pytest
 from tests.support.builds import copy_as_release, run
+from tests.support.certificates import make_certificate
 from tests.support.checkout import PARTS, ROOT
 from tests.support.k8s.helm import HELM
 from tests.support.waiting import wait_until
@@ -119,9 +120,7 @@ def registry(tmp_path_factory):
             pytest.skip(f"{program} is not installed")
     directory = tmp_path_factory.mktemp("registry")
     host = f"127.0.0.1:{free_port()}"
-    key = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-keyout", directory / "key")
-    names = ("-subj", "/CN=registry", "-addext", "subjectAltName=IP:127.0.0.1")
-    run("openssl", "req", "-x509", *key, *names, "-out", directory / "crt")
+    make_certificate("registry", "127.0.0.1", is_ca=True).write(directory / "crt", directory / "key")
     (directory / "users").write_text(f"{USER}:{PASSWORD_BCRYPT}\n")
     (directory / "config.yml").write_text(f"""\
 version: 0.1

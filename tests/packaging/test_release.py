@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 import yaml
 from tests.support.builds import LATER_CORE, copy_as_release, run
+from tests.support.certificates import make_certificate
 from tests.support.checkout import PARTS, ROOT
 from tests.support.root_file_system import fail_over
 
@@ -191,8 +192,7 @@ def test_archive_has_the_libraries_of_every_module(empty_root: Path) -> None:
 def test_archive_trusts_the_cas_of_each_distribution(empty_root: Path, bundle: str) -> None:
     file = empty_root / "etc" / bundle
     file.parent.mkdir(parents=True, exist_ok=True)
-    key = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-keyout", "/dev/null")
-    run("openssl", "req", "-x509", *key, "-subj", "/CN=this machine", "-out", file)
+    file.write_bytes(make_certificate("this machine", is_ca=True).pem)
     code = "import kubevip; print(kubevip.make_tls_context().get_ca_certs())"
     command = (*CHROOT, empty_root, f"{CURRENT}/bin/python", "-c", code)
     by_default = run(*command, env={"PATH": os.environ["PATH"]}).stdout

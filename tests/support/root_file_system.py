@@ -16,6 +16,9 @@ from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
+from tests.support.certificates import make_certificate
+from tests.support.checkout import ROOT
+
 NODES = {"n1": "198.51.100.11", "n2": "198.51.100.12", "n3": "198.51.100.13"}
 CLIENT, VIP = "198.51.100.1", "198.51.100.9"
 PATIENCE = 400  # seconds
@@ -49,8 +52,8 @@ EMULATORS = {"arm64": ("02", "b7", "qemu-aarch64-static"), "armhf": ("01", "28",
 def fail_over(root: Path, program: str, emulated: str = "") -> dict:
     """Return the status of the new holder, after an HTTPS client got an answer before and after the failover."""
     apart = ("--user", "--map-root-user", "--net", "--mount", "--pid", "--mount-proc", "--fork", "--kill-child")
-    command = ["unshare", *apart, sys.executable, "-P", __file__, root, program, emulated]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=3 * PATIENCE, check=False)
+    command = ["unshare", *apart, sys.executable, "-m", __name__, root, program, emulated]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=3 * PATIENCE, check=False)
     assert done.returncode == 0, done.stderr
     return json.loads(done.stdout)
 
@@ -105,8 +108,7 @@ def main(root: str, program: str, emulated: str) -> None:
     if emulated:
         register_emulator(emulated)
     sh("mkdir -p proc dev tmp; mount -t proc none proc; mount --rbind /dev dev")
-    key = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout tmp/site.key"
-    sh(f"openssl req -x509 {key} -subj /CN=site -addext subjectAltName=IP:{VIP} -out tmp/site.crt")
+    make_certificate("site", VIP, is_ca=True).write(Path("tmp/site.crt"), Path("tmp/site.key"))
     kubevip = f"env -i {shutil.which('chroot')} . {program}"
     sh(f"{kubevip} raft keys init --members {','.join(NODES)} --out /tmp/keys")
     config = CONFIG.replace("TIMING", "{heartbeat: 1s, promise: 8s}" if emulated else "relaxed")

@@ -5,11 +5,12 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+from cryptography.x509.oid import ExtendedKeyUsageOID
 from hypothesis import given
 from hypothesis import strategies as st
+from tests.support.certificates import make_certificate
 from tests.support.check_command import check, load_registry
 
 from kubevip.status import CertificateRow, Status, problems_of
@@ -29,22 +30,16 @@ KEY = ec.generate_private_key(ec.SECP256R1())
 KEY_PEM = KEY.private_bytes(
     serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
 ).decode()
+CA = make_certificate("ca", is_ca=True)
 
 
-def make(first=-10, last=100, *, usage=None, is_ca=False, issuer="ca"):
+def make(first=-10, last=100, *, usage=None, is_ca=False, issuer=CA):
     """Return a certificate for shop.example that is valid between so many days from now."""
-    builder = (
-        x509.CertificateBuilder(public_key=KEY.public_key(), serial_number=1)
-        .subject_name(x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "shop")]))
-        .issuer_name(x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, issuer)]))
-        .not_valid_before(NOW + timedelta(days=first))
-        .not_valid_after(NOW + timedelta(days=last))
-        .add_extension(x509.BasicConstraints(ca=is_ca, path_length=None), critical=True)
-        .add_extension(x509.SubjectAlternativeName([x509.DNSName("*.shop.example")]), critical=False)
-    )
-    if usage is not None:
-        builder = builder.add_extension(x509.ExtendedKeyUsage([usage]), critical=False)
-    return builder.sign(KEY, hashes.SHA256()).public_bytes(serialization.Encoding.PEM).decode()
+    dates = {"first": NOW + timedelta(days=first), "last": NOW + timedelta(days=last)}
+    usages = [usage] if usage else []
+    return make_certificate(
+        "shop", "*.shop.example", issuer=issuer, key=KEY, is_ca=is_ca, usages=usages, **dates
+    ).pem.decode()
 
 
 EXPIRED = make(-100, -10, is_ca=True)
@@ -64,7 +59,7 @@ EXPIRED = make(-100, -10, is_ca=True)
         (EXPIRED + make(is_ca=True), "ca", ""),
         (EXPIRED, "ca", "expired on"),
         (make(), "ca", "no certificate of a CA"),
-        (make(issuer="shop"), "ca", ""),
+        (make(issuer=None), "ca", ""),
         (make(usage=ExtendedKeyUsageOID.CLIENT_AUTH), "server", "not for a TLS server"),
         (make(usage=ExtendedKeyUsageOID.SERVER_AUTH), "client", "not for a TLS client"),
         (make(usage=ExtendedKeyUsageOID.SERVER_AUTH), "server", ""),

@@ -5,16 +5,12 @@ from __future__ import annotations
 import shutil
 import subprocess
 import sys
-from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
-from cryptography import x509
-from cryptography.hazmat.primitives.asymmetric import rsa
-from cryptography.hazmat.primitives.hashes import SHA256
-from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
-from cryptography.x509.oid import NameOID
+from cryptography.hazmat.primitives.serialization import PrivateFormat
 from tests.support import lab_hosts
+from tests.support.certificates import make_certificate, make_rsa_key
 
 from kubevip.control import Client
 from kubevip_lab._network.daemon import Daemon
@@ -26,16 +22,8 @@ POD = Path(__file__).with_name("pod.py")
 
 def make_authority(folder: Path) -> None:
     """Write ca.crt and ca.key as `kubeadm init` does: RSA, PKCS #1 (cmd/kubeadm/app/util/pkiutil)."""
-    key = rsa.generate_private_key(public_exponent=65537, key_size=2048)
-    name, now = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "kubernetes")]), datetime.now(UTC)
-    builder = x509.CertificateBuilder().subject_name(name).issuer_name(name).public_key(key.public_key())
-    builder = builder.serial_number(1).not_valid_before(now).not_valid_after(now + timedelta(days=3650))
-    builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-    (folder / "ca.crt").write_bytes(builder.sign(key, SHA256()).public_bytes(Encoding.PEM))
-    (folder / "ca.key").write_bytes(
-        key.private_bytes(Encoding.PEM, PrivateFormat.TraditionalOpenSSL, NoEncryption()),
-    )
-    (folder / "ca.key").chmod(0o600)
+    pair = make_certificate("kubernetes", key=make_rsa_key(), is_ca=True)
+    pair.write(folder / "ca.crt", folder / "ca.key", PrivateFormat.TraditionalOpenSSL)
 
 
 class Rig:

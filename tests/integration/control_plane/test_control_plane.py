@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.plugins.control_plane.api_servers import Authority
+from tests.support.certificates import Authority
 from tests.support.lab_hosts import eventually
 
 from kubevip.control import Client
@@ -59,7 +59,7 @@ virtualIPs:
 
     def install(self) -> None:
         """Do what an installer does: make the cluster's CA, and with it the servers' certificates."""
-        self.certificate = Authority(self.ca.parent).issue("apiserver", "kube-apiserver", "kubernetes")
+        self.certificate = Authority(self.ca.parent).issue_files("apiserver", "kube-apiserver", "kubernetes")
 
     def serve(self, host: Host) -> None:
         state = self.folder / f"{host.name}.state"

@@ -7,8 +7,7 @@ import pytest
 import yaml
 from tests.integration.how_to.guide import FRAGMENT, merge, read_block, read_sections
 from tests.integration.how_to.steps import ENVOY_IN_FRONT, HTTP2, NOT_RUN, PAIR_STEPS, STEPS, TWO_SERVERS, VIP
-from tests.plugins.election_raft.certificates import make_keys
-from tests.support.certificates import Authority
+from tests.support.certificates import Authority, make_keys
 from tests.support.checkout import ROOT
 
 from kubevip_cluster._setup.template import write_configuration

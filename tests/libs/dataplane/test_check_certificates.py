@@ -1,11 +1,11 @@
 """A health check judges a backend's certificate as the proxy does for requests; with real workers and a real Envoy."""
 
 import ssl
-import subprocess
 import threading  # noqa: TID251 -- a server that blocks
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
+from tests.support.certificates import Authority, make_certificate
 from tests.support.waiting import until
 
 from kubevip import Backend, BackendCheck, Listener
@@ -29,17 +29,10 @@ class Page(BaseHTTPRequestHandler):
 @pytest.fixture
 def backends(tmp_path):
     """Three servers. The CA has signed the first, the second for another name, and the third not at all."""
-
-    def make(name, *more):
-        key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-keyout", f"{name}.key"]
-        command = ["openssl", "req", "-x509", *key, "-subj", f"/CN={name}", "-out", f"{name}.crt", *more]
-        subprocess.run(command, cwd=tmp_path, check=True, capture_output=True)
-
-    signed = ("-CA", "ca.crt", "-CAkey", "ca.key")
-    make("ca")
-    make("good", *signed, "-addext", "subjectAltName=IP:127.0.0.1")
-    make("misnamed", *signed, "-addext", "subjectAltName=DNS:shop.test")
-    make("unsigned", "-addext", "subjectAltName=IP:127.0.0.1")
+    authority = Authority(tmp_path)
+    authority.issue_files("good", "127.0.0.1")
+    authority.issue_files("misnamed", "shop.test")
+    make_certificate("unsigned", "127.0.0.1").write(tmp_path / "unsigned.crt", tmp_path / "unsigned.key")
     servers = []
     for name in ("good", "misnamed", "unsigned"):
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 from anyio import create_task_group, sleep
-from tests.plugins.election_raft.certificates import make_keys
+from tests.support.certificates import make_keys
 
 from kubevip_k8s import Access, NoAccess, own_server
 from kubevip_k8s._http.session import Sessions

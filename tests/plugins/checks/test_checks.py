@@ -20,6 +20,8 @@ from anyio import (
     sleep_forever,
 )
 from anyio.streams.tls import TLSListener
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from tests.support.certificates import make_certificate
 from tests.support.networks.ipv6 import has_ipv6_loopback
 
 from kubevip import CheckResult, Machine, Outlook, Section, Target, VirtualIP, structure
@@ -148,11 +150,9 @@ async def test_http_check_judges_the_answer(opened, answer, keys, problem):
 
 
 @pytest.mark.process
-@pytest.mark.skipif(shutil.which("openssl") is None, reason="needs openssl")
 async def test_https_check_verifies_only_with_an_authority(opened, tmp_path):
-    key, certificate = tmp_path / "key", tmp_path / "crt"
-    make = "openssl req -x509 -newkey ed25519 -nodes -subj /CN=a -addext subjectAltName=DNS:shop.example"
-    subprocess.run([*make.split(), "-keyout", key, "-out", certificate], check=True, capture_output=True)  # noqa: ASYNC221
+    pair = make_certificate("a", "shop.example", key=Ed25519PrivateKey.generate(), is_ca=True)
+    certificate, key = pair.write(tmp_path / "crt", tmp_path / "key")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(certificate, key)
 

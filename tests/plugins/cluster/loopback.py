@@ -13,7 +13,7 @@ from ipaddress import ip_address, ip_interface
 import anyio
 from anyio.from_thread import start_blocking_portal
 from attrs import evolve
-from tests.plugins.cluster.members import make_keys
+from tests.support.certificates import make_keys
 
 import kubevip
 from kubevip import Desired, Interface
@@ -188,7 +188,7 @@ class Cluster:
         self.stack = stack
         self.portal = stack.enter_context(start_blocking_portal())
         self.port = free_port()
-        self.keys = make_keys(directory / "keys", "n1", "n2", "n3")
+        self.keys = make_keys(directory / "keys", ["n1", "n2", "n3"])
         text = write_configuration(ip_address(VIP), is_pair=False, timing="relaxed")
         self.first_version = Version(number=1, text=text)
         self.voters = {f"n{number}": Machine(self, f"n{number}", f"127.0.0.1{number}") for number in (1, 2, 3)}

@@ -9,7 +9,6 @@ import anyio
 import pytest
 import yaml
 from attrs import evolve
-from cryptography import x509
 from tests.plugins.cluster.loopback import HEARS_N3, SITE, VIP, with_tls
 from tests.support.certificates import Authority
 from tests.support.users import outside_user_namespace
@@ -467,14 +466,10 @@ def test_rollback_of_a_certificate_lasts_and_is_reported(machines, tmp_path, mon
     n1, n2, _ = machines
     certificate = tmp_path / "site.crt"
     key = tmp_path / "site.key"
-    set_start = x509.CertificateBuilder.not_valid_before
 
     def issue(year):
         start = datetime.datetime(year, 1, 1, tzinfo=datetime.UTC)
-        monkeypatch.setattr(x509.CertificateBuilder, "not_valid_before", lambda self, _: set_start(self, start))
-        public, end, private = Authority(tmp_path).issue(f"y{year}.test").read_text().partition("END CERTIFICATE-----")
-        certificate.write_text(public + end)
-        key.write_text(private)
+        Authority(tmp_path).issue_files("site", f"y{year}.test", first=start)
 
     issue(years[0])
     n1.apply(with_tls(f"{certificate}, keyFile: {key}"))

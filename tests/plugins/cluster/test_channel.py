@@ -7,7 +7,7 @@ from ipaddress import ip_address
 import pytest
 from anyio import fail_after, wait_readable
 from attrs import evolve
-from tests.plugins.cluster.members import make_keys
+from tests.support.certificates import make_keys
 
 from kubevip.errors import KubevipError
 from kubevip.testing import free_port, make_host
@@ -33,7 +33,7 @@ FAR_FUTURE = 10**11
 
 @pytest.fixture
 def keys(tmp_path):
-    return make_keys(tmp_path / "keys", "n1", "n2", "stranger")
+    return make_keys(tmp_path / "keys", ["n1", "n2", "stranger"])
 
 
 @pytest.fixture
@@ -100,7 +100,7 @@ async def test_former_member_is_refused_on_its_open_connection(keys, tmp_path, m
 
 
 async def test_certificate_of_another_ca_is_refused(open_n1, keys, tmp_path):
-    other = make_keys(tmp_path / "other", "n2") / "n2"
+    other = make_keys(tmp_path / "other", ["n2"]) / "n2"
     async with open_n1() as n1:
         with pytest.raises(ChannelError, match="not trusted"):
             await ask(n1, load_member_context(other), "status")
@@ -191,7 +191,7 @@ async def test_member_refuses_a_join_with_its_reason(open_n1, keys, expires_at, 
 
 
 async def test_token_is_not_sent_to_another_cluster(open_n1, keys, tmp_path, caplog):
-    token = issue(make_keys(tmp_path / "other", "n1"))
+    token = issue(make_keys(tmp_path / "other", ["n1"]))
     async with open_n1(ca_key=keys / "_ca/ca.key") as n1:
         with pytest.raises(KubevipError, match="not for the cluster"):
             await ask_to_join(evolve(n1, name=""), token, {"token": token.write()})
@@ -239,7 +239,7 @@ async def test_regular_requests_reconnect_only_after_a_restart(open_n1, keys, ha
 
 @pytest.mark.parametrize("names", [["ca.crt"], ["tls.crt", "tls.key"]])
 async def test_kept_connection_ends_with_its_certificates(open_n1, keys, tmp_path, names):
-    other = make_keys(tmp_path / "other", "n2")
+    other = make_keys(tmp_path / "other", ["n2"])
     async with open_n1() as n1:
         with make_peers_of_n2(keys, n1.port) as peers:
             assert (await peers.ask(["n1"], "rank"))["n1"]["number"] == 1

@@ -9,8 +9,8 @@ from pathlib import Path
 import anyio
 import pytest
 from tests.plugins.cluster.loopback import SITE, Machine, shake_hands
-from tests.plugins.cluster.members import make_keys
 from tests.stages import long_except
+from tests.support.certificates import make_keys
 
 from kubevip import save_file
 from kubevip.cli import survey
@@ -31,7 +31,7 @@ from kubevip_election_raft.plugin import COMMAND
 @pytest.fixture(autouse=True)
 def make_keys_in_this_process(monkeypatch):
     def run_command(self, *words):
-        make_keys(Path(words[-1]), *words[3].removeprefix("--members=").split(","))
+        make_keys(Path(words[-1]), words[3].removeprefix("--members=").split(","))
 
     monkeypatch.setattr(Installation, "run_command", run_command)
 
@@ -103,7 +103,7 @@ def test_raft_keys_renew_prefers_a_directory_of_keys(machines, monkeypatch):
 
 
 def test_joining_machine_talks_to_no_member_of_another_key(machines, tmp_path):
-    context = make_joining_context((make_keys(tmp_path / "new", "n1") / "n1/ca.crt").read_text())
+    context = make_joining_context((make_keys(tmp_path / "new", ["n1"]) / "n1/ca.crt").read_text())
     anybody = client.Endpoint(address=machines[0].address, port=machines[0].cluster.port)
     with pytest.raises(ChannelError):
         anyio.run(client.ask, anybody, context, "ca")

@@ -2,7 +2,7 @@
 
 import pytest
 from attrs import evolve
-from tests.plugins.cluster.members import make_keys
+from tests.support.certificates import make_keys
 from tests.support.waiting import until
 
 from kubevip.testing import free_port, make_host
@@ -20,7 +20,7 @@ VIPS = [{"address": "dhcp"}, {"address": "127.0.0.2"}]
 @pytest.fixture
 def member(tmp_path):
     """Return a function that returns the settings and the host of a member with this status."""
-    keys = make_keys(tmp_path / "keys", "n1", "n2")
+    keys = make_keys(tmp_path / "keys", ["n1", "n2"])
     port = free_port()
 
     def member(name, **fields):

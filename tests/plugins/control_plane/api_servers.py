@@ -5,17 +5,11 @@ from __future__ import annotations
 import ssl
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
-from datetime import UTC, datetime, timedelta
-from pathlib import Path
 
 from anyio import BrokenResourceError, EndOfStream, create_task_group, create_tcp_listener, sleep_forever
 from anyio.abc import SocketAttribute, SocketStream
 from anyio.streams.tls import TLSAttribute, TLSStream
-from cryptography import x509
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.hazmat.primitives.hashes import SHA256
-from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
-from cryptography.x509.oid import NameOID
+from tests.support.certificates import Authority
 
 WELL = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 ILL = (
@@ -23,54 +17,6 @@ ILL = (
     b"[+]ping ok\n[+]log ok\n[-]etcd failed: reason withheld\n[+]poststarthook/max-in-flight-filter ok\n"
     b"readyz check failed\n"
 )
-
-
-class Authority:
-    """A CA and the files it signed, in `folder`. With `root` it is an intermediate CA."""
-
-    def __init__(self, folder: Path, root: Authority | None = None) -> None:
-        folder.mkdir(parents=True, exist_ok=True)
-        self.folder = folder
-        self._key = ec.generate_private_key(ec.SECP256R1())
-        self._name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "kubernetes" if root else "root")])
-        certificate = (root or self)._sign(self._name, self._key, [], is_ca=True)
-        self.ca = folder / "ca.crt"
-        self.ca.write_bytes(certificate.public_bytes(Encoding.PEM))
-        self.key = folder / "ca.key"
-        self.key.write_bytes(self._key.private_bytes(Encoding.PEM, PrivateFormat.TraditionalOpenSSL, NoEncryption()))
-
-    def issue(self, file: str, *names: str) -> tuple[Path, Path]:
-        """Make FILE.crt and FILE.key for `names`, the first of which is its common name."""
-        key = ec.generate_private_key(ec.SECP256R1())
-        subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, names[0])])
-        certificate = self._sign(subject, key, list(names))
-        cert_file = self.folder / f"{file}.crt"
-        key_file = self.folder / f"{file}.key"
-        cert_file.write_bytes(certificate.public_bytes(Encoding.PEM))
-        key_file.write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
-        return cert_file, key_file
-
-    def _sign(
-        self, subject: x509.Name, key: ec.EllipticCurvePrivateKey, names: list[str], *, is_ca: bool = False
-    ) -> x509.Certificate:
-        now = datetime.now(UTC)
-        builder = (
-            x509.CertificateBuilder()
-            .subject_name(subject)
-            .issuer_name(self._name)
-            .public_key(key.public_key())
-            .serial_number(x509.random_serial_number())
-            .not_valid_before(now - timedelta(days=1))
-            .not_valid_after(now + timedelta(days=1))
-            .add_extension(x509.BasicConstraints(ca=is_ca, path_length=None), critical=True)
-            .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
-            .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False)
-        )
-        if names:
-            builder = builder.add_extension(
-                x509.SubjectAlternativeName([x509.DNSName(name) for name in names]), critical=False
-            )
-        return builder.sign(self._key, SHA256())
 
 
 class ApiServer:
@@ -82,8 +28,8 @@ class ApiServer:
         self.clients: list[str] = []
         self.port = 0
         self._context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        self._context.load_cert_chain(*authority.issue("apiserver", *(names or ("kube-apiserver", "kubernetes"))))
-        self._context.load_verify_locations(authority.ca)
+        self._context.load_cert_chain(*authority.issue_files("apiserver", *(names or ("kube-apiserver", "kubernetes"))))
+        self._context.load_verify_locations(authority.file)
         self._context.verify_mode = ssl.CERT_OPTIONAL
 
     @asynccontextmanager

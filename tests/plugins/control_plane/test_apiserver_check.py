@@ -9,7 +9,8 @@ from typing import Any
 import pytest
 from anyio import create_task_group, create_tcp_listener
 from anyio.abc import SocketAttribute, SocketStream
-from tests.plugins.control_plane.api_servers import ILL, ApiServer, Authority
+from tests.plugins.control_plane.api_servers import ILL, ApiServer
+from tests.support.certificates import Authority
 
 from kubevip import Place, Places, Port, Section, Target, structure
 from kubevip.abc import Check
@@ -30,7 +31,7 @@ def authority(tmp_path: Path) -> Authority:
 
 
 def check_of(server: ApiServer, authority: Authority, **settings: Any) -> ApiServerCheck:
-    return ApiServerCheck(ApiServerConfig(port=Port(server.port), ca_file=authority.ca, **settings))
+    return ApiServerCheck(ApiServerConfig(port=Port(server.port), ca_file=authority.file, **settings))
 
 
 async def reason(check: Check) -> str:
@@ -67,7 +68,7 @@ async def test_check_names_what_fails_on_the_server(authority: Authority) -> Non
 
 
 async def test_check_shows_a_certificate_to_k3s_and_rke2(authority: Authority) -> None:
-    cert, key = authority.issue("client", "kubevip")
+    cert, key = authority.issue_files("client", "kubevip")
     server = ApiServer(authority)
     async with server.running():
         assert (await check_of(server, authority, cert_file=cert, key_file=key).probe(HERE)).is_good
@@ -119,7 +120,7 @@ async def test_check_waits_for_a_late_ca(tmp_path: Path, authority: Authority) -
     async with server.running():
         check = ApiServerCheck(ApiServerConfig(port=Port(server.port), ca_file=late))
         assert await reason(check) == f"{late}: does not exist yet"
-        late.write_bytes(authority.ca.read_bytes())
+        late.write_bytes(authority.file.read_bytes())
         assert (await check.probe(HERE)).is_good
 
 
@@ -133,7 +134,7 @@ async def test_check_keeps_the_duties_of_a_check(tmp_path: Path, authority: Auth
         return change
 
     def make() -> AbstractAsyncContextManager[Check]:
-        config = ApiServerConfig(port=Port(server.port), ca_file=authority.ca)
+        config = ApiServerConfig(port=Port(server.port), ca_file=authority.file)
         return APISERVER.open(config, make_host(tmp_path))
 
     async with server.running():

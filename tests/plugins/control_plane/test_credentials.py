@@ -7,7 +7,7 @@ import shutil
 from pathlib import Path
 
 import pytest
-from tests.plugins.control_plane.api_servers import Authority
+from tests.support.certificates import Authority
 
 from kubevip_control_plane._check.credentials import Credentials, CredentialsError, TlsFiles, candidates
 from kubevip_control_plane._config import ApiServerConfig
@@ -23,9 +23,9 @@ def test_files_of_kubeadm_come_first() -> None:
 def test_candidate_without_its_certificate_is_passed_over(tmp_path: Path) -> None:
     """A Pod sees the CA of k3s, but not the administrator's certificate."""
     authority = Authority(tmp_path)
-    hidden = TlsFiles(ca=authority.ca, cert=tmp_path / "admin.crt", key=tmp_path / "admin.key")
+    hidden = TlsFiles(ca=authority.file, cert=tmp_path / "admin.crt", key=tmp_path / "admin.key")
     (tmp_path / "token").write_text("first\n")
-    credentials = Credentials([hidden, TlsFiles(ca=authority.ca, token=tmp_path / "token")])
+    credentials = Credentials([hidden, TlsFiles(ca=authority.file, token=tmp_path / "token")])
     assert credentials.read().token == "first"
     (tmp_path / "token").write_text("second")
     assert credentials.read().token == "second"
@@ -53,24 +53,24 @@ def test_first_file_that_appears_is_used(tmp_path: Path) -> None:
 
 def test_renewed_files_are_read_again(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
-    cert, key = authority.issue("client", "admin")
-    credentials = Credentials([TlsFiles(ca=authority.ca, cert=cert, key=key)])
+    cert, key = authority.issue_files("client", "admin")
+    credentials = Credentials([TlsFiles(ca=authority.file, cert=cert, key=key)])
     before = credentials.read().context
     assert credentials.read().context is before
-    authority.issue("client", "admin")
+    authority.issue_files("client", "admin")
     os.utime(key, ns=(0, 1))
     assert credentials.read().context is not before
 
 
 def test_half_renewed_files_are_told_until_they_are_whole(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
-    cert, key = authority.issue("client", "admin")
+    cert, key = authority.issue_files("client", "admin")
     kept = shutil.copy(key, tmp_path / "kept.key")
-    credentials = Credentials([TlsFiles(ca=authority.ca, cert=cert, key=key)])
+    credentials = Credentials([TlsFiles(ca=authority.file, cert=cert, key=key)])
     key.unlink()
     with pytest.raises(CredentialsError, match=r"client\.key: No such file"):
         credentials.read()
-    key.write_bytes(authority.issue("other", "other")[1].read_bytes())
+    key.write_bytes(authority.issue_files("other", "other")[1].read_bytes())
     with pytest.raises(CredentialsError, match=r"client\.key: .*mismatch"):
         credentials.read()
     shutil.copy(kept, key)

@@ -12,7 +12,7 @@ import pytest
 from anyio import create_task_group, fail_after, sleep
 from cryptography import x509
 from tests.plugins.election_etcd.nodes import opened, standing
-from tests.plugins.election_raft.certificates import make_own
+from tests.support.certificates import make_own
 from tests.support.servers.etcd_members import Member, running
 from tests.support.waiting import until
 

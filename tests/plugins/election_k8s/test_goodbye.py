@@ -14,8 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.plugins.control_plane.api_servers import Authority
-from tests.plugins.election_raft.certificates import make_keys
+from tests.support.certificates import Authority, make_keys
 
 from kubevip_election_k8s._election import goodbye
 from kubevip_k8s import LEASES, Credentials
@@ -117,16 +116,16 @@ def test_goodbye_uses_mutual_tls(tmp_path: Path) -> None:
 
 def test_goodbye_and_client_trust_an_intermediate_ca(tmp_path: Path) -> None:
     authority = Authority(tmp_path / "pki", root=Authority(tmp_path / "root"))
-    authority.issue("tls", "kubernetes")
-    ca = authority.ca.read_text()
+    authority.issue_files("tls", "kubernetes")
+    ca = authority.file.read_text()
     client = Authority(tmp_path / "clients")
-    authority.ca.write_bytes(client.ca.read_bytes())  # the test's server checks its clients by this file
-    certificate, key = (it.read_text() for it in client.issue("tls", "admin"))
-    with answering(answer(200), keys=authority.folder) as (port, served):
+    authority.file.write_bytes(client.file.read_bytes())  # the test's server checks its clients by this file
+    certificate, key = (it.read_text() for it in client.issue_files("tls", "admin"))
+    with answering(answer(200), keys=authority.directory) as (port, served):
         list(goodbye.say(will(port, name="kubernetes", ca=ca, certificate=certificate, key=key)))
         assert served.result()
     context = tls_context(Credentials(server="https://kubernetes", authority=ca, certificate=certificate, key=key))
-    with answering(keys=authority.folder) as (port, served), socket.create_connection(("127.0.0.1", port)) as plain:
+    with answering(keys=authority.directory) as (port, served), socket.create_connection(("127.0.0.1", port)) as plain:
         with context.wrap_socket(plain, server_hostname="kubernetes"):
             assert served.result() == b""
 

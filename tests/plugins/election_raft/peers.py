@@ -10,8 +10,8 @@ from pathlib import Path
 from random import Random
 
 from anyio import create_task_group, to_thread
-from tests.plugins.election_raft.certificates import NAMES
 from tests.simulators.raft.group import encode
+from tests.support.certificates import NAMES
 
 from kubevip_election_raft._consensus.values.entries import MemberRecord
 from kubevip_election_raft._consensus.values.messages import (

@@ -2,7 +2,6 @@
 
 import json
 import logging
-import subprocess
 
 import aiohttp
 import anyio
@@ -17,7 +16,9 @@ from kubevip_proxy_envoy._automatic import DRAIN_SECONDS, MAX_RETIRED, Automatic
 from kubevip_proxy_envoy._config import EnvoyOptions
 
 pytest.importorskip("envoy", reason="there is no Envoy for this machine")
+from cryptography.hazmat.primitives.asymmetric import ec
 from tests.plugins.proxy_envoy import http3  # needs aioquic, which the same machines lack
+from tests.support.certificates import make_certificate
 
 pytestmark = [pytest.mark.anyio, pytest.mark.on_asyncio]  # aiohttp and aioquic run on nothing else
 
@@ -129,8 +130,8 @@ async def test_no_private_key_is_shown_when_envoy_refuses_one(site, capfd, caplo
     own = site.authority.issue("own.example")  # a file with a key, in every role
     tls = FrontTls(certificates=(Certificate(cert_file=own),), automatic_certificates=True, client_ca_file=own)
     refused = site.host.state_dir / "refused.pem"
-    command = "openssl req -x509 -newkey ec -pkeyopt group:P-224 -nodes -subj /CN=refused -keyout - -out -"
-    refused.write_bytes(subprocess.run(command.split(), capture_output=True, check=True).stdout)  # noqa: ASYNC221
+    weak = make_certificate("refused", key=ec.generate_private_key(ec.SECP224R1()))
+    refused.write_bytes(weak.key_pem() + weak.pem)
     async with site.serve(EnvoyOptions(tls=tls, backend_tls=BackendTls(cert_file=own))):
         refused = refused.rename(site.file_of("refused.example"))
         await until(lambda: site.reports[-1].problem)

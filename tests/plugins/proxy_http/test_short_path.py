@@ -18,7 +18,6 @@ from kubevip_proxy_http._message.short_path import read_usual_request, read_usua
 
 ROUNDS = int(os.environ.get("KUBEVIP_FUZZ", "4000"))
 
-FIRST_LINES += [b"HTTP/1.1 %d A" % status for status in (100, 101, 204, 304)]
 PIECES = [b"\r\n", b"\r\n\r\n", b"\r\n ", *(bytes([it]) for it in b"\0\t\n\v\r #,:;0a_\x7f\x80")]
 
 

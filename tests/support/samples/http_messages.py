@@ -43,6 +43,7 @@ UNUSUAL = [
     b"Transfer-Encoding: chunked, gzip",
 ]
 FIRST_LINES = [b"CONNECT /a HTTP/1.1", b"GET http://a/ HTTP/1.1", b"GET / HTTP/1.0", b"HTTP/1.0 200 OK"]
+FIRST_LINES += [b"HTTP/1.1 %d A" % status for status in (100, 101, 204, 304)]
 PIECES = [
     *(bytes([number]) for number in (0, 9, 10, 11, 13, 32, 127, 128, 255)),
     *(b"\r\n", b"\r\n ", b"\r\n\t", b":", b" :", b";", b",", b"0", b"5", b"-1", b"+5", b"0x5", b'"', b"\\", b"="),

@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives.serialization import (
     load_pem_private_key,
 )
 from cryptography.x509.oid import ExtendedKeyUsageOID
-from tests.plugins.election_raft.certificates import make_keys, make_own
+from tests.support.certificates import make_keys, make_own
 from tests.support.users import needs_other_users
 
 from kubevip_election_raft._config import RaftConfig

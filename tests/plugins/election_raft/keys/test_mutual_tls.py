@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 from anyio import create_task_group, sleep, to_thread
 from attrs import evolve
-from tests.plugins.election_raft.certificates import NAMES, make_keys
 from tests.plugins.election_raft.peers import Peer, frame, member, talk
+from tests.support.certificates import NAMES, make_keys
 from tests.support.raft_members import Stand, config, host
 from tests.support.waiting import until
 

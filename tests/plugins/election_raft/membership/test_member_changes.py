@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from anyio import Event, create_task_group, fail_after, sleep
 from attrs import evolve
-from tests.plugins.election_raft.certificates import make_keys
+from tests.support.certificates import make_keys
 from tests.support.raft_members import (
     TIMING,
     Rig,

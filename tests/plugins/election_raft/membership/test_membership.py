@@ -17,11 +17,11 @@ from cryptography.hazmat.primitives.serialization import (
     BestAvailableEncryption,
     PrivateFormat,
 )
-from tests.plugins.election_raft.certificates import make_own
 from tests.plugins.election_raft.non_voters import lead
 from tests.plugins.election_raft.peers import NAMES, Peer
 from tests.plugins.election_raft.shared_key import VIP, machine, pem, shared
 from tests.simulators.raft.group import Group
+from tests.support.certificates import make_own
 
 from kubevip import Outlook, Port, Socket
 from kubevip.errors import ElectionError

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 from anyio import CancelScope, Event, create_task_group, sleep
 from attrs import evolve
-from tests.plugins.election_raft.certificates import make_keys
+from tests.support.certificates import make_keys
 from tests.support.raft_members import Stand, config, host, knows_all, moved
 from tests.support.waiting import until
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
-from tests.plugins.election_raft.certificates import make_keys, make_own
+from tests.support.certificates import make_keys, make_own
 
 from kubevip_election_raft._tls import channel as channel_module
 from kubevip_election_raft._tls.channel import Channel, ChannelError, PlainChannel, TlsChannel

@@ -17,8 +17,8 @@ from anyio import create_task_group, to_thread
 from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.plugins.election_raft.certificates import make_keys
 from tests.plugins.election_raft.peers import Peer, member
+from tests.support.certificates import make_keys
 from tests.support.raft_members import config, host
 from tests.support.samples.raft_notes import ONE, SECRET
 from tests.support.waiting import until
