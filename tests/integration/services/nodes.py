@@ -19,8 +19,8 @@ from kubevip.status import list_unready_reasons
 from kubevip_k8s import NODES, SECRETS, SERVICES
 from kubevip_lab._network.lab import other_address
 from kubevip_lab._watch.pinger import open_pinger
-from kubevip_source_k8s._objects.quorum.epoch import EpochRecord
-from kubevip_source_k8s._objects.quorum.group import record_of
+from kubevip_source_k8s._group.rules.epoch import EpochRecord
+from kubevip_source_k8s._group.rules.group import record_of
 
 #: A holder that has lost its quorum keeps the address for at most this long.
 LEASE_SECONDS = 1.5

@@ -14,7 +14,7 @@ import pytest
 from tests.integration.services.nodes import open_nodes
 
 from kubevip_lab._network import sandbox
-from kubevip_source_k8s._objects.quorum.epoch import EPOCH_STEP
+from kubevip_source_k8s._group.rules.epoch import EPOCH_STEP
 
 SEEDS = int(os.environ.get("KUBEVIP_SEEDS", "0"))
 STEPS = int(os.environ.get("KUBEVIP_STEPS", "12"))

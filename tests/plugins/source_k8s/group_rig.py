@@ -22,8 +22,8 @@ from kubevip_k8s.testing import SECRETS, FakeCluster
 from kubevip_source_k8s._config import K8sGroupConfig
 from kubevip_source_k8s._group import files
 from kubevip_source_k8s._group.agent import GroupAgent
-from kubevip_source_k8s._objects.quorum.epoch import EpochRecord
-from kubevip_source_k8s._objects.quorum.group import record_of
+from kubevip_source_k8s._group.rules.epoch import EpochRecord
+from kubevip_source_k8s._group.rules.group import record_of
 
 ADDRESSES = {"n1": "192.168.0.70", "n2": "192.168.0.71", "n3": "192.168.0.72"}
 

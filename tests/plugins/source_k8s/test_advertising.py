@@ -17,7 +17,7 @@ from kubevip_k8s.options import PoolPlaces
 from kubevip_k8s.pools import LEASED
 from kubevip_k8s.testing import Fail
 from kubevip_source_k8s._config import Balance
-from kubevip_source_k8s._objects.quorum.subnets import Subnets
+from kubevip_source_k8s._objects.eligibility.subnets import Subnets
 
 pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 

@@ -20,9 +20,9 @@ from kubevip import Health
 from kubevip_k8s import EVENTS, MERGE_PATCH, NODES
 from kubevip_k8s.testing import SECRETS, Fail
 from kubevip_source_k8s._group import files
+from kubevip_source_k8s._group.rules.epoch import EPOCH_STEP, EpochRecord, EpochRules, MemberReport, Nodes
+from kubevip_source_k8s._group.rules.group import RECORD, record_patch
 from kubevip_source_k8s._objects.node import DELETION_TAINTS, OUT_OF_SERVICE_TAINT, read_node
-from kubevip_source_k8s._objects.quorum.epoch import EPOCH_STEP, EpochRecord, EpochRules, MemberReport, Nodes
-from kubevip_source_k8s._objects.quorum.group import RECORD, record_patch
 
 pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 

@@ -15,9 +15,9 @@ from tests.plugins.source_k8s.group_rig import (
 )
 
 from kubevip_k8s.testing import Delay, Drop, Fail, Stall
-from kubevip_source_k8s._objects.quorum.api_lease import ABSENCE_SECONDS, CONTACT_SECONDS, LEASE_SECONDS, LeaseWatch
-from kubevip_source_k8s._objects.quorum.epoch import EpochRules
-from kubevip_source_k8s._objects.quorum.record import EpochRecord, MemberReport, Nodes
+from kubevip_source_k8s._group.rules.api_lease import ABSENCE_SECONDS, CONTACT_SECONDS, LEASE_SECONDS, LeaseWatch
+from kubevip_source_k8s._group.rules.epoch import EpochRules
+from kubevip_source_k8s._group.rules.record import EpochRecord, MemberReport, Nodes
 
 pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 

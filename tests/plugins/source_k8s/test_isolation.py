@@ -15,8 +15,8 @@ from kubevip_k8s import ENDPOINT_SLICES, EVENTS, NAMESPACES, NODES, SERVICES
 from kubevip_k8s.pools import ALLOCATED, IN_USE, condition_of, ingress_addresses
 from kubevip_k8s.testing import Fail, FakeCluster, Stall
 from kubevip_source_k8s._config import Balance, NodeState
+from kubevip_source_k8s._objects.eligibility.subnets import Subnets
 from kubevip_source_k8s._objects.node import EXCLUDED
-from kubevip_source_k8s._objects.quorum.subnets import Subnets
 from kubevip_source_k8s._objects.service import MAX_PORTS
 
 pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]

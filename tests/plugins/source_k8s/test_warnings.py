@@ -13,7 +13,7 @@ from kubevip._contract.snapshot import GroupStatus
 from kubevip_k8s import ENDPOINT_SLICES, EVENTS, NAMESPACES, SERVICES
 from kubevip_k8s.pools import ingress_addresses
 from kubevip_k8s.testing import FakeCluster
-from kubevip_source_k8s._objects.quorum.subnets import Subnets
+from kubevip_source_k8s._objects.eligibility.subnets import Subnets
 from kubevip_source_k8s._objects.service import SOURCES_ANNOTATION
 
 pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]

@@ -28,9 +28,9 @@ from kubevip_election_raft._consensus.values.initial_cluster import InitialClust
 from kubevip_election_raft._membership.lookup import FoundCluster, NoCluster
 from kubevip_k8s import NODES, SECRETS
 from kubevip_k8s.testing import FakeCluster
+from kubevip_source_k8s._group.rules.group import SEED_BYTES, new_founding, new_secret, record_of
+from kubevip_source_k8s._group.rules.record import EpochRecord
 from kubevip_source_k8s._objects.node import CONTROL_PLANE_LABEL, OUT_OF_SERVICE_TAINT
-from kubevip_source_k8s._objects.quorum.group import SEED_BYTES, new_founding, new_secret, record_of
-from kubevip_source_k8s._objects.quorum.record import EpochRecord
 
 HARMS = (
     *("cut_off", "partition", "strand", "mend", "mend", "crash", "crash_quickly", "pause"),

@@ -14,8 +14,8 @@ from kubevip_election_raft._consensus.values.epoch import count_of
 from kubevip_election_raft._group_file.content import GroupFile
 from kubevip_election_raft._report.remedies import describe_lost_quorum
 from kubevip_source_k8s._group.agent import CLOSE_SECONDS
-from kubevip_source_k8s._objects.quorum.epoch import EPOCH_STEP, EpochRules
-from kubevip_source_k8s._objects.quorum.group_file import describe_silence
+from kubevip_source_k8s._group.rules.epoch import EPOCH_STEP, EpochRules
+from kubevip_source_k8s._group.rules.group_file import describe_silence
 
 pytestmark = pytest.mark.computing
 

@@ -12,7 +12,7 @@ from tests.simulators.raft.pairs import RELEASE, Pair, load_released_agent
 from tests.stages import long_except
 
 from kubevip_source_k8s._group import files
-from kubevip_source_k8s._objects.quorum.api_lease import ABSENCE_SECONDS
+from kubevip_source_k8s._group.rules.api_lease import ABSENCE_SECONDS
 
 pytestmark = pytest.mark.computing
 

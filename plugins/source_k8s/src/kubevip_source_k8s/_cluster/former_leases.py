@@ -36,7 +36,7 @@ from kubevip_k8s import (
 from kubevip_k8s.fields import inner
 from kubevip_k8s.leases import SCOPE_LABEL, lease_of_group, micro_time, parse_lease_name, scope_label
 from kubevip_source_k8s._cluster.disk_cache import make_cached_reflector
-from kubevip_source_k8s._objects.quorum.former_lease import (
+from kubevip_source_k8s._objects.eligibility.former_lease import (
     WITHDRAW_SECONDS,
     FormerLease,
     kept_lease,

@@ -15,8 +15,8 @@ from anyio import current_time, move_on_after, sleep
 
 from kubevip import Latest
 from kubevip_source_k8s._config import NodeState
+from kubevip_source_k8s._objects.eligibility.ban import Ban, DrainReason
 from kubevip_source_k8s._objects.node import NodeInfo
-from kubevip_source_k8s._objects.quorum.ban import Ban, DrainReason
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection

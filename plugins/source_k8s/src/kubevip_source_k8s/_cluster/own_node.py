@@ -14,7 +14,7 @@ from anyio import CapacityLimiter, current_time, sleep, to_thread
 from kubevip import in_turns
 from kubevip_k8s import NODES, ApiError
 from kubevip_k8s.fields import objects, text
-from kubevip_source_k8s._objects.quorum.subnets import Subnets
+from kubevip_source_k8s._objects.eligibility.subnets import Subnets
 
 if TYPE_CHECKING:
     from collections.abc import Callable

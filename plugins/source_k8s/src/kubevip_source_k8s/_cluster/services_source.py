@@ -44,8 +44,8 @@ if TYPE_CHECKING:
     from kubevip_k8s.fields import Key
     from kubevip_source_k8s._cluster.disk_cache import DiskCache
     from kubevip_source_k8s._config import K8sSourceConfig, Share
+    from kubevip_source_k8s._objects.eligibility.subnets import Subnets
     from kubevip_source_k8s._objects.kept import EndpointList
-    from kubevip_source_k8s._objects.quorum.subnets import Subnets
     from kubevip_source_k8s._objects.request import AddressRequest
 
 

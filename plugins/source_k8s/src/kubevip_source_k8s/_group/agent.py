@@ -5,7 +5,7 @@ start without the API server. The election answers with a report of its voters a
 `member`. Both pass through `Host.shared`.
 
 The agent records the voters on a Secret. If the quorum is lost for good, for example because Nodes were deleted, one
-agent starts the next epoch. `quorum.epoch` has the rules, and `_synchronize` runs one round.
+agent starts the next epoch. `rules.epoch` has the rules, and `_synchronize` runs one round.
 """
 
 from __future__ import annotations
@@ -24,10 +24,8 @@ from kubevip_k8s.fields import text, texts
 from kubevip_source_k8s._group.files import GroupFiles
 from kubevip_source_k8s._group.nodes import NodeList
 from kubevip_source_k8s._group.own_address import choose_address
-from kubevip_source_k8s._group.secret import GroupSecret
-from kubevip_source_k8s._objects.node import OUT_OF_SERVICE_TAINT
-from kubevip_source_k8s._objects.quorum import api_lease
-from kubevip_source_k8s._objects.quorum.epoch import (
+from kubevip_source_k8s._group.rules import api_lease
+from kubevip_source_k8s._group.rules.epoch import (
     EPOCH_STEP,
     Decision,
     EpochRules,
@@ -36,7 +34,7 @@ from kubevip_source_k8s._objects.quorum.epoch import (
     without_statements,
     without_voters,
 )
-from kubevip_source_k8s._objects.quorum.group import (
+from kubevip_source_k8s._group.rules.group import (
     Founding,
     GroupError,
     addresses_of,
@@ -44,7 +42,7 @@ from kubevip_source_k8s._objects.quorum.group import (
     record_of,
     secret_file,
 )
-from kubevip_source_k8s._objects.quorum.group_file import (
+from kubevip_source_k8s._group.rules.group_file import (
     describe_epoch,
     describe_lease,
     describe_nodes,
@@ -53,7 +51,9 @@ from kubevip_source_k8s._objects.quorum.group_file import (
     read_report,
     summarize,
 )
-from kubevip_source_k8s._objects.quorum.record import EpochRecord, MemberReport, Nodes
+from kubevip_source_k8s._group.rules.record import EpochRecord, MemberReport, Nodes
+from kubevip_source_k8s._group.secret import GroupSecret
+from kubevip_source_k8s._objects.node import OUT_OF_SERVICE_TAINT
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

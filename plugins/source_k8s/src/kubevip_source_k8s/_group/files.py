@@ -14,8 +14,8 @@ from anyio import CapacityLimiter, to_thread
 
 from kubevip import save_file
 from kubevip_k8s.fields import text
-from kubevip_source_k8s._objects.quorum.group import parse_object
-from kubevip_source_k8s._objects.quorum.group_file import format_group_file
+from kubevip_source_k8s._group.rules.group import parse_object
+from kubevip_source_k8s._group.rules.group_file import format_group_file
 
 if TYPE_CHECKING:
     from pathlib import Path

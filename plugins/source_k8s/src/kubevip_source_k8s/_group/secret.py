@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 from kubevip_k8s import MERGE_PATCH, SECRETS, AlreadyExists, Conflict, Forbidden, NotFound
 from kubevip_k8s.fields import inner
-from kubevip_source_k8s._objects.quorum.group import (
+from kubevip_source_k8s._group.rules.group import (
     SEED_BYTES,
     GroupError,
     addresses_of,
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
     from kubevip_k8s import Api, JsonObject
     from kubevip_source_k8s._config import K8sGroupConfig
-    from kubevip_source_k8s._objects.quorum.record import EpochRecord
+    from kubevip_source_k8s._group.rules.record import EpochRecord
 
 log = logging.getLogger("kubevip.k8s")
 

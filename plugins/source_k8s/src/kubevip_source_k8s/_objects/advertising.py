@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from kubevip import IPAddress, VirtualIP
     from kubevip_k8s.pools import Advertisement, Peer, Route
-    from kubevip_source_k8s._objects.quorum.subnets import Subnets
+    from kubevip_source_k8s._objects.eligibility.subnets import Subnets
     from kubevip_source_k8s._objects.request import AddressRequest
 
 ARP = "arp"

@@ -14,8 +14,8 @@ from attrs import evolve, frozen
 from kubevip import Group, Place, VirtualIP
 from kubevip_k8s.leases import group_with_leases
 from kubevip_source_k8s._objects.advertising import ANYCAST, BGP, Advertising, as_last_choice
+from kubevip_source_k8s._objects.eligibility.subnets import Subnets
 from kubevip_source_k8s._objects.endpoints import active
-from kubevip_source_k8s._objects.quorum.subnets import Subnets
 from kubevip_source_k8s._objects.settings import SUBGROUP
 
 if TYPE_CHECKING:
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from kubevip import IPAddress
     from kubevip_k8s.leases import LeaseName
     from kubevip_source_k8s._objects.advertising import Announcement
-    from kubevip_source_k8s._objects.quorum.ban import Ban
+    from kubevip_source_k8s._objects.eligibility.ban import Ban
     from kubevip_source_k8s._objects.request import AddressRequest
     from kubevip_source_k8s._objects.settings import SourceSettings
     from kubevip_source_k8s._objects.translation.index import RequestIndex

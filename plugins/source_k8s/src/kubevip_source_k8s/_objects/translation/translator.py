@@ -34,9 +34,9 @@ if TYPE_CHECKING:
     from kubevip import Instance, IPAddress, LoadBalancer, Problem, VirtualIP
     from kubevip_k8s.fields import Key
     from kubevip_source_k8s._objects.advertising import Advertising
+    from kubevip_source_k8s._objects.eligibility.ban import Ban
+    from kubevip_source_k8s._objects.eligibility.subnets import Subnets
     from kubevip_source_k8s._objects.endpoints import Endpoint
-    from kubevip_source_k8s._objects.quorum.ban import Ban
-    from kubevip_source_k8s._objects.quorum.subnets import Subnets
     from kubevip_source_k8s._objects.request import AddressRequest
     from kubevip_source_k8s._objects.settings import SourceSettings
     from kubevip_source_k8s._objects.translation.placement import AddressPlacement, RemoteGroup

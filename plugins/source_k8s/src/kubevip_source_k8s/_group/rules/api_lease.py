@@ -24,7 +24,7 @@ import math
 
 from attrs import evolve
 
-from kubevip_source_k8s._objects.quorum.record import EpochRecord, MemberReport, Nodes
+from kubevip_source_k8s._group.rules.record import EpochRecord, MemberReport, Nodes
 
 #: Other nodes count a lease from the moment when they first see its renewal.
 LEASE_SECONDS = 4.0

@@ -19,7 +19,7 @@ from attrs import frozen
 
 from kubevip_k8s import as_mapping
 from kubevip_k8s.fields import inner, text, texts, version_of
-from kubevip_source_k8s._objects.quorum.record import EpochRecord
+from kubevip_source_k8s._group.rules.record import EpochRecord
 
 if TYPE_CHECKING:
     from kubevip_k8s import JsonObject

@@ -12,10 +12,10 @@ from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
 from kubevip_k8s.fields import text, texts
+from kubevip_source_k8s._group.rules.api_lease import CONTACT_SECONDS, OWN_SHARE, find_partner
+from kubevip_source_k8s._group.rules.group import Founding, GroupError, number
+from kubevip_source_k8s._group.rules.record import EpochRecord, MemberReport, Nodes
 from kubevip_source_k8s._objects.node import OUT_OF_SERVICE_TAINT, NodeInfo
-from kubevip_source_k8s._objects.quorum.api_lease import CONTACT_SECONDS, OWN_SHARE, find_partner
-from kubevip_source_k8s._objects.quorum.group import Founding, GroupError, number
-from kubevip_source_k8s._objects.quorum.record import EpochRecord, MemberReport, Nodes
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

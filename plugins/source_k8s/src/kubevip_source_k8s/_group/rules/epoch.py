@@ -33,8 +33,8 @@ import enum
 
 from attrs import evolve, frozen
 
-from kubevip_source_k8s._objects.quorum.api_lease import CONTACT_SECONDS, LeaseWatch
-from kubevip_source_k8s._objects.quorum.record import EpochRecord, MemberReport, Nodes
+from kubevip_source_k8s._group.rules.api_lease import CONTACT_SECONDS, LeaseWatch
+from kubevip_source_k8s._group.rules.record import EpochRecord, MemberReport, Nodes
 
 #: The election counts epochs in multiples of this number. The remainder is random, so that an epoch differs from
 #: every earlier one even after the API server was restored from a backup.

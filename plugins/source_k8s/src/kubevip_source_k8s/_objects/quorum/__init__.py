@@ -1,1 +1,0 @@
-"""The rules for a raft election on Kubernetes: its members, its recovery, and the Leases that it replaces. No I/O."""
