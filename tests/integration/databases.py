@@ -19,10 +19,10 @@ from kubevip_dataplane.options import wire_check
 from kubevip_dataplane.worker import Loop, Probe, ProbeSettings, Target
 
 
-def check_from_guide(heading, port):
+def check_from_guide(heading, port, guide="databases"):
     """Return the result of the check that the guide has under `heading`: "" if it passes."""
     block = re.search(
-        rf"(?s)### {heading}\n.*?```yaml\n(.*?)```", (ROOT / "docs/how-to/serve/load-balancing.md").read_text()
+        rf"(?s)### {heading}\n.*?```yaml\n(.*?)```", (ROOT / f"docs/how-to/serve/{guide}.md").read_text()
     )[1]
     return run_check(yaml.safe_load(block)["healthCheck"], port)
 

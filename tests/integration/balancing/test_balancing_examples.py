@@ -1,4 +1,4 @@
-"""The load balancers in examples/ and the checks in docs/how-to/serve/load-balancing.md work as they are written.
+"""The load balancers in examples/ and the checks in the guides of docs/how-to/serve work as they are written.
 
 Whole files run in a real daemon, with an election of one node and servers that answer as Patroni and Vault document it.
 The checks of databases meet the real ones, where these are installed.
@@ -237,7 +237,7 @@ def test_check_of_smtp_passes():
 
     with socket.create_server(("127.0.0.1", 0)) as listening:
         threading.Thread(target=answer, daemon=True).start()
-        until(lambda: check_from_guide("SMTP", listening.getsockname()[1]), "")
+        until(lambda: check_from_guide("SMTP", listening.getsockname()[1], guide="load-balancing"), "")
         listening.shutdown(socket.SHUT_RDWR)
 
 

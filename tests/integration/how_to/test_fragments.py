@@ -6,7 +6,7 @@ from ipaddress import ip_address
 import pytest
 import yaml
 from tests.integration.how_to.guide import FRAGMENT, merge, read_block, read_sections
-from tests.integration.how_to.steps import ENVOY_IN_FRONT, HTTP2, NOT_RUN, PAIR_STEPS, STEPS, TWO_SERVERS, VIP
+from tests.integration.how_to.steps import ENVOY_IN_FRONT, HTTP2, NOT_RUN, PAIR_STEPS, STEPS, TUTORIAL, TWO_SERVERS, VIP
 from tests.support.certificates import Authority, make_keys
 from tests.support.checkout import ROOT
 
@@ -34,18 +34,38 @@ def test_each_step_is_a_section():
     assert [(page, heading) for page, heading in RUN if heading not in read_sections(page)] == []
 
 
+def write_files_of_n1(directory):
+    """Write the files that the configuration names in /etc/kubevip."""
+    for name, text in {"role": "first", "web-token": "0123456789abcdef" * 2}.items():
+        (directory / name).touch(0o600)
+        (directory / name).write_text(text)
+    keys = make_keys(directory / "keys")
+    (keys / "n1").rename(directory / "pki")
+    (keys / "_ca/ca.key").rename(directory / "cluster.key")
+
+
+def test_complete_file_has_all_that_init_writes():
+    shown = yaml.safe_load(read_block(TUTORIAL, "A complete configuration", "yaml"))
+    written = yaml.safe_load(write_configuration(ip_address(VIP), is_pair=False, timing=None))
+    assert merge(shown, written) == shown
+
+
+@pytest.mark.computing
+@pytest.mark.quick
+def test_check_accepts_the_complete_file(tmp_path):
+    write_files_of_n1(tmp_path)
+    file = tmp_path / "config.yaml"
+    file.write_text(read_block(TUTORIAL, "A complete configuration", "yaml").replace("/etc/kubevip", str(tmp_path)))
+    assert main(["check", "--node", "n1", str(file)]) == 0
+
+
 @pytest.mark.computing
 @pytest.mark.quick
 def test_fragments_are_valid_one_after_another(tmp_path, monkeypatch):
     # In an ordinary user's namespace, root does not own /bin/sh. That is no fault of a fragment.
     monkeypatch.setattr("kubevip_observing.commands.programs._refuse_writable", lambda *_: None)
     certificate = Authority(tmp_path).issue("*.example.org")
-    for name, text in {"role": "first", "web-token": "0123456789abcdef" * 2}.items():
-        (tmp_path / name).touch(0o600)
-        (tmp_path / name).write_text(text)
-    keys = make_keys(tmp_path / "keys")
-    (keys / "n1").rename(tmp_path / "pki")
-    (keys / "_ca/ca.key").rename(tmp_path / "cluster.key")
+    write_files_of_n1(tmp_path)
     file = tmp_path / "cluster.yaml"
     merged = yaml.safe_load(write_configuration(ip_address(VIP), is_pair=False, timing="default"))
     merged = merge(merged, yaml.safe_load(read_block("README.md", "Add a load balancer", "yaml")))

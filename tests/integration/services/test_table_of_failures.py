@@ -9,7 +9,7 @@ import pytest
 from tests.integration.services.failing_clusters import Shape, run_daemons, run_simulation
 from tests.support.checkout import ROOT
 
-PAGE = ROOT / "docs/how-to/install/kubernetes.md"
+PAGE = ROOT / "docs/reference/kubernetes.md"
 
 PAIRS = [Shape(2), Shape(2, servers=1), Shape(2, servers=2)]
 CLUSTERS = {
