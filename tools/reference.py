@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ast
 import inspect
 import json
 import re
@@ -11,12 +10,13 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import Enum
 from functools import cache
 from importlib import import_module
-from itertools import pairwise
 from pathlib import Path
 from types import NoneType, UnionType
 from typing import Annotated, Any, Literal, Union, get_args, get_origin
 
 import attrs
+from docstrings import definitions, members, plain, prose
+from plugin_api import names_page
 
 from kubevip import BackendCheck, Duration, Kind
 from kubevip._plugins.builtin import StaticConfig
@@ -50,10 +50,6 @@ DESCRIBED_ELSEWHERE = (
     NativeLoadBalancer,
     NativeVirtualIP,
     OriginalAddress,
-)
-PUBLIC_MODULES = (
-    "kubevip",
-    *(f"kubevip.{it}" for it in ("abc", "hookspecs", "errors", "control", "status", "cli", "testing")),
 )
 TYPE_NAMES = {
     "str": "text",
@@ -295,13 +291,6 @@ def options_page() -> Iterator[str]:
         yield "\n".join(lines)
 
 
-def plain(text: str) -> str:
-    """Keep Markdown from reading links or tags into a help text; code in backticks stays."""
-    parts = text.split("`")
-    parts[::2] = [part.replace("[", r"\[").replace("<", "&lt;") for part in parts[::2]]
-    return "`".join(parts)
-
-
 def metrics_page() -> Iterator[str]:
     """Yield the paragraphs of docs/reference/metrics.md."""
     rows = list[tuple[str, ...]]()
@@ -379,94 +368,6 @@ def json_type(kind: Any) -> str:
     if hasattr(kind, "_fields"):
         return f"[{kind.__name__}](#{kind.__name__.lower()})"
     return "object" if origin is Mapping else "null" if kind is NoneType else TYPE_NAMES[kind.__name__]
-
-
-#: The names that most plugins need, and what for.
-FIRST_NAMES = {
-    "kubevip.hookimpl": "Mark the function that offers your providers to the core.",
-    "kubevip.Provider": "Name a service, its configuration class, and the function that opens it.",
-    "kubevip.Host": "Get the node's name, its state directory and its status.",
-    "kubevip.abc.Announcer": "Make an address reachable while this node holds it.",
-    "kubevip.abc.Observer": "React to failovers and other events.",
-    "kubevip.abc.ConfigSource": "Supply virtual IPs and load balancers.",
-    "kubevip.abc.Election": "Choose the holder of each group.",
-    "kubevip.VirtualIP": "Read the address that an announcer gets.",
-    "kubevip.Tenure": "Find out for how long this node may still answer.",
-    "kubevip.Health": "Report a problem to the status and the election.",
-    "kubevip.Desired": "Describe what a configuration source wants to run.",
-    "kubevip.testing.running_app": "Test your plugin in the real core.",
-}
-
-
-def names_page() -> Iterator[str]:
-    """Yield the paragraphs of the page that explains the public names, from their source."""
-    yield "# Plugin API"
-    yield ("[Plugins and programs](../how-to/extend/plugins.md) may use\nthese names. Every later release keeps them.")
-    yield "## Start here"
-    yield "Most plugins need only a few of these twelve names. The sections after the table list all names by module."
-    rows = [f"| [`{name}`](#{name.replace('.', '').lower()}) | {purpose} |" for name, purpose in FIRST_NAMES.items()]
-    yield "\n".join(("| Name | Purpose |", "|---|---|", *rows))
-    for module in map(import_module, PUBLIC_MODULES):
-        yield f"## `{module.__name__}`"
-        yield prose(module.__doc__ or "")
-        for name in sorted(getattr(module, "__all__", None) or definitions(module.__name__), key=str.lower):
-            found = find_definition(module.__name__, name)
-            if found is not None and (name == "__version__" or not name.startswith("_")):
-                yield f"### `{module.__name__}.{name}`"
-                yield from explain(*found)
-
-
-@cache
-def definitions(module: str) -> dict[str, tuple[ast.stmt, str]]:
-    """Return the statement that defines each name of a module, and its explanation."""
-    source = inspect.getsource(import_module(module))
-    return dict(members(ast.parse(source).body, source.splitlines()))
-
-
-def members(body: Sequence[ast.stmt], lines: Sequence[str]) -> Iterator[tuple[str, tuple[ast.stmt, str]]]:
-    """Yield the definitions of a module or class. A value's explanation is a string below it, or a comment."""
-    for node, below in pairwise((*body, None)):
-        if isinstance(node, ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef):
-            yield node.name, (node, ast.get_docstring(node) or "")
-        elif isinstance(node, ast.Assign | ast.AnnAssign):
-            target = node.targets[0] if isinstance(node, ast.Assign) else node.target
-            said = below.value.value if isinstance(below, ast.Expr) and isinstance(below.value, ast.Constant) else ""
-            beside = re.search(r"  #:? (.*)", lines[node.lineno - 1]) or re.match(r"#: (.*)", lines[node.lineno - 2])
-            yield ast.unparse(target), (node, inspect.cleandoc(str(said)) or (beside[1] if beside else ""))
-
-
-def find_definition(module: str, name: str) -> tuple[ast.stmt, str, str] | None:
-    """Return a name's statement, its explanation and its module, wherever the module has imported it from."""
-    if name in definitions(module):
-        return (*definitions(module)[name], module)
-    for node in ast.walk(ast.parse(inspect.getsource(import_module(module)))):
-        if isinstance(node, ast.ImportFrom) and node.module and any(it.name == name for it in node.names):
-            return find_definition(node.module, name)
-    return None
-
-
-def explain(node: ast.stmt, said: str, module: str) -> Iterator[str]:
-    """Yield the signature and the explanation of a definition, and those of a class's public members."""
-    yield f"```python\n{signature(node)}\n```"
-    yield prose(said)
-    lines = inspect.getsource(import_module(module)).splitlines()
-    for name, (member, explanation) in members(node.body if isinstance(node, ast.ClassDef) else (), lines):
-        if name == "__init__" or not name.startswith("_"):
-            yield f"- `{signature(member)}`"
-            yield re.sub(r"(?m)^(?=.)", "    ", prose(explanation))
-
-
-def signature(node: ast.stmt) -> str:
-    """Return the first line of a definition."""
-    return next(line for line in ast.unparse(node).splitlines() if not line.startswith("@")).removesuffix(":")
-
-
-def prose(docstring: str) -> str:
-    """Return a docstring as Markdown: each list and each `:param` begins a paragraph, and indented text is code."""
-    text = re.sub(r"(?m)^:param (\w+):", r"\n`\1`:", docstring)
-    text = re.sub(r"(?m)^:raises (?:\w+\.)*(\w+):", r"\nRaises `\1`:", text)
-    text = re.sub(r"(?m)^(?![-\d ])(.+)\n(?=- |1\. )", r"\1\n\n", text)
-    return "\n\n".join(it if it.startswith("    ") else plain(it) for it in re.split(r"\n{2,}", text.strip("\n")))
 
 
 def write_pages() -> dict[str, str]:

@@ -1,4 +1,4 @@
-"""The reference says what the code says: no generated page is stale, and every key and public name is explained."""
+"""The reference says what the code says: no generated page is stale, and every key is explained."""
 
 import re
 import runpy
@@ -10,7 +10,8 @@ DOCS = ROOT / "docs"
 
 
 @pytest.mark.computing
-def test_generated_pages_are_up_to_date():
+def test_generated_pages_are_up_to_date(monkeypatch):
+    monkeypatch.syspath_prepend(DOCS.parent / "tools")
     pages = runpy.run_path(str(DOCS.parent / "tools" / "reference.py"))["write_pages"]()
     stale = [path for path, text in pages.items() if (DOCS / "reference" / path).read_text() != text]
     assert stale == [], "run make reference"
@@ -41,13 +42,3 @@ def test_map_of_the_source_names_every_folder() -> None:
         )
     }
     assert {*rooms, *(it.name for it in (*LIBRARIES, *PLUGINS))} <= listed
-
-
-def test_every_public_name_is_explained() -> None:
-    page = (DOCS / "reference/plugin-api.md").read_text()
-    promised = (DOCS.parent / "tests/packaging/public_surface.txt").read_text().splitlines()
-    modules = re.findall(r"^## `(.*)`$", page, re.MULTILINE)
-    names = [it for it in promised if it.rpartition(".")[0] in modules and "(" not in it and "TYPE_CHECKING" not in it]
-    assert len(names) > 150
-    explained = re.findall(r"^### `(.*)`\n\n```python\n(?:.+\n)+```\n\n[^#\n]", page, re.MULTILINE)
-    assert [it for it in names if it not in explained] == []

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
         SourceProvider,
     )
 
-hookspec = pluggy.HookspecMarker("kubevip")
+hookspec = pluggy.HookspecMarker("kubevip")  #: The decorator that declares the hooks below. Plugins do not need it.
 hookimpl = pluggy.HookimplMarker("kubevip")  #: The decorator that marks a function of a plugin as a hook.
 
 

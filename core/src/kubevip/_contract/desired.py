@@ -213,7 +213,7 @@ class Backend:
     url: str | None = None
     """The backend's URL, if the configuration gave the backend as a URL."""
     is_backup: bool = False
-    """If true, the backend gets clients only while all backends that are not backups are down."""
+    """If true, the backend is a fallback: it gets clients only while all backends without this flag are down."""
     host: str | None = None
     """The host name from which a proxy got `address`.
 
