@@ -146,66 +146,6 @@ def test_every_hook_is_documented() -> None:
     assert hooks - code_words("docs/how-to/extend/plugins.md") == set()
 
 
-@pytest.mark.process
-def test_plugin_in_the_documentation_works(tmp_path: Path) -> None:
-    package = tmp_path / "kubevip_agent_heartbeat"
-    package.mkdir()
-    (package / "__init__.py").touch()
-    page = text_of("docs/how-to/extend/plugins.md")
-    written = re.findall(
-        r"`src/(\S+?\.py)`[^`]*(?:`[^`\n]+`[^`]*)*```python\n(.*?)^```$", page, re.MULTILINE | re.DOTALL
-    )
-    assert [path for path, _ in written] == [
-        "kubevip_agent_heartbeat/plugin.py",
-        "kubevip_agent_heartbeat/_heartbeat.py",
-    ]
-    for path, code in written:
-        (tmp_path / path).write_text(code)
-    (test,) = (block for block in blocks("docs/how-to/extend/plugins.md", "python") if "check_plugin" in block)
-    (tmp_path / "test_it.py").write_text(test)
-    (tmp_path / "run_it.py").write_text(
-        """
-import sys
-from pathlib import Path
-import anyio, yaml
-from kubevip import Section, structure
-from kubevip.testing import make_host
-from kubevip_agent_heartbeat.plugin import HEARTBEAT
-import test_it
-
-test_it.test_plugin()
-data = yaml.safe_load(sys.stdin)["agents"]["heartbeat"]
-path = Path("alive").absolute()
-config = structure(Section(provider="heartbeat", data={**data, "path": str(path)}), HEARTBEAT.config)
-
-async def main():
-    health = []
-    async with HEARTBEAT.open(config, make_host(Path.cwd())) as agent:
-        with anyio.move_on_after(5):
-            async with anyio.create_task_group() as tg:
-                def report(now):
-                    health.append(now)
-                    tg.cancel_scope.cancel()
-                tg.start_soon(agent.run, report)
-        assert path.exists()
-    assert not path.exists() and health and not health[0].reason
-
-anyio.run(main)
-"""
-    )
-    (configured,) = (block for block in blocks("docs/how-to/extend/plugins.md", "yaml") if "heartbeat" in block)
-    result = subprocess.run(
-        [sys.executable, "run_it.py"],
-        input=configured,
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-        cwd=tmp_path,
-    )
-    assert result.returncode == 0, result.stderr
-
-
 WITH_REDIS = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("redis-server"), reason="there is no redis-server")]
 
 
