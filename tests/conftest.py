@@ -16,20 +16,18 @@ Which tests `make test` runs, and which the later stages: `stages.py`.
 
 from __future__ import annotations
 
-import ctypes
-import fcntl
 import gc
 import os
 import re
-import socket
-import struct
-import sys
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
 from tests.support.event_loops import virtual_time_backend
 from tests.support.k8s import api_servers, kube_proxy
+from tests.support.networks.own_namespace import (
+    become_root,
+    enter_own_network,
+)
 from tests.support.servers import etcd_members
 from trio._core import _thread_cache  # noqa: TID251 -- see pytest_runtest_setup
 
@@ -38,8 +36,6 @@ if TYPE_CHECKING:
 
 pytest_plugins = ["tests.stages", "tests.support.transcripts"]
 
-# Hundreds of short processes would each compile all that they import.
-sys.dont_write_bytecode = False
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
 # Tests write certificates and scripts, which kubevip refuses if their group may write them, as with umask 002.
@@ -47,9 +43,6 @@ os.umask(0o022)
 
 collect_ignore = ["cluster", "machines"]  # `make test-cluster` and `make test-machines` name their files
 
-CLONE_NEWUSER, CLONE_NEWNET = 0x10000000, 0x40000000
-SIOCSIFFLAGS = 0x8914
-IFF_UP = 1
 
 refusals = pytest.StashKey[dict[str, str]]()
 skipped = pytest.StashKey[dict[str, int]]()
@@ -76,48 +69,11 @@ EXCUSES = (
 )
 
 
-def _unshare(flags: int) -> str:
-    """Leave namespaces; return why that is refused, or "". Python has os.unshare from 3.12 on only."""
-    libc = ctypes.CDLL(None, use_errno=True)
-    return "" if libc.unshare(flags) == 0 else os.strerror(ctypes.get_errno())
-
-
-def _enter_user_namespace() -> str:
-    uid, gid = os.geteuid(), os.getegid()
-    if uid == 0:
-        return ""
-    os.environ.setdefault("USER", str(uid))  # else pytest takes the temporary directory of the machine's root
-    if reason := _unshare(CLONE_NEWUSER):
-        return f"a user namespace is refused: {reason}"
-    try:
-        Path("/proc/self/setgroups").write_text("deny")
-        Path("/proc/self/uid_map").write_text(f"0 {uid} 1")
-        Path("/proc/self/gid_map").write_text(f"0 {gid} 1")
-    except OSError as error:
-        return f"a user namespace cannot be mapped: {error.strerror}"
-    return ""
-
-
-def _become_root() -> str:
-    """Get the permission to make network namespaces; return why that is impossible, or ""."""
-    if sys.platform != "linux":
-        return "this is not Linux"
-    # A child tries first, because no process can leave a user namespace, and on Ubuntu that namespace is useless.
-    if (child := os.fork()) == 0:
-        os._exit(1 if _enter_user_namespace() or _unshare(CLONE_NEWNET) else 0)
-    _, status = os.waitpid(child, 0)
-    if status == 0:
-        return _enter_user_namespace()
-    if os.geteuid() == 0:
-        return "this machine refuses network namespaces; a container needs --privileged"
-    return "this machine restricts user namespaces; run the tests with sudo"
-
-
 def pytest_configure(config: pytest.Config) -> None:
     os.environ.pop("KUBECONFIG", None)  # no test asks the cluster of whoever runs it
     os.environ["PATH"] += ":/usr/sbin:/sbin"  # an ordinary user's PATH lacks nft
     config.stash[refusals] = {
-        "netns": _become_root(),
+        "netns": become_root(),
         "apiserver": api_servers.missing(),
         "kubeproxy": kube_proxy.missing(),
         "kubectl": "" if api_servers.find_kubectl() else api_servers.HOW_KUBECTL,
@@ -157,10 +113,7 @@ def pytest_collection_finish(session: pytest.Session) -> None:
     """Enter a network namespace that has only a loopback interface, unless a test needs the package index."""
     if session.config.stash[refusals]["netns"] or any(item.get_closest_marker("packaging") for item in session.items):
         return
-    if reason := _unshare(CLONE_NEWNET):
-        raise pytest.UsageError(f"a network namespace is refused: {reason}")
-    with socket.socket() as any_socket:
-        fcntl.ioctl(any_socket, SIOCSIFFLAGS, struct.pack("16sH22x", b"lo", IFF_UP))
+    enter_own_network()
 
 
 def pytest_runtest_setup() -> None:

@@ -1,12 +1,16 @@
 """Tests share code only through helper modules, and a helper that several areas use is in `tests/support`."""
 
 import ast
+import re
 from functools import cache
 
 from tests.support.checkout import ROOT
 
 #: The directories from which every test may import.
 SHARED = ("tests.support", "tests.simulators", "tests.stages")
+
+#: Finds the statements, because parsing all files whole takes seconds.
+IMPORT = re.compile(r"^ *((?:from|import) (?:tests\b|\.)[^(#\n]*(?:\([^)]*\))?)", re.MULTILINE)
 
 
 def find_area(module):
@@ -16,9 +20,9 @@ def find_area(module):
 
 
 def read_imports(path):
-    """Yield the full name of everything that a file imports."""
+    """Yield the full name of everything that a file imports from `tests`."""
     package = path.parent.relative_to(ROOT).parts
-    for node in ast.walk(ast.parse(path.read_text())):
+    for node in ast.parse("\n".join(IMPORT.findall(path.read_text()))).body:
         if isinstance(node, ast.Import):
             yield from (alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
@@ -33,7 +37,6 @@ def list_imports():
         (".".join(path.relative_to(ROOT).with_suffix("").parts), name)
         for path in sorted((ROOT / "tests").rglob("*.py"))
         for name in read_imports(path)
-        if name.startswith("tests.")
     ]
 
 

@@ -18,9 +18,9 @@ CHECK_README = runpy.run_path(str(ROOT / "tools/check_readme.py"))
 #: Imitates Ubuntu for the tests' own set-up: the user namespace is created, but its user cannot be mapped to root.
 RESTRICTED = f"""
 import os
-from tests import conftest
+from tests.support.networks.own_namespace import become_root
 os.setuid({USER})  # from now on, root owns the files of /proc/self
-print(conftest._become_root(), os.geteuid())
+print(become_root(), os.geteuid())
 """
 
 

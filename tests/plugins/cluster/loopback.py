@@ -13,7 +13,6 @@ from ipaddress import ip_address, ip_interface
 import anyio
 from anyio.from_thread import start_blocking_portal
 from attrs import evolve
-from tests.support.certificates import make_keys
 
 import kubevip
 from kubevip import Desired, Interface
@@ -182,13 +181,13 @@ class Machine:
 
 
 class Cluster:
-    def __init__(self, directory, monkeypatch, stack):
+    def __init__(self, directory, monkeypatch, stack, keys):
         self.directory = directory
         self.patch = monkeypatch.setattr
         self.stack = stack
         self.portal = stack.enter_context(start_blocking_portal())
         self.port = free_port()
-        self.keys = make_keys(directory / "keys", ["n1", "n2", "n3"])
+        self.keys = shutil.copytree(keys, directory / "keys")
         text = write_configuration(ip_address(VIP), is_pair=False, timing="relaxed")
         self.first_version = Version(number=1, text=text)
         self.voters = {f"n{number}": Machine(self, f"n{number}", f"127.0.0.1{number}") for number in (1, 2, 3)}
@@ -196,7 +195,7 @@ class Cluster:
 
 
 @contextmanager
-def open_machines(directory, monkeypatch):
+def open_machines(directory, monkeypatch, keys):
     """Yield three running members, of which n1 holds the address. Nothing happens by a timer."""
     interfaces = (
         Interface(name="eth0", addresses=(ip_interface("192.0.2.1/24"),)),
@@ -216,7 +215,7 @@ def open_machines(directory, monkeypatch):
         for name in names:
             monkeypatch.setattr(module, name, 0)
     with ExitStack() as stack:
-        cluster = Cluster(directory, monkeypatch, stack)
+        cluster = Cluster(directory, monkeypatch, stack, keys)
         monkeypatch.setattr("kubevip_daemon._config.survey.load_plugins", lambda options: cluster.registry)
         machines = list(cluster.voters.values())
         for machine in machines:

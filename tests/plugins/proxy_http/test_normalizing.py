@@ -32,7 +32,7 @@ def test_careless_response_is_normalized(make_bench, sent, passed, step):
     client, taken = begin(bench, server)
     for start in range(0, len(sent), step):
         taken.send(sent[start : start + step])
-        bench.settle()
+        bench.loop.turn(0.002)
     assert bench.read(client, len(passed)) == passed
 
 

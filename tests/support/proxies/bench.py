@@ -62,6 +62,12 @@ class SilentServer(Server):
             sock.close()
 
 
+def _prepare(sock: socket.socket) -> None:
+    """Make each `send` of a test arrive at once. Otherwise a second one would wait 40 ms for an acknowledgement."""
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    sock.setblocking(False)
+
+
 def _family(host: str) -> socket.AddressFamily:
     return socket.AF_INET6 if ":" in host else socket.AF_INET
 
@@ -117,7 +123,7 @@ class Bench:
     def client(self) -> socket.socket:
         """Return a client that has connected to the listener (its queue, at least)."""
         sock = socket.create_connection(self.place, timeout=PATIENCE_SECONDS)
-        sock.setblocking(False)
+        _prepare(sock)
         self._socks.append(sock)
         return sock
 
@@ -143,7 +149,7 @@ class Bench:
         """Return the next connection that reached `server`."""
         self.until(lambda: is_readable(server.listening))
         sock, _ = server.listening.accept()
-        sock.setblocking(False)
+        _prepare(sock)
         server.taken.append(sock)
         return sock
 
