@@ -150,7 +150,7 @@ class Observer(Protocol):
 
 
 class Check(Protocol):
-    """Probes the health of a node or a backend."""
+    """Probes the health of this node, for the `healthCheck` of a group."""
 
     async def probe(self, target: Target) -> CheckResult:
         """Probe `target` once. The caller handles the interval, the timeout, and the counts `rise` and `fall`.
