@@ -19,15 +19,13 @@ from __future__ import annotations
 import gc
 import os
 import re
+import sys
 from typing import TYPE_CHECKING, Any
 
 import pytest
 from tests.support.event_loops import virtual_time_backend
 from tests.support.k8s import api_servers, kube_proxy
-from tests.support.networks.own_namespace import (
-    become_root,
-    enter_own_network,
-)
+from tests.support.networks.own_namespace import become_root, enter_own_network
 from tests.support.servers import etcd_members
 from trio._core import _thread_cache  # noqa: TID251 -- see pytest_runtest_setup
 
@@ -36,6 +34,8 @@ if TYPE_CHECKING:
 
 pytest_plugins = ["tests.stages", "tests.support.transcripts"]
 
+# Hundreds of short processes would each compile all that they import.
+sys.dont_write_bytecode = False
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
 # Tests write certificates and scripts, which kubevip refuses if their group may write them, as with umask 002.

@@ -10,15 +10,7 @@ from typing import Any
 import pytest
 from anyio import to_thread
 from attrs import evolve
-from tests.conformance.election_rigs import (
-    ETCD_RIG,
-    LEASE_RIG,
-    RAFT_RIG,
-    RIGS,
-    VRRP_RIG,
-    Rig,
-    etcd,
-)
+from tests.conformance.election_rigs import ETCD_RIG, LEASE_RIG, RAFT_RIG, RIGS, VRRP_RIG, Rig, etcd
 from tests.support.event_loops import virtual_time_backend
 from tests.support.k8s.leases import LoopClock
 from tests.support.raft_members import stall_free_backend

@@ -7,17 +7,7 @@ import sys
 import time
 
 import pytest
-from tests.machines.machines import (
-    CLIENT,
-    KUBEVIP,
-    LISTED,
-    MEMBERS,
-    OWN,
-    VIP,
-    CommandError,
-    documented,
-    eventually,
-)
+from tests.machines.machines import CLIENT, KUBEVIP, LISTED, MEMBERS, OWN, VIP, CommandError, documented, eventually
 from tests.support.checkout import ROOT
 
 pytestmark = pytest.mark.packaging

@@ -8,10 +8,7 @@ from typing import Any
 
 from attrs import frozen
 
-from kubevip import (
-    Host,
-    Provider,
-)
+from kubevip import Host, Provider
 
 
 @frozen

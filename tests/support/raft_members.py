@@ -21,10 +21,7 @@ from kubevip.testing import free_port
 from kubevip_election_raft import _instance
 from kubevip_election_raft._config import MemberConfig, RaftConfig, TimingConfig
 from kubevip_election_raft._consensus.state.introductions import Membership
-from kubevip_election_raft._consensus.values.messages import (
-    MembersRequest,
-    MoveRequest,
-)
+from kubevip_election_raft._consensus.values.messages import MembersRequest, MoveRequest
 from kubevip_election_raft._election import RaftElection
 from kubevip_election_raft._leader_requests import LeaderResponse
 from kubevip_election_raft.plugin import RAFT

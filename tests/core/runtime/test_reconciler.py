@@ -22,10 +22,7 @@ from tests.support.node_rig import (
     Rig,
 )
 
-from kubevip import (
-    Backend,
-    Kind,
-)
+from kubevip import Backend, Kind
 from kubevip._contract.toolbox.sizes import PAUSE_SECONDS, REST_SECONDS, STOP_BATCH
 from kubevip._runtime.reconciler import TRANSFER_SECONDS
 from kubevip._runtime.resolved import ResolvedInstance

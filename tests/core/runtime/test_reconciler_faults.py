@@ -26,18 +26,7 @@ from tests.support.node_rig import (
     fitness_of,
 )
 
-from kubevip import (
-    Cause,
-    Health,
-    Host,
-    Kind,
-    Leading,
-    Level,
-    LoadBalancer,
-    NodeCheck,
-    Tenure,
-    VirtualIP,
-)
+from kubevip import Cause, Health, Host, Kind, Leading, Level, LoadBalancer, NodeCheck, Tenure, VirtualIP
 from kubevip._runtime.leadership.delays import RISE_SECONDS
 from kubevip._runtime.resolved import Resolved, ResolvedInstance
 from kubevip.errors import AnnounceError, ProxyError

@@ -21,14 +21,7 @@ from tests.support.users import outside_user_namespace
 from kubevip import Command, Interface, Machine
 from kubevip._plugins.registry import PluginRegistry
 from kubevip.control import Client
-from kubevip.errors import (
-    ConfigError,
-    ControlError,
-    KubevipError,
-    NoDaemonError,
-    NotPermittedError,
-    PluginError,
-)
+from kubevip.errors import ConfigError, ControlError, KubevipError, NoDaemonError, NotPermittedError, PluginError
 from kubevip_daemon._cli.main import main
 from kubevip_keeper._state.lock import Lock
 

@@ -7,10 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import field, frozen
 
-from kubevip import (
-    Duration,
-    Provider,
-)
+from kubevip import Duration, Provider
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator

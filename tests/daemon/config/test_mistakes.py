@@ -11,19 +11,7 @@ from anyio import create_task_group
 from attrs import evolve
 from tests.support.waiting import until
 
-from kubevip import (
-    Desired,
-    Instance,
-    Interface,
-    Kind,
-    Machine,
-    Place,
-    Places,
-    Problem,
-    Section,
-    Severity,
-    VirtualIP,
-)
+from kubevip import Desired, Instance, Interface, Kind, Machine, Place, Places, Problem, Section, Severity, VirtualIP
 from kubevip._plugins.registry import PluginRegistry
 from kubevip._runtime.status_store import StatusStore
 from kubevip_daemon._cli.main import main

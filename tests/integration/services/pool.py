@@ -5,11 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from tests.support.k8s.lab_cluster import (
-    Kubectl,
-    manifests,
-    run_daemonset,
-)
+from tests.support.k8s.lab_cluster import Kubectl, manifests, run_daemonset
 
 from kubevip_lab._subjects.kubevip import Kubevip
 

@@ -9,16 +9,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from tests.integration.services.pool import POOL, make_daemonset
 from tests.support import lab_hosts
-from tests.support.k8s.lab_cluster import (
-    BACKENDS,
-    Kubectl,
-    bad,
-    cluster_of,
-    get,
-    service,
-    slice_of,
-    status,
-)
+from tests.support.k8s.lab_cluster import BACKENDS, Kubectl, bad, cluster_of, get, service, slice_of, status
 from tests.support.lab_hosts import eventually
 
 from kubevip_k8s import CONFIG_MAPS, ENDPOINT_SLICES, SERVICES

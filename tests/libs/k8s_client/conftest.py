@@ -6,17 +6,10 @@ from typing import TYPE_CHECKING
 
 import anyio
 import pytest
-from tests.libs.k8s_client.both_servers import (
-    SECONDS,
-    Client,
-    numbers,
-)
+from tests.libs.k8s_client.both_servers import SECONDS, Client, numbers
 from tests.support.k8s.api_servers import ApiServer, fake_server
 
-from kubevip_k8s import (
-    NAMESPACES,
-    open_api,
-)
+from kubevip_k8s import NAMESPACES, open_api
 from kubevip_k8s._login import kubeconfig, loader
 
 if TYPE_CHECKING:

@@ -5,15 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from tests.libs.k8s_client.both_servers import (
-    APPLY,
-    JSON_PATCH,
-    MERGE,
-    STRATEGIC,
-    Client,
-    refusal,
-    service,
-)
+from tests.libs.k8s_client.both_servers import APPLY, JSON_PATCH, MERGE, STRATEGIC, Client, refusal, service
 
 from kubevip_k8s import (
     CONFIG_MAPS,

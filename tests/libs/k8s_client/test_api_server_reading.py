@@ -7,26 +7,10 @@ from typing import TYPE_CHECKING, Any
 
 import anyio
 import pytest
-from tests.libs.k8s_client.both_servers import (
-    MERGE,
-    SECONDS,
-    Client,
-    refusal,
-    service,
-)
+from tests.libs.k8s_client.both_servers import MERGE, SECONDS, Client, refusal, service
 from tests.support.k8s.api_servers import ApiServer, find_kubectl
 
-from kubevip_k8s import (
-    CONFIG_MAPS,
-    LEASES,
-    NODES,
-    SERVICES,
-    Forbidden,
-    Invalid,
-    Resource,
-    Unauthorized,
-    open_api,
-)
+from kubevip_k8s import CONFIG_MAPS, LEASES, NODES, SERVICES, Forbidden, Invalid, Resource, Unauthorized, open_api
 from kubevip_k8s.testing import CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ROLE_BINDINGS, ROLES, SERVICE_ACCOUNTS
 
 if TYPE_CHECKING:

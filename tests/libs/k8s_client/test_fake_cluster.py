@@ -25,18 +25,7 @@ from kubevip_k8s import (
     Unauthorized,
     Unreachable,
 )
-from kubevip_k8s.testing import (
-    ROLE_BINDINGS,
-    ROLES,
-    Delay,
-    Drop,
-    Fail,
-    FakeCluster,
-    Fault,
-    MemoryApi,
-    Raw,
-    Stall,
-)
+from kubevip_k8s.testing import ROLE_BINDINGS, ROLES, Delay, Drop, Fail, FakeCluster, Fault, MemoryApi, Raw, Stall
 
 pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 

@@ -14,16 +14,7 @@ import anyio
 import pytest
 from anyio import sleep
 from anyio.to_thread import run_sync
-from tests.plugins.announce_arp.address_rig import (
-    QUIET,
-    VIP4,
-    VIP6,
-    Recorded,
-    Shell,
-    Wire,
-    addresses,
-    leading,
-)
+from tests.plugins.announce_arp.address_rig import QUIET, VIP4, VIP6, Recorded, Shell, Wire, addresses, leading
 
 from kubevip import Health, Level, VirtualIP
 from kubevip.abc import SupportsTakeover

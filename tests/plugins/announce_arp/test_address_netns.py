@@ -12,17 +12,7 @@ import attrs
 import pytest
 from anyio import create_task_group, sleep
 from anyio.to_thread import run_sync
-from tests.plugins.announce_arp.address_rig import (
-    QUIET,
-    VIP4,
-    VIP6,
-    Recorded,
-    Shell,
-    Wire,
-    addresses,
-    leading,
-    strip,
-)
+from tests.plugins.announce_arp.address_rig import QUIET, VIP4, VIP6, Recorded, Shell, Wire, addresses, leading, strip
 from tests.support.networks.links import wait_for_link
 from tests.support.waiting import until
 

@@ -7,10 +7,7 @@ import pytest
 import yaml
 from attrs import evolve
 from tests.plugins.cluster.loopback import SITE, VIP
-from tests.plugins.cluster.new_machine import (
-    MEMBER,
-    make_status,
-)
+from tests.plugins.cluster.new_machine import MEMBER, make_status
 
 from kubevip import Finding
 from kubevip_announce_cloud import _examination

@@ -5,23 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from tests.support.k8s.permissions import (
-    KINDS,
-    PRINTED,
-    WANTED,
-    Call,
-    account_of,
-    without_one,
-)
+from tests.support.k8s.permissions import KINDS, PRINTED, WANTED, Call, account_of, without_one
 
 from kubevip_control_plane._manifest import objects as _objects
-from kubevip_k8s import (
-    CONFIG_MAPS,
-    LEASES,
-    SERVICES,
-    Api,
-    Forbidden,
-)
+from kubevip_k8s import CONFIG_MAPS, LEASES, SERVICES, Api, Forbidden
 from kubevip_k8s.testing import FakeCluster
 
 pytestmark = pytest.mark.anyio

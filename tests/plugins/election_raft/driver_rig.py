@@ -15,10 +15,7 @@ from tests.support.waiting import until
 
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.entries import HardState, Saved
-from kubevip_election_raft._consensus.values.messages import (
-    Process,
-    VoteRequest,
-)
+from kubevip_election_raft._consensus.values.messages import Process, VoteRequest
 from kubevip_election_raft._consensus.values.ready import Outgoing, Ready, SoftState
 from kubevip_election_raft._consensus.values.timing import Timing
 from kubevip_election_raft._machine.driver import Driver

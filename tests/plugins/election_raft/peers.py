@@ -14,17 +14,9 @@ from tests.simulators.raft.group import encode
 from tests.support.certificates import NAMES
 
 from kubevip_election_raft._consensus.values.entries import MemberRecord
-from kubevip_election_raft._consensus.values.messages import (
-    Introduction,
-    Process,
-)
+from kubevip_election_raft._consensus.values.messages import Introduction, Process
 from kubevip_election_raft._tls.keyring import Keyring
-from kubevip_election_raft._wire.codec import (
-    VERSIONS,
-    Frame,
-    Payload,
-    Ping,
-)
+from kubevip_election_raft._wire.codec import VERSIONS, Frame, Payload, Ping
 from kubevip_election_raft._wire.identity import Identity
 from kubevip_election_raft._wire.tcp.sockets import Endpoint, listening
 from kubevip_election_raft._wire.transport import Transport

@@ -13,10 +13,7 @@ from tests.simulators.raft.scenarios import Machine
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.entries import MemberRecord, Process
 from kubevip_election_raft._consensus.values.epoch import members_of
-from kubevip_election_raft._consensus.values.messages import (
-    Goodbye,
-    Offer,
-)
+from kubevip_election_raft._consensus.values.messages import Goodbye, Offer
 from kubevip_election_raft._consensus.values.ready import Ready, Role
 from kubevip_election_raft._consensus.values.timing import ALONE_PROMISE_SECONDS, FAST, Timing
 

@@ -13,9 +13,6 @@ from pathlib import Path
 
 import pytest
 
-# Hundreds of short processes would each compile all that they import.
-sys.dont_write_bytecode = False
-
 CLONE_NEWUSER, CLONE_NEWNET = 0x10000000, 0x40000000
 SIOCSIFFLAGS = 0x8914
 IFF_UP = 1

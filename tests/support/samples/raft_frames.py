@@ -46,13 +46,7 @@ from kubevip_election_raft._consensus.values.messages import (
     VoteRequest,
     VoteResponse,
 )
-from kubevip_election_raft._wire.codec import (
-    Envelope,
-    GreetingEnvelope,
-    Hello,
-    Ping,
-    Welcome,
-)
+from kubevip_election_raft._wire.codec import Envelope, GreetingEnvelope, Hello, Ping, Welcome
 
 SENDER = Process(name="n1", incarnation=7)
 

@@ -32,9 +32,7 @@ from kubevip_election_raft._config import RaftConfig
 from kubevip_election_raft._consensus import raft
 from kubevip_election_raft._consensus.state.introductions import Membership
 from kubevip_election_raft._consensus.values.entries import MemberRecord
-from kubevip_election_raft._consensus.values.messages import (
-    MembersResponse,
-)
+from kubevip_election_raft._consensus.values.messages import MembersResponse
 from kubevip_election_raft._election import RaftElection
 from kubevip_election_raft._leader_requests import LeaderRequests, LeaderResponse
 from kubevip_election_raft.plugin import RAFT

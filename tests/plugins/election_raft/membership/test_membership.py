@@ -13,10 +13,7 @@ from typing import Any
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
-from cryptography.hazmat.primitives.serialization import (
-    BestAvailableEncryption,
-    PrivateFormat,
-)
+from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, PrivateFormat
 from tests.plugins.election_raft.non_voters import lead
 from tests.plugins.election_raft.peers import NAMES, Peer
 from tests.plugins.election_raft.shared_key import VIP, machine, pem, shared

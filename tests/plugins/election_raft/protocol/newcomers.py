@@ -5,18 +5,9 @@ from __future__ import annotations
 from tests.simulators.raft.group import NoChance
 
 from kubevip_election_raft._consensus.node import Node
-from kubevip_election_raft._consensus.values.entries import (
-    HardState,
-    MemberRecord,
-    Process,
-    Saved,
-)
+from kubevip_election_raft._consensus.values.entries import HardState, MemberRecord, Process, Saved
 from kubevip_election_raft._consensus.values.initial_cluster import InitialCluster
-from kubevip_election_raft._consensus.values.messages import (
-    Offer,
-    VoteRequest,
-    VoteResponse,
-)
+from kubevip_election_raft._consensus.values.messages import Offer, VoteRequest, VoteResponse
 from kubevip_election_raft._consensus.values.ready import Ready
 from kubevip_election_raft._consensus.values.timing import DEFAULT
 

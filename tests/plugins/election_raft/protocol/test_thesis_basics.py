@@ -20,12 +20,7 @@ from tests.plugins.election_raft.protocol.thesis import (
 from tests.simulators.raft.group import Group, initial_cluster
 
 from kubevip_election_raft._consensus.node import Node
-from kubevip_election_raft._consensus.values.entries import (
-    Entry,
-    HardState,
-    Process,
-    Saved,
-)
+from kubevip_election_raft._consensus.values.entries import Entry, HardState, Process, Saved
 from kubevip_election_raft._consensus.values.messages import (
     AppendEntries,
     AppendResponse,

@@ -6,11 +6,7 @@ import pytest
 from tests.plugins.election_raft.protocol.thesis import P, append, entry, free_group, lead
 from tests.simulators.raft.group import Group
 
-from kubevip_election_raft._consensus.values.entries import (
-    GroupState,
-    NoOp,
-    Snapshot,
-)
+from kubevip_election_raft._consensus.values.entries import GroupState, NoOp, Snapshot
 from kubevip_election_raft._consensus.values.messages import (
     NO_CANDIDATE,
     AppendResponse,

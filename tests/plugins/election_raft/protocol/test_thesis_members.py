@@ -6,12 +6,7 @@ from tests.plugins.election_raft.protocol.thesis import P, append, free_group, v
 from tests.simulators.raft.group import Group
 
 from kubevip_election_raft._consensus.node import Node
-from kubevip_election_raft._consensus.values.entries import (
-    Entry,
-    MemberRecord,
-    Process,
-    SetMembers,
-)
+from kubevip_election_raft._consensus.values.entries import Entry, MemberRecord, Process, SetMembers
 from kubevip_election_raft._consensus.values.messages import (
     Goodbye,
     PreVoteRequest,

@@ -4,21 +4,8 @@ from __future__ import annotations
 
 from tests.simulators.raft.group import Group, fresh
 
-from kubevip_election_raft._consensus.values.entries import (
-    Entry,
-    HardState,
-    NoOp,
-    Place,
-    Placed,
-    Process,
-    Saved,
-)
-from kubevip_election_raft._consensus.values.messages import (
-    AppendEntries,
-    PreVoteResponse,
-    VoteRequest,
-    VoteResponse,
-)
+from kubevip_election_raft._consensus.values.entries import Entry, HardState, NoOp, Place, Placed, Process, Saved
+from kubevip_election_raft._consensus.values.messages import AppendEntries, PreVoteResponse, VoteRequest, VoteResponse
 from kubevip_election_raft._consensus.values.ready import Role
 from kubevip_election_raft._consensus.values.timing import DEFAULT
 

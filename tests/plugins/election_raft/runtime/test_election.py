@@ -17,12 +17,7 @@ from tests.support.waiting import until
 from kubevip import Following, Leading, Placement
 from kubevip.errors import ElectionError
 from kubevip_election_raft import _candidates, _election, _leader_requests
-from kubevip_election_raft._consensus.values.messages import (
-    Message,
-    MoveRequest,
-    MoveResponse,
-    Process,
-)
+from kubevip_election_raft._consensus.values.messages import Message, MoveRequest, MoveResponse, Process
 from kubevip_election_raft._election import RaftElection
 from kubevip_election_raft.plugin import RAFT
 

@@ -11,22 +11,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.simulators.raft.group import decode, encode
-from tests.support.samples.raft_frames import (
-    SENDER,
-    find_deepest_json,
-    names,
-    payloads,
-    processes,
-    written,
-)
+from tests.support.samples.raft_frames import SENDER, find_deepest_json, names, payloads, processes, written
 
-from kubevip_election_raft._consensus.values.entries import (
-    Grant,
-    GroupState,
-    Placement,
-    Process,
-    Snapshot,
-)
+from kubevip_election_raft._consensus.values.entries import Grant, GroupState, Placement, Process, Snapshot
 from kubevip_election_raft._consensus.values.messages import (
     Claim,
     InstallSnapshot,

@@ -18,23 +18,10 @@ from tests.support.waiting import until
 
 from kubevip.errors import ElectionError
 from kubevip_election_raft._consensus.values.epoch import EPOCH_STEP
-from kubevip_election_raft._consensus.values.messages import (
-    Message,
-    MoveRequest,
-    MoveResponse,
-    OffersResponse,
-    Process,
-)
+from kubevip_election_raft._consensus.values.messages import Message, MoveRequest, MoveResponse, OffersResponse, Process
 from kubevip_election_raft._tls.channel import PlainChannel
 from kubevip_election_raft._wire import transport
-from kubevip_election_raft._wire.codec import (
-    LARGEST_FRAME_BYTES,
-    VERSIONS,
-    Decoder,
-    Hello,
-    Ping,
-    Welcome,
-)
+from kubevip_election_raft._wire.codec import LARGEST_FRAME_BYTES, VERSIONS, Decoder, Hello, Ping, Welcome
 from kubevip_election_raft._wire.connection import Connection
 from kubevip_election_raft._wire.link import Link
 from kubevip_election_raft._wire.tcp import admission
