@@ -17,6 +17,7 @@ import anyio
 import attrs
 import pytest
 from tests.support.checkout import ROOT
+from tests.support.waiting import wait_until
 
 from kubevip import Backend, Handover, Listener
 from kubevip.abc import SupportsHandover
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
 GUIDE = (ROOT / "docs/how-to/extend/plugins.md").read_text()
 BLOCKS = re.findall(r"((?:.+\n)+)\n```(\w+)\n((?s:.*?))^```$", GUIDE, re.MULTILINE)
 """Each block of code, with the paragraph before it and its language."""
+(TRIAL,) = (code for paragraph, _, code in BLOCKS if paragraph.endswith("as `try.yaml`:\n"))
 
 
 def write_files(directory: Path, name: str, *, with_handover: bool = False) -> None:
@@ -57,21 +59,45 @@ def test_plugin_passes_the_guides_tests(name: str, with_handover: bool, tmp_path
     assert "2 passed" in result.stdout
 
 
-@pytest.mark.process
-def test_check_accepts_the_guides_configuration(tmp_path: Path) -> None:
+def install_plugins(tmp_path: Path) -> dict[str, str]:
+    """Return the variables with which kubevip finds both plugins of the guide."""
     for name, package in (("smtp", "kubevip_check_smtp"), ("relay", "kubevip_proxy_relay")):
         write_files(tmp_path / name, name)
         metadata = tmp_path / name / "src" / f"{package}-0.1.0.dist-info"
         metadata.mkdir()
         (metadata / "METADATA").write_text(f"Name: {package}\nVersion: 0.1.0\n")
         (metadata / "entry_points.txt").write_text(f"[kubevip]\n{name} = {package}.plugin\n")
+    return {**os.environ, "PYTHONPATH": f"{tmp_path}/smtp/src:{tmp_path}/relay/src"}
+
+
+@pytest.mark.process
+def test_check_accepts_the_guides_configuration(tmp_path: Path) -> None:
+    variables = install_plugins(tmp_path)
     check, proxy = (code for _, _, code in BLOCKS if code.startswith("# kubevip edit"))
-    vip = "virtualIPs: [{name: web, address: 192.168.0.75, interface: lo, group: web}]"
-    (tmp_path / "config.yaml").write_text(f"apiVersion: kubevip/v1\nelections: {{single: {{}}}}\n{vip}\n{check}{proxy}")
+    (tmp_path / "config.yaml").write_text(TRIAL.partition("groups:")[0] + check + proxy)
     command = [sys.executable, "-m", "kubevip", "check", "config.yaml"]
-    variables = {**os.environ, "PYTHONPATH": f"{tmp_path}/smtp/src:{tmp_path}/relay/src"}
     result = subprocess.run(command, capture_output=True, text=True, check=False, cwd=tmp_path, env=variables)
     assert result.returncode == 0, result.stdout + result.stderr
+
+
+@pytest.mark.netns
+def test_daemon_runs_both_plugins_with_the_guides_file(tmp_path: Path) -> None:
+    variables = install_plugins(tmp_path)
+    _, proxy = (code for _, _, code in BLOCKS if code.startswith("# kubevip edit"))
+    (tmp_path / "try.yaml").write_text(TRIAL + proxy)
+    kubevip = [sys.executable, "-m", "kubevip"]
+    run = shlex.join([*kubevip, "run", "--config", "try.yaml", "--state-dir", str(tmp_path)])
+
+    def shows_both() -> bool:
+        status = subprocess.run([*kubevip, "status", "--state-dir", tmp_path], capture_output=True, check=False).stdout
+        return b"no mail server greets on port 25" in status and b"192.0.2.50:587" in status
+
+    command = ["unshare", "--net", "sh", "-c", f"ip link set lo up && exec {run}"]
+    with subprocess.Popen(command, cwd=tmp_path, env=variables) as daemon:
+        try:
+            wait_until(shows_both)
+        finally:
+            daemon.terminate()
 
 
 @pytest.mark.packaging
@@ -80,7 +106,10 @@ def test_guides_commands_install_the_kit_and_the_check(clone: Path, offline: dic
     (project,) = (code for _, language, code in BLOCKS if language == "toml")
     (tmp_path / "pyproject.toml").write_text(project)
     (console,) = (code for _, _, code in BLOCKS if "CLONE/core" in code)
-    commands = re.sub(r"(?m)^\$ ", "", console).replace("CLONE", shlex.quote(str(clone))) + ".venv/bin/kubevip plugins"
+    (trial,) = (code.partition("$ sudo")[0] for _, _, code in BLOCKS if "CLONE[arp]" in code)
+    (tmp_path / "try.yaml").write_text(TRIAL)
+    commands = re.sub(r"(?m)^\$ ", "", console + trial) + ".venv/bin/kubevip plugins"
+    commands = commands.replace("'CLONE", f"'{clone}").replace("CLONE", shlex.quote(str(clone)))
     variables = {**offline, "PATH": f"{os.path.dirname(sys.executable)}:{offline['PATH']}"}
     result = subprocess.run(
         ["sh", "-ec", commands], capture_output=True, text=True, check=False, cwd=tmp_path, env=variables

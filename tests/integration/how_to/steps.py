@@ -251,6 +251,6 @@ ENVOY_IN_FRONT = "Put Envoy in front of your sites"
 NOT_RUN = {
     (HTTP, "Get certificates with certbot"): "certbot needs a CA on the internet",
     (CERTIFICATES, "Use DNS-01 for wildcards and internal sites"): "test_acme.py runs it, with a name server",
-    ("docs/how-to/extend/plugins.md", "4. Install and configure the plugin"): "the reader writes this plugin",
+    ("docs/how-to/extend/plugins.md", "5. Install and configure the plugin"): "the reader writes this plugin",
     ("docs/how-to/extend/plugins.md", "4. Test and configure the proxy"): "the reader writes this plugin",
 }
