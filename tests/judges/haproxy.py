@@ -90,7 +90,7 @@ class Clients:
         }
         for kind, context in self._contexts.items():
             context.check_hostname = False
-            context.load_verify_locations(folder / "ca.pem")
+            context.load_verify_locations(folder / "ca.crt")
             if kind != "none":
                 context.load_cert_chain(folder / "client.example.pem")
             if kind in ("1.2", "AES128"):

@@ -138,8 +138,8 @@ _BIND_OPTIONS = ("name one", "thread 1", "process 1", "defer-accept", "tfo", "tr
 _TLS_OPTIONS = (
     *("alpn h2,http/1.1", "ssl-min-ver TLSv1.3", "ssl-min-ver TLSv1.2", "no-sslv3 no-tlsv10 no-tlsv11 no-tls-tickets"),
     *("no-sslv3 no-tlsv10 no-tlsv11 no-tlsv12", "force-tlsv13", "ciphers ECDHE-ECDSA-AES256-GCM-SHA384"),
-    *("prefer-client-ciphers ciphersuites TLS_AES_128_GCM_SHA256", "verify required ca-file ca.pem"),
-    "verify optional ca-file {folder}/ca.pem",
+    *("prefer-client-ciphers ciphersuites TLS_AES_128_GCM_SHA256", "verify required ca-file ca.crt"),
+    "verify optional ca-file {folder}/ca.crt",
 )
 _HARMLESS = {
     "any": (
@@ -360,9 +360,9 @@ class _Writer:
         if kind == "http" and "ssl" not in lines + check and rng.random() < 0.25:
             trust = (
                 "verify none",
-                "ca-file ca.pem verifyhost inside.example",
-                "ca-file ca.pem verifyhost inside.example sni str(inside.example) ciphers ECDHE+AESGCM",
-                "ca-file ca.pem verifyhost wrong.example",
+                "ca-file ca.crt verifyhost inside.example",
+                "ca-file ca.crt verifyhost inside.example sni str(inside.example) ciphers ECDHE+AESGCM",
+                "ca-file ca.crt verifyhost wrong.example",
             )
             port, options = servers.HTTPS, ["ssl", rng.choice(trust[: 4 - bool(check)]) if self._verifies else ""]
         elif kind == "tcp" and "connect" not in lines and rng.random() < 0.4:
