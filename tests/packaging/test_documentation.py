@@ -151,7 +151,7 @@ WITH_REDIS = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("redis-serve
 
 @pytest.mark.process
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("name", ["inventory", "floating", pytest.param("redis", marks=WITH_REDIS)])
+@pytest.mark.parametrize("name", ["inventory", "floating", "heartbeat", pytest.param("redis", marks=WITH_REDIS)])
 def test_example_plugin_passes_its_test(name: str, tmp_path: Path) -> None:
     module = f"kubevip_{name}"
     plugin = text_of(f"examples/plugins/{module}.py")
