@@ -158,7 +158,8 @@ def test_archive_fails_over_in_an_empty_root(empty_root: Path) -> None:
 def test_archive_has_every_command_of_the_guides_for_machines(empty_root: Path) -> None:
     extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["entry-points"]["kubevip.extras"]
     of_plugins = {name.removeprefix("command.") for name in extras if name.startswith("command.")}
-    texts = [page.read_text() for page in (ROOT / "README.md", *ROOT.glob("docs/how-to/*/*.md"))]
+    guides = [page for page in ROOT.glob("docs/how-to/*/*.md") if page.parent.name != "maintain"]  # those use a clone
+    texts = [page.read_text() for page in (ROOT / "README.md", *guides)]
     text = "".join(text for text in texts if "kubectl" not in text or "bare-metal.md" in text)
     used = of_plugins.intersection(re.findall(r"(?:`|[$#] )kubevip ([\w-]+)", text))
     assert {"init", "apply", "import"} < used
@@ -170,7 +171,7 @@ def test_archive_has_every_command_of_the_guides_for_machines(empty_root: Path) 
 @pytest.mark.netns
 def test_archive_loads_a_plugin_that_the_guides_command_has_installed(empty_root: Path, offline, tmp_path) -> None:
     guide = (ROOT / "docs/how-to/extend/plugins.md").read_text()
-    command = re.search(r"^\| a package .*`python3 (.*)`", guide, re.MULTILINE)[1]
+    command = re.search(r"^\| .* the archive \| `python3 (.*)`", guide, re.MULTILINE)[1]
     shutil.copytree(ROOT / "templates/plugin", tmp_path / "plugin")
     name = tomllib.loads((tmp_path / "plugin/pyproject.toml").read_text())["project"]["name"]
     run(sys.executable, *command.replace(" /", f" {empty_root}/").split(), cwd=tmp_path / "plugin", env=offline)

@@ -143,6 +143,7 @@ def test_challenges_reach_certbot_and_stray_ones_harm_nothing(tmp_path):
 @pytest.mark.netns
 def test_requests_reach_vaults_active_node(tmp_path):
     authority, name = Authority(tmp_path), "vault.example.org"
+    (tmp_path / "ca.pem").symlink_to(authority.file)  # the example's name
     context, health = authority.server(name), dict(zip(BACKENDS, (429, 200, 503), strict=True))
 
     def vault(address, request):
