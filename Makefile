@@ -1,5 +1,5 @@
 # make demo    three machines on this one, an address that survives: about a minute
-# make test    the quick tests: two to four minutes
+# make test    the quick tests: two minutes on two fast CPUs
 # make help    the rest
 
 PYTHON ?=
