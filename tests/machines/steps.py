@@ -1,4 +1,4 @@
-"""What an operator does on the machines: installs the package, forms a cluster, and applies a file."""
+"""Runs an operator's steps on the machines: installs the package, forms a cluster, and applies a file."""
 
 import re
 from contextlib import contextmanager

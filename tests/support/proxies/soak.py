@@ -1,4 +1,4 @@
-"""What the soak tests of the proxies share."""
+"""Measures and kills the worker processes of a proxy, for the soak tests."""
 
 from __future__ import annotations
 
