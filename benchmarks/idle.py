@@ -25,7 +25,7 @@ from report import Row, argument_parser, publish, row
 
 from kubevip_lab._commands.idle import measure_at_rest
 from kubevip_lab._network import sandbox
-from kubevip_lab._network.lab import open_lab, plan
+from kubevip_lab._network.lab import Lab, open_lab, plan
 from kubevip_lab._rounds.show import Show
 from kubevip_lab._subjects.joined import prepare_joined
 from kubevip_lab._subjects.kubevip import THIS_INSTALLATION
@@ -39,13 +39,17 @@ NODES_BY_ROLE = {"holder": 1, "follower": 2}
 
 
 def measure(program: tuple[str, ...], timing: str) -> dict[str, float]:
-    """Return the figures of the average node of each role, by case."""
     with TemporaryDirectory() as directory:
         prepare = partial(prepare_joined, directory=Path(directory), timing=timing, program=program)
         with open_lab(plan(), prepare) as lab:
             time.sleep(SETTLE_SECONDS)  # noqa: TID251 -- there is no event loop here
-            result = measure_at_rest(lab, Show(), seconds=SECONDS, timeout=30, timing=timing)
-            memory = {node: count_megabytes(daemon.tree()) for node, daemon in lab.subject.daemons.items()}
+            return measure_nodes(lab, timing, SECONDS)
+
+
+def measure_nodes(lab: Lab, timing: str, seconds: float) -> dict[str, float]:
+    """Return the figures of the average node of each role, by case."""
+    result = measure_at_rest(lab, Show(), seconds=seconds, timeout=30, timing=timing)
+    memory = {node: count_megabytes(daemon.tree()) for node, daemon in lab.subject.daemons.items()}
     figures = defaultdict[str, float](float)
     for it in result.processes:
         figures[f"{it.role}: CPU"] += it.cpu_percent / NODES_BY_ROLE[it.role]

@@ -29,13 +29,15 @@ _MOST_VOTERS = 5
 class JoinedSetup(Setup):
     """Each node has a directory of its own for its configuration and keys, as it would have /etc/kubevip."""
 
+    more_plugins: tuple[str, ...] = ()
+
     def find_file(self, node: str) -> Path:
         """Return the path of a node's configuration."""
         return self.directory / f"{node}-etc" / "config.yaml"
 
     def list_plugins(self, plan: Plan) -> list[str]:
         """Return the plugins that the nodes load."""
-        return [self.election, "arp", "tcp", "http", "nft", "cluster"]
+        return [self.election, "arp", "tcp", "http", "nft", "cluster", *self.more_plugins]
 
     def make_environment(self, node: str) -> dict[str, str]:
         """Return the environment in which a command finds the node's daemon and files."""
@@ -64,7 +66,12 @@ class JoinedSetup(Setup):
 
 
 def prepare_joined(
-    network: Network, plan: Plan, directory: Path, timing: str, program: tuple[str, ...] = THIS_INSTALLATION
+    network: Network,
+    plan: Plan,
+    directory: Path,
+    timing: str,
+    program: tuple[str, ...] = THIS_INSTALLATION,
+    more_plugins: tuple[str, ...] = (),
 ) -> Kubevip:
     """Make the cluster, which is a pair if the plan uses VRRP, and return it with its daemons running.
 
@@ -79,6 +86,7 @@ def prepare_joined(
         timing=timing,
         keys=directory,  # the nodes have certificates, which `init` and `join` make
         store=Store(),
+        more_plugins=more_plugins,
     )
     subject = Kubevip(setup=setup)
     first = network.hosts[next(iter(plan.nodes))]
