@@ -48,6 +48,21 @@ async def test_certificates_come_and_go_and_never_make_unfit(tmp_path, monkeypat
         tasks.cancel_scope.cancel()
 
 
+def test_poll_sees_a_replacement_but_examines_no_file(tmp_path, monkeypatch):
+    authority = Authority(tmp_path)
+    directory = tmp_path / "certificates"
+    directory.mkdir()
+    authority.issue("a.org").rename(directory / "a.org.pem")
+    files = module.Files(state_dir=tmp_path)
+    examined = []
+    monkeypatch.setattr(module, "_stamp", examined.append)  # as if everything happened in one tick of the clock
+    files._snapshots = files._read_all([AUTOMATIC])
+
+    renewed = authority.issue("a.org").rename(directory / "a.org.pem")
+    assert files._read(AUTOMATIC).texts[0] == renewed.read_text()
+    assert set(examined) == {str(directory)}
+
+
 def test_worker_loads_a_certificate_for_its_first_client(tmp_path, monkeypatch):
     """A worker that loaded a thousand at once would miss its pings, and be killed."""
     authority = Authority(tmp_path)

@@ -126,7 +126,7 @@ class Files:
         known = self._snapshots.get(files) or _Snapshot(None, self._inherited.pop(key_of(files), None))
         is_automatic = files == AUTOMATIC
         # The stamp is taken first, so that the next poll sees a change during the read.
-        stamp = _stamps((DIRECTORY, self._automatic_directory) if is_automatic else files)
+        stamp = _stamp_automatic(self._automatic_directory) if is_automatic else _stamps(files)
         if stamp == known.stamp and not known.problem:  # retry after an error, which may be temporary
             return known
         if is_automatic:
@@ -160,6 +160,19 @@ def _read_automatic(directory: str, previous: list[str]) -> tuple[list[str] | No
 
 def _find_usable(error: OSError) -> list[str] | None:
     return error.usable if isinstance(error, PemError) else None
+
+
+def _stamp_automatic(directory: str) -> object:
+    """Return a value that changes with the automatic certificates, without a `stat` for each of 1,000 files.
+
+    The agent replaces a file by renaming a new one. That changes the file's inode and the directory's time. The time
+    alone would miss a second change within one tick of the clock, and an inode's number can be used again.
+    """
+    try:
+        with os.scandir(directory) as entries:
+            return _stamp(directory), [entry.inode() for entry in entries]
+    except OSError:
+        return _stamp(directory)
 
 
 def _stamps(files: PemFiles) -> list[tuple[int, ...]]:
