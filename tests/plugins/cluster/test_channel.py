@@ -17,9 +17,10 @@ from kubevip_cluster._channel.connection import ChannelError
 from kubevip_cluster._channel.tls import load_member_context, make_joining_context
 from kubevip_cluster._commands.join import ask_to_join
 from kubevip_cluster._config import ClusterConfig, MemberConfig
+from kubevip_cluster._member import peers as peers_module
 from kubevip_cluster._member.admission import MAX_FAILURES
 from kubevip_cluster._member.daemon import Daemon
-from kubevip_cluster._member.observer import open_member
+from kubevip_cluster._member.observer import Member, open_member
 from kubevip_cluster._member.peers import Peers
 from kubevip_cluster._token import Token
 from kubevip_cluster._versions.store import Store
@@ -235,6 +236,25 @@ async def test_regular_requests_reconnect_only_after_a_restart(open_n1, keys, ha
                     assert (await peers.ask(["n1"], "rank"))["n1"]["number"] == 1
             assert len(handshakes) == starts
         assert isinstance((await peers.ask(["n1"], "rank"))["n1"], ChannelError)
+
+
+@pytest.mark.parametrize(
+    ("verb", "state", "expected"), [("exchange", "leader", 1), ("exchange", "unreachable", 3), ("status", "leader", 3)]
+)
+async def test_only_exchange_reuses_a_list_of_heard_members(keys, monkeypatch, verb, state, expected):
+    async def read_status():
+        reads.append(verb)
+        return {"elections": [{"members": [{"name": "n1", "address": "127.0.0.1:1", "state": state}]}]}
+
+    reads = []
+    monkeypatch.setattr(peers_module, "CACHE_FACTOR", 0)
+    config = ClusterConfig(port=free_port(), pki=keys / "n2")
+    host = evolve(make_host(keys), node_name="n2", status=read_status)
+    with closing(Peers(config, host, {})) as peers:
+        member = Member(config, host, None, peers, None)
+        for _ in range(3):
+            assert list(await member.ask_peers(verb, {}, None)) == ["n1"]
+    assert len(reads) == expected
 
 
 @pytest.mark.parametrize("names", [["ca.crt"], ["tls.crt", "tls.key"]])

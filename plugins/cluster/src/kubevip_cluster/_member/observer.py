@@ -126,7 +126,9 @@ class Member:
 
     async def ask_peers(self, verb: str, args: Message, node: str | None) -> Mapping[str, object]:
         """Send a request to the other members; see `kubevip.abc.SupportsPeers`."""
-        await self._peers.refresh()
+        # An idle agent repeats `exchange`, and listing the members costs more than that request.
+        if not (verb == "exchange" and self._peers.has_heard_all_within(2 * COMPARE_SECONDS)):
+            await self._peers.refresh()
         endpoints = self._peers.endpoints
         if node is None:
             silent = dict.fromkeys(

@@ -8,6 +8,7 @@ which the election does not run.
 from __future__ import annotations
 
 import logging
+import math
 from contextlib import suppress
 from functools import partial
 from ipaddress import ip_address
@@ -64,6 +65,7 @@ class Peers:
         self.virtual_ips: Sequence[str] = ()  # the first few, as of the last `refresh`
         self._probed: set[str] = set()
         self.removed = frozenset[str]()  # no members, even if a record or an election still has them
+        self._refreshed_at = -math.inf
         self._fresh_until = 0.0
         self._refreshing = Lock()
         self._thread = CapacityLimiter(1)
@@ -101,6 +103,10 @@ class Peers:
         """The members that the election did not hear at the last `refresh`."""
         return frozenset(row.name for election in self._elections for row in election.members if not row.is_heard)
 
+    def has_heard_all_within(self, seconds: float) -> bool:
+        """Return whether a `refresh` within the last `seconds` has found other members, and none that is unheard."""
+        return current_time() < self._refreshed_at + seconds and bool(self.endpoints) and not self.unheard
+
     async def refresh(self) -> None:
         """Ask the elections for their members, unless the last answer is recent."""
         async with self._refreshing:
@@ -109,6 +115,7 @@ class Peers:
                 status = await self._host.status()
                 self._elections = [read_row(ElectionRow, row) for row in rows(status, "elections")]
                 self.virtual_ips = list(_list_virtual_ips(status))
+                self._refreshed_at = began
                 self._fresh_until = began + min((current_time() - began) * CACHE_FACTOR, ANSWER_SECONDS)
                 await self._record(dict(_list_addresses(self._elections)) or self._recorded)
 
