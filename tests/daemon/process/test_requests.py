@@ -274,6 +274,8 @@ async def test_drain_of_another_node_never_drains_this_one(rig: Rig) -> None:
         tasks.start_soon(rig.observers.follow, "channel", Channel())
         await sleep(0.1)
         assert await rig.ask("drain", node="n2") == "drain n2"
+        request = Request(verb="peers", args={"verb": "exchange", "node": "n2"})
+        assert await rig.requests.answer(request) == {"n2": {"answer": "exchange n2"}}
         with pytest.raises(ControlError, match="expected one of"):
             await rig.requests.answer(Request(verb="peers", args={"verb": "drain"}))
         tasks.cancel_scope.cancel()

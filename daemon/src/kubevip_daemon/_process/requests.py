@@ -109,7 +109,8 @@ class Requests:
             case "stop":
                 return self._process.stop()
             case "peers":
-                return await self._ask_peers(_read_text(request.args, "verb"), part(request.args, "args"))
+                node = text(request.args, "node") or None
+                return await self._ask_peers(_read_text(request.args, "verb"), part(request.args, "args"), node)
             case "move":
                 return await self._move(_read_text(request.args, "group"), _read_text(request.args, "to"))
             case "drain":
@@ -132,11 +133,11 @@ class Requests:
             raise ControlError(f"{kind.value} {request.name!r} answers no requests")
         return await service.request(request.verb, request.args)
 
-    async def _ask_peers(self, verb: str, args: Mapping[str, object]) -> object:
-        """Return the "answer" or the "error" of each other member, by name; nothing if no observer can ask them."""
+    async def _ask_peers(self, verb: str, args: Mapping[str, object], node: str | None) -> object:
+        """Return the "answer" or the "error" of `node` or of all other members, by name; nothing without a channel."""
         if verb not in _VERBS_FOR_PEERS:
             raise ControlError(f"expected one of {', '.join(_VERBS_FOR_PEERS)}, got {verb!r}")
-        answers = await self._observers.ask_peers(verb, args)
+        answers = await self._observers.ask_peers(verb, args, node)
         return {
             name: {"error": str(it)} if isinstance(it, KubevipError) else {"answer": it} for name, it in answers.items()
         }
