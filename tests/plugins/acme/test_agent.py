@@ -41,6 +41,8 @@ class World:
         self.accounts = set()
         self.outcomes = {}  # by name: an error, or "hang"
         self.agents = {}
+        self.asked = []
+        self.request_sizes = []
 
     async def make_account_key(self):
         return f"account {Random().random()}"
@@ -62,8 +64,12 @@ class World:
 
     def connect(self, node):
         def request(verb, args):
-            assert len(json.dumps(args)) < REQUEST_LIMIT - 1000
+            self.request_sizes.append(len(json.dumps(args)))
+            assert self.request_sizes[-1] < REQUEST_LIMIT - 1000
             others = {name: it for name, it in self.agents.items() if name != node}
+            if args.get("node"):
+                others = {args["node"]: others[args["node"]]}
+            self.asked += others
             return {
                 name: {"answer": from_thread.run(it.request, args["verb"], args["args"])} for name, it in others.items()
             }
@@ -227,6 +233,49 @@ async def test_bad_disk_is_reported_and_written_later(world):
 async def test_node_without_members_says_so(world):
     async with world.open("n1", configure("a.org")):
         assert world.list_problems("n1") == [("acme-missing", "a.org"), ("acme-unshared",)]
+
+
+async def test_members_that_agree_send_one_short_request(world):
+    records = [Record(LETS_ENCRYPT, f"s{it}.org", "pem", world.now, world.now + DAY) for it in range(50)]
+    async with world.open("n1", configure("a.org")) as first, world.open("n2", configure("a.org")) as second:
+        await first.merge(records)
+        await second.merge(reversed(records))
+        world.request_sizes.clear()
+        await world.agents["n2"]._members.exchange()
+        (size,) = world.request_sizes
+        assert size < 100
+
+        await first.merge([records[7]._replace(revision=1)])
+        await world.agents["n2"]._members.exchange()
+        assert second.get("s7.org").revision == 1
+
+
+async def test_older_records_do_not_hide_a_newer_one(world):
+    old = [Record(LETS_ENCRYPT, f"s{it}.org", "pem", world.now, world.now + DAY) for it in range(120)]
+    new = [it._replace(revision=1) for it in old]
+    async with world.open("n1", configure("a.org")) as first, world.open("n2", configure("a.org")) as second:
+        await first.merge([*old[:-1], new[-1]])
+        await second.merge([*new[:-1], old[-1]])
+        await world.agents["n2"]._members.exchange()
+        assert list(second.records.values()) == new
+
+
+async def test_new_member_fetches_from_one_member(world):
+    records = [Record(LETS_ENCRYPT, f"s{it}.org", "pem", world.now, world.now + DAY) for it in range(50)]
+    async with world.open("n1", configure("a.org")) as first, world.open("n2", configure("a.org")) as second:
+        await first.merge(records)
+        await second.merge(records)
+        world.asked.clear()
+        async with world.open("n3", configure("a.org")) as third:
+            assert third.records == first.records
+        assert world.asked.count("n2") == 1
+
+
+async def test_restarted_node_has_one_copy_of_a_certificate(world):
+    async with world.open("n1", configure("a.org"), is_holder=True):
+        await until(lambda: world.list_served("n1"), ["a.org"])
+    async with world.open("n1", configure("a.org")) as store:
+        assert store._on_disk["a.org.pem"] is store.get("a.org").pem
 
 
 @pytest.mark.computing

@@ -1,9 +1,11 @@
 """Copies the records between the members, over the cluster's channel, which has mutual TLS.
 
-One request, `exchange`, does all of it. The caller lists the digests of its records, and may add records that it has
-just changed. The member keeps these, and answers with the records that the caller lacks. Every member calls regularly,
-which serves those that return or join. The holder also calls before and after each order, so that a failover loses at
-most the order that is under way.
+One request, `exchange`, does all of it. The caller may send records that it has just changed. The member keeps these,
+and answers with a hash of all its records. If the caller has another hash, it calls that member again with the digests
+of its records, and gets the records that it lacks.
+
+Every member calls regularly, which serves those that return or join. The holder also calls before and after each order,
+so that a failover loses at most the order that is under way.
 """
 
 from __future__ import annotations
@@ -32,10 +34,10 @@ logger = logging.getLogger("kubevip.acme")
 FIRST_PAUSE_SECONDS = 0.25
 MAX_PAUSE_SECONDS = 10.0
 
-#: A request to the control socket holds 64 KiB. Records beyond this number are merely sent again.
-MAX_DIGESTS = 2500
-#: A member has only seconds for its answer, so a caller that lacks more asks again.
-MAX_RECORDS_IN_ANSWER = 100
+#: A request to the control socket holds 64 KiB. This is enough for 1,000 names at two CAs, in two revisions.
+MAX_DIGESTS = 4000
+#: A caller that lacks more asks again. Both sides copy an answer several times, and Python keeps that memory.
+MAX_RECORDS_IN_ANSWER = 20
 
 
 def find_agent(status: Mapping[str, object]) -> str:
@@ -72,34 +74,43 @@ class Members:
     async def exchange(self, *changed: Record) -> None:
         """Give `changed` to the members that answer, and fetch what this node lacks."""
         try:
-            while await self._exchange_once(changed):
-                changed = ()
+            answers = await self._ask({"records": [it._asdict() for it in changed]})
+            for member, answer in answers.items():
+                if answer.get("summary") != self._store.summarize():
+                    await self._fetch(member)
         except KubevipError as error:  # the daemon is starting or stopping
             logger.debug("cannot ask the other members: %s", error)
 
     async def answer(self, args: Mapping[str, object]) -> Mapping[str, object]:
         """Answer the `exchange` of another member."""
         await self._store.merge(_read_records(args))
+        if "digests" not in args:
+            return {"summary": self._store.summarize()}
         known = set(map(str, items(args, "digests")))
         lacking = (self._store.records[key] for key, digest in self._store.digests.items() if digest not in known)
         return {"records": [it._asdict() for it in islice(lacking, MAX_RECORDS_IN_ANSWER)]}
 
-    async def _exchange_once(self, changed: Iterable[Record]) -> bool:
-        """Return whether a member had anything new."""
+    async def _fetch(self, member: str) -> None:
+        """Merge all records in which a member differs."""
+        seen = set(self._store.digests.values())  # will also have older records, which must not fill each answer
+        while True:
+            answers = await self._ask({"digests": list(islice(seen, MAX_DIGESTS))}, member)
+            unseen = [it for it in _read_records(part(answers, member)) if it.digest not in seen]
+            if not unseen:
+                return
+            seen.update(it.digest for it in unseen)
+            await self._store.merge(unseen)
+
+    async def _ask(self, args: Mapping[str, object], member: str = "") -> dict[str, Mapping[str, object]]:
+        """Send `exchange` to one member, or to all. Return the answers by member, without the errors."""
         self._agent_name = self._agent_name or find_agent(await self._host.status())
-        args = {
-            "agent": self._agent_name,
-            "digests": list(islice(self._store.digests.values(), MAX_DIGESTS)),
-            "records": [it._asdict() for it in changed],
-        }
-        request = {"verb": "exchange", "args": args}
+        request = {"verb": "exchange", "args": {"agent": self._agent_name, **args}, "node": member}
         result = await to_thread.run_sync(
             self._daemon.request, "peers", request, abandon_on_cancel=True, limiter=self._threads
         )
-        answers = part({"answers": result}, "answers")
-        self.are_unknown = not answers
-        received = (it for name in answers for it in _read_records(part(part(answers, name), "answer")))
-        return await self._store.merge(received)
+        results = part({"results": result}, "results")
+        self.are_unknown = not results
+        return {name: answer for name in results if (answer := part(part(results, name), "answer"))}
 
 
 def _read_records(message: Mapping[str, object]) -> Iterable[Record]:

@@ -55,6 +55,10 @@ class Store:
         self._handled_changes = Latest(0)
         self._thread = CapacityLimiter(1)
 
+    def summarize(self) -> str:
+        """Return a hash of all records. A later version of kubevip has to compute the same."""
+        return sha256("".join(sorted(self.digests.values())).encode()).hexdigest()[:16]
+
     def get(self, name: str) -> Record:
         """Return the record of a name at the configured CA; an empty one if there is none."""
         return self.records.get((self.config.directory, name)) or Record(self.config.directory, name)
@@ -163,7 +167,8 @@ def save_private_file(path: Path, text: str, *, sync: bool) -> None:
 
 
 def _read_files(directory: Path) -> _Files:
-    files: _Files = {path.name: path.read_text(errors="replace") for path in directory.glob("*.pem")}
+    files: _Files = {}
+    pems: dict[str, str] = {}  # lets a served file and its record share one string
     for path in directory.glob("acme/*.json"):
         try:
             record = read_record(json.loads(path.read_bytes()))
@@ -173,4 +178,8 @@ def _read_files(directory: Path) -> _Files:
             logger.warning("%s is damaged, and is ignored", path)
         else:
             files[f"acme/{path.name}"] = record
+            pems[record.pem] = record.pem
+    for path in directory.glob("*.pem"):
+        pem = path.read_text(errors="replace")
+        files[path.name] = pems.get(pem, pem)
     return files
