@@ -12,6 +12,8 @@ agent copies them to the others. Memory is counted as in `idle.py`.
 from __future__ import annotations
 
 import json
+import socket
+import ssl
 import time
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ProcessPoolExecutor
@@ -36,7 +38,7 @@ from kubevip_acme._config import AcmeConfig
 from kubevip_acme._records import Record
 from kubevip_acme._store import Store
 from kubevip_lab._network import sandbox
-from kubevip_lab._network.lab import Plan, open_lab, plan
+from kubevip_lab._network.lab import VIP, Lab, Plan, open_lab, plan
 from kubevip_lab._network.network import Network
 from kubevip_lab._subjects.joined import JoinedSetup, prepare_joined
 from kubevip_lab._subjects.kubevip import Kubevip
@@ -100,6 +102,16 @@ def prepare(network: Network, layout: Plan, directory: Path, records: Sequence[R
     return subject
 
 
+def check_certificates(lab: Lab, directory: Path, records: Sequence[Record]) -> None:
+    """Raise an error unless each node has all certificates, and a client gets the last one."""
+    for node in lab.nodes:
+        if len(list((directory / node).glob("certificates/*.pem"))) != len(records):
+            raise KubevipError(f"{node} lacks certificates")
+    context = ssl.create_default_context(cadata=records[-1].pem)
+    with lab.client.entered(), socket.create_connection((str(VIP), 443), 5) as plain:
+        context.wrap_socket(plain, server_hostname=records[-1].name).close()
+
+
 def measure(records: Sequence[Record], has_plugin: bool) -> dict[str, float]:
     """Return the figures of the average node of each role, by case."""
     with TemporaryDirectory() as directory:
@@ -109,9 +121,7 @@ def measure(records: Sequence[Record], has_plugin: bool) -> dict[str, float]:
             BOTH_CLUSTERS.wait()
             figures = measure_nodes(lab, TIMING, SECONDS)
             BOTH_CLUSTERS.wait()
-            for node in lab.nodes:
-                if len(list(Path(directory, node).glob("certificates/*.pem"))) != len(records):
-                    raise KubevipError(f"{node} lacks certificates")
+            check_certificates(lab, Path(directory), records)
     return figures
 
 
@@ -140,7 +150,7 @@ def run(count: int, rounds: int) -> Sequence[Row]:
 
 
 if __name__ == "__main__":
-    parser = argument_parser(__doc__, rounds=3)
+    parser = argument_parser(__doc__, rounds=5)
     parser.add_argument("--names", type=int, nargs="+", default=[2, 100, 1000], metavar="N")
     options = parser.parse_args()
     publish([it for count in options.names for it in run(count, options.rounds)], options.json)
