@@ -48,18 +48,20 @@ async def test_certificates_come_and_go_and_never_make_unfit(tmp_path, monkeypat
         tasks.cancel_scope.cancel()
 
 
-def test_poll_sees_a_replacement_but_examines_no_file(tmp_path, monkeypatch):
+@pytest.mark.parametrize("name", ["a.org", "b.org"])
+def test_poll_sees_a_rename_but_examines_no_file(tmp_path, monkeypatch, name):
     authority = Authority(tmp_path)
     directory = tmp_path / "certificates"
     directory.mkdir()
     authority.issue("a.org").rename(directory / "a.org.pem")
+    unfinished = authority.issue(name).rename(directory / f"{name}.pem.new")
     files = module.Files(state_dir=tmp_path)
     examined = []
     monkeypatch.setattr(module, "_stamp", examined.append)  # as if everything happened in one tick of the clock
     files._snapshots = files._read_all([AUTOMATIC])
 
-    renewed = authority.issue("a.org").rename(directory / "a.org.pem")
-    assert files._read(AUTOMATIC).texts[0] == renewed.read_text()
+    finished = unfinished.rename(directory / f"{name}.pem")
+    assert finished.read_text() in files._read(AUTOMATIC).texts
     assert set(examined) == {str(directory)}
 
 

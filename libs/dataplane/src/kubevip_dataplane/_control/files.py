@@ -165,12 +165,12 @@ def _find_usable(error: OSError) -> list[str] | None:
 def _stamp_automatic(directory: str) -> object:
     """Return a value that changes with the automatic certificates, without a `stat` for each of 1,000 files.
 
-    The agent replaces a file by renaming a new one. That changes the file's inode and the directory's time. The time
-    alone would miss a second change within one tick of the clock, and an inode's number can be used again.
+    An agent writes each file by renaming a new one (see `CertifiedName`), which changes the inodes and the directory's
+    time. Both are needed: two changes can fall into one tick of the clock, and an inode's number can be used again.
     """
     try:
         with os.scandir(directory) as entries:
-            return _stamp(directory), [entry.inode() for entry in entries]
+            return _stamp(directory), [entry.inode() for entry in entries if entry.name.endswith(".pem")]
     except OSError:
         return _stamp(directory)
 
