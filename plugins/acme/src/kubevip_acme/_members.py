@@ -92,12 +92,13 @@ class Members:
 
     async def _fetch(self, member: str) -> None:
         """Merge all records in which a member differs."""
-        seen = set(self._store.digests.values())  # will also have older records, which must not fill each answer
+        seen = set(self._store.digests.values())
         while True:
             answers = await self._ask({"digests": list(islice(seen, MAX_DIGESTS))}, member)
             unseen = [it for it in _read_records(part(answers, member)) if it.digest not in seen]
             if not unseen:
                 return
+            # The store rejects older records. They count as seen too, or the member would send them again and again.
             seen.update(it.digest for it in unseen)
             await self._store.merge(unseen)
 

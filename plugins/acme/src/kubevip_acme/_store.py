@@ -63,17 +63,14 @@ class Store:
         """Return the record of a name at the configured CA; an empty one if there is none."""
         return self.records.get((self.config.directory, name)) or Record(self.config.directory, name)
 
-    async def merge(self, records: Iterable[Record]) -> bool:
-        """Keep those of `records` that outrank the known ones. Return whether there were any."""
-        has_changed = False
+    async def merge(self, records: Iterable[Record]) -> None:
+        """Keep those of `records` that outrank the known ones."""
         async for record in in_turns(records):
             known = self.records.get(record.key)
             if is_needed(record, self.config, self._clock()) and (known is None or record.rank > known.rank):
                 self.records[record.key] = record
                 self.digests[record.key] = record.digest
                 self._note_change()
-                has_changed = True
-        return has_changed
 
     def reconfigure(self, config: AcmeConfig) -> bool:
         """Apply an edit; see `Host.on_reconfigure`."""
