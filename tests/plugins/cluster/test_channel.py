@@ -17,6 +17,7 @@ from kubevip_cluster._channel.connection import ChannelError
 from kubevip_cluster._channel.tls import load_member_context, make_joining_context
 from kubevip_cluster._commands.join import ask_to_join
 from kubevip_cluster._config import ClusterConfig, MemberConfig
+from kubevip_cluster._member import observer
 from kubevip_cluster._member import peers as peers_module
 from kubevip_cluster._member.admission import MAX_FAILURES
 from kubevip_cluster._member.daemon import Daemon
@@ -254,7 +255,11 @@ async def test_only_exchange_reuses_a_list_of_heard_members(keys, monkeypatch, v
         member = Member(config, host, None, peers, None)
         for _ in range(3):
             assert list(await member.ask_peers(verb, {}, None)) == ["n1"]
-    assert len(reads) == expected
+        assert len(reads) == expected
+
+        monkeypatch.setattr(observer, "COMPARE_SECONDS", 0)
+        await member.ask_peers(verb, {}, None)
+        assert len(reads) == expected + 1
 
 
 @pytest.mark.parametrize("names", [["ca.crt"], ["tls.crt", "tls.key"]])

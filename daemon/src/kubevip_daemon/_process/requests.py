@@ -134,7 +134,10 @@ class Requests:
         return await service.request(request.verb, request.args)
 
     async def _ask_peers(self, verb: str, args: Mapping[str, object], node: str | None) -> object:
-        """Return the "answer" or the "error" of `node` or of all other members, by name; nothing without a channel."""
+        """Return the "answer" or the "error" of `node`, or of each other member, by name.
+
+        The result is empty if no observer can ask them.
+        """
         if verb not in _VERBS_FOR_PEERS:
             raise ControlError(f"expected one of {', '.join(_VERBS_FOR_PEERS)}, got {verb!r}")
         answers = await self._observers.ask_peers(verb, args, node)
