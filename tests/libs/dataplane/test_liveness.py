@@ -1,6 +1,8 @@
 from __future__ import annotations
 
 import io
+import socket
+from itertools import count as count_from
 
 import pytest
 
@@ -12,6 +14,12 @@ from kubevip_dataplane._control.workers.spawn import (
     PING_SECONDS,
     Liveness,
 )
+from kubevip_dataplane._messages import Decoder, encode
+from kubevip_dataplane._worker import session
+from kubevip_dataplane._worker.loop import Loop
+
+PING = encode({"do": "ping"})
+COMMAND = encode({"do": "close", "id": "unknown"})
 
 
 def asked(liveness: Liveness, waits: float | None = 0.0) -> int:
@@ -45,6 +53,27 @@ def test_one_answer_is_enough_for_all_probes() -> None:
     for _ in range(1000):
         assert liveness.count_ping(0.0)
         liveness.record_answer()
+
+
+@pytest.mark.parametrize(
+    ("received", "step_seconds", "pongs"),
+    [
+        pytest.param([PING, COMMAND * 3], 0, 1, id="quick"),
+        pytest.param([PING, COMMAND * 3], 1, 4, id="slow commands"),
+        pytest.param([PING, COMMAND[:5], COMMAND[5:10]], 1, 3, id="slow message"),
+        pytest.param([COMMAND * 3, PING], 1, 1, id="start"),
+    ],
+)
+def test_busy_worker_answers_before_the_ping_arrives(monkeypatch, received, step_seconds, pongs) -> None:
+    monkeypatch.setattr(session, "monotonic", count_from(0, step_seconds).__next__, raising=False)
+    ours, theirs = socket.socketpair()
+    loop = Loop()
+    with ours, theirs, loop._epoll:
+        worker = session.Session(loop, theirs, None)
+        for data in received:
+            ours.sendall(data)
+            worker._read()
+        assert Decoder().feed(ours.recv(1000)) == [{"do": "pong"}] * pongs
 
 
 @pytest.mark.anyio

@@ -22,7 +22,7 @@ worker -> control
                       most one a second. The optional lastError is logged when it changes
 `checked`             id, found ({key: reason, "" if it passed}), problem: the results of a `watch` that have changed
 `closed`              id: nothing listens and nothing is relayed any more
-`pong`                no fields: the answer to `ping`
+`pong`                no fields: the answer to `ping`. A worker also sends it while commands keep it busy
 ====================  ==================================================================================
 
 A backend is `{key, host, port, weight, isBackup, name, isEncrypted, illness, isUnchecked}`. `key` is opaque, `host` is

@@ -10,6 +10,7 @@ from __future__ import annotations
 import select
 import socket
 from collections import deque
+from time import monotonic
 from typing import TYPE_CHECKING, Protocol, cast
 
 from kubevip_dataplane._backends.target import Target
@@ -24,6 +25,9 @@ if TYPE_CHECKING:
 
 #: The minimum time between two reports of a listener's health.
 HEALTH_SECONDS = 1.0
+
+#: A worker that is busy with commands sends `pong` this often. That has to be shorter than the time between two pings.
+PONG_SECONDS = 0.1
 
 _CHUNK_BYTES = 64 << 10
 _MAX_SOCKETS = 64
@@ -91,6 +95,7 @@ class Session:
         self._sockets: deque[int] = deque()  # received descriptors, each for the next `open`
         self._listeners: dict[str, _Entry] = {}
         self._unsent = bytearray()
+        self._last_pong_at: float | None = None
         self._is_ending = False
         channel.setblocking(False)
         loop.add(channel.fileno(), self, select.EPOLLIN)
@@ -116,14 +121,30 @@ class Session:
             if not data:
                 self.end()
                 return
-            for message in self._decoder.feed(data):
+            messages = self._decoder.feed(data)
+            if not messages:
+                self._show_progress()
+            for message in messages:
                 self._certificates.put_back(message)
-                self._run_command(message)
+                if message["do"] == "ping":
+                    self._send_pong()
+                else:
+                    self._show_progress()
+                    self._run_command(message)
+
+    def _show_progress(self) -> None:
+        """Keep the control process from killing this worker while a ping waits behind megabytes of commands.
+
+        Not before the first ping, because the first answer ends the longer time that a worker has for its start.
+        """
+        if self._last_pong_at is not None and monotonic() >= self._last_pong_at + PONG_SECONDS:
+            self._send_pong()
+
+    def _send_pong(self) -> None:
+        self._last_pong_at = monotonic()
+        self.send({"do": "pong"})
 
     def _run_command(self, message: Message) -> None:
-        if message["do"] == "ping":
-            self.send({"do": "pong"})
-            return
         name = str(message["id"])
         match message["do"]:
             case "open":
