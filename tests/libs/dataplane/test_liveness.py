@@ -55,6 +55,18 @@ def test_one_answer_is_enough_for_all_probes() -> None:
         liveness.record_answer()
 
 
+@pytest.fixture
+def worker():
+    """A worker's session, with the other end of its connection in `control`."""
+    ours, theirs = socket.socketpair()
+    ours.setblocking(False)
+    loop = Loop()
+    with ours, theirs, loop._epoll:
+        worker = session.Session(loop, theirs, None)
+        worker.control = ours
+        yield worker
+
+
 @pytest.mark.parametrize(
     ("received", "step_seconds", "pongs"),
     [
@@ -64,16 +76,22 @@ def test_one_answer_is_enough_for_all_probes() -> None:
         pytest.param([COMMAND * 3, PING], 1, 1, id="start"),
     ],
 )
-def test_busy_worker_answers_before_the_ping_arrives(monkeypatch, received, step_seconds, pongs) -> None:
-    monkeypatch.setattr(session, "monotonic", count_from(0, step_seconds).__next__, raising=False)
-    ours, theirs = socket.socketpair()
-    loop = Loop()
-    with ours, theirs, loop._epoll:
-        worker = session.Session(loop, theirs, None)
-        for data in received:
-            ours.sendall(data)
-            worker._read()
-        assert Decoder().feed(ours.recv(1000)) == [{"do": "pong"}] * pongs
+def test_busy_worker_answers_before_the_ping_arrives(worker, monkeypatch, received, step_seconds, pongs) -> None:
+    monkeypatch.setattr(session, "monotonic", count_from(0, step_seconds).__next__)
+    for data in received:
+        worker.control.sendall(data)
+        worker._read()
+    assert Decoder().feed(worker.control.recv(1000)) == [{"do": "pong"}] * pongs
+
+
+@pytest.mark.parametrize("size", [0, 1 << 22], ids=["sent", "backed up"])
+def test_busy_worker_is_heard_again_after_a_report(worker, monkeypatch, size) -> None:
+    monkeypatch.setattr(session, "monotonic", count_from().__next__)
+    worker.send({"do": "health", "problem": "x" * size})
+    worker.control.recv(1 << 23)
+    worker.control.sendall(COMMAND)
+    worker._read()
+    assert worker.control.recv(1)
 
 
 @pytest.mark.anyio

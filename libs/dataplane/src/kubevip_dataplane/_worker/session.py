@@ -95,7 +95,7 @@ class Session:
         self._sockets: deque[int] = deque()  # received descriptors, each for the next `open`
         self._listeners: dict[str, _Entry] = {}
         self._unsent = bytearray()
-        self._last_pong_at: float | None = None
+        self._flushed_at: float | None = None
         self._is_ending = False
         channel.setblocking(False)
         loop.add(channel.fileno(), self, select.EPOLLIN)
@@ -127,7 +127,7 @@ class Session:
             for message in messages:
                 self._certificates.put_back(message)
                 if message["do"] == "ping":
-                    self._send_pong()
+                    self.send({"do": "pong"})
                 else:
                     self._show_progress()
                     self._run_command(message)
@@ -135,14 +135,14 @@ class Session:
     def _show_progress(self) -> None:
         """Keep the control process from killing this worker while a ping waits behind megabytes of commands.
 
-        Not before the first ping, because the first answer ends the longer time that a worker has for its start.
+        Any message does that. It must not be the first one, which ends the longer time that a worker has for its start.
         """
-        if self._last_pong_at is not None and monotonic() >= self._last_pong_at + PONG_SECONDS:
-            self._send_pong()
-
-    def _send_pong(self) -> None:
-        self._last_pong_at = monotonic()
-        self.send({"do": "pong"})
+        if self._flushed_at is None or monotonic() < self._flushed_at + PONG_SECONDS:
+            return
+        if self.is_backed_up:
+            self._flush()
+        else:
+            self.send({"do": "pong"})
 
     def _run_command(self, message: Message) -> None:
         name = str(message["id"])
@@ -217,6 +217,7 @@ class Session:
     def _flush(self) -> None:
         if self._is_ending:
             return
+        self._flushed_at = monotonic()
         was_waiting = self.is_backed_up
         try:
             while self._unsent:
