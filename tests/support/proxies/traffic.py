@@ -14,8 +14,14 @@ PATIENCE_SECONDS = 20.0
 def backend(port, context=None, *, host="0.0.0.0", answer=lambda head: (200, b"ok")):
     """Answer each head of HTTP on `port`, also behind a PROXY line; `answer` returns status and body."""
 
+    def wrap(plain):
+        if context is None:
+            return nullcontext(plain)
+        plain.recv(1, socket.MSG_PEEK)  # `wrap_socket` leaks the socket if a health check has already reset it
+        return context.wrap_socket(plain, True)
+
     def serve(plain):
-        with suppress(OSError), plain, context.wrap_socket(plain, True) if context else nullcontext(plain) as sock:
+        with suppress(OSError), plain, wrap(plain) as sock:
             received = b""
             while data := sock.recv(65536):
                 head, is_whole, rest = (received := received + data).partition(b"\r\n\r\n")
