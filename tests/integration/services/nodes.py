@@ -82,10 +82,12 @@ class Nodes:
         except KubevipError:
             return False
 
-    def have_chosen_voters(self):
+    def count_voters(self):
         members = status(self.subject, min(self.running))["elections"][0].get("members") or ()
-        voters = [row for row in members if row["state"] in ("leader", "follower")]
-        return len(voters) >= (3 if len(self.running) >= 3 else 1)
+        return sum(row["state"] in ("leader", "follower") for row in members)
+
+    def have_chosen_voters(self):
+        return self.count_voters() >= (3 if len(self.running) >= 3 else 1)
 
     def read_record(self):
         return record_of(self.kubectl.get(SECRETS, "kube-system", "kubevip-services")) or EpochRecord()
@@ -230,6 +232,9 @@ class Nodes:
         self.settle()
         if self.is_raft:
             names = {self.names[machine] for machine in pair}
+            # On the way from three voters to one, two voters have the same record, and the next change clears it.
+            self.wait_for(lambda: self.count_voters() == 1, "the only voter of a pair")
+            self.pinger.pump(1)
             # Each node records its own lease, and only a node with a lease can be replaced.
             self.wait_for(lambda: (it := self.read_record()).voters == it.leased == names, "the record of a pair")
         self.power_off(pair[0])
