@@ -278,6 +278,27 @@ def test_partitioned_pair_agrees_on_a_wildcard():
     run_with_cluster(body)
 
 
+def test_pair_reports_a_name_that_only_one_machine_has():
+    def body(cluster):
+        cluster.form("--pair", "n2")
+        cluster.apply("n1", [SHOP])
+        cluster.wait_for_site(SHOP)
+        cluster.move("n1")
+        cluster.run("n1", f"sed -i 's/- {SHOP}/&\\n    - {BLOG}/' etc/kubevip/config.yaml; kubevip reload")
+        serial = cluster.wait_for_site(BLOG)
+        wait_until(lambda: cluster.list_problems("n1"), {("acme-differs", "n2")})
+        assert cluster.machines.run("n2", "kubevip status --check").returncode == 1
+
+        cluster.run("n1", "kubevip apply")
+        cluster.move("n2")
+        assert cluster.wait_for_site(BLOG) == serial
+        for node in ("n1", "n2"):
+            wait_until(lambda: cluster.list_problems(node) == set())  # noqa: B023
+        assert cluster.pebble.count_orders() == 2
+
+    run_with_cluster(body)
+
+
 def test_failovers_among_100_names_cost_one_order_each():
     names = [f"site{number:03}.example.org" for number in range(100)]
 

@@ -341,7 +341,7 @@ def test_table_has_a_fault_for_every_kind_of_problem():
     shown |= {"cluster-outdated", "cluster-file-changed", "cluster-key-rotation", "cluster-removed"}
     shown.add("cluster-removal-unsaved")
     # These need a CA; see tests/plugins/acme.
-    shown |= {"acme-failed", "acme-missing", "acme-unsaved", "acme-unshared"}
+    shown |= {"acme-differs", "acme-failed", "acme-missing", "acme-unsaved", "acme-unshared"}
     assert shown == {*ProblemKind, *declared}
 
 

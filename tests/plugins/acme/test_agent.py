@@ -14,7 +14,7 @@ from tests.support.waiting import until
 from kubevip.control import REQUEST_LIMIT
 from kubevip.errors import ControlError
 from kubevip.testing import make_host
-from kubevip_acme import _agent, _store
+from kubevip_acme import _agent, _members, _store
 from kubevip_acme._agent import AcmeAgent
 from kubevip_acme._ca import CaError
 from kubevip_acme._config import LETS_ENCRYPT, AcmeConfig
@@ -208,6 +208,28 @@ async def test_member_that_lacks_an_edit_keeps_the_record(world):
         await until(lambda: world.list_served("n2"), ["a.org"])
         standby.reconfigure(configure("a.org", "b.org"))
         await until(lambda: world.list_served("n2"), ["a.org", "b.org"])
+
+
+@pytest.mark.parametrize(
+    ("names", "differs"),
+    [(["a.org"], True), (["a.org", "c.org"], True), (["a.org", "b.org", "c.org"], True), (["B.org", "a.org"], False)],
+)
+async def test_member_with_other_names_is_reported_after_a_while(world, monkeypatch, names, differs):
+    config = configure("a.org", "b.org")
+
+    async def is_reported(after_seconds):
+        monkeypatch.setattr(_members, "current_time", lambda: after_seconds)
+        await world.agents["n1"]._members.exchange()
+        return ("acme-differs", "n2") in world.list_problems("n1")
+
+    async with world.open("n1", config), world.open("n2", configure(*names)) as second:
+        assert not await is_reported(0)
+        assert not await is_reported(1)  # an edit may be under way
+        assert await is_reported(10) is differs
+        second.reconfigure(config)
+        assert not await is_reported(20)
+        second.reconfigure(configure(*names))
+        assert not await is_reported(30)
 
 
 async def test_damaged_record_leaves_its_certificate(world):

@@ -99,6 +99,8 @@ class AcmeAgent:
             found.append(problems.describe_disk_error(self._store.disk_error))
         if self._members.are_unknown and config.group is not None and not self._host.is_alone(config.group):
             found.append(problems.describe_unknown_members())
+        if self._members.with_other_names:
+            found.append(problems.describe_other_names(self._members.with_other_names))
         return {"problem_details": [it._asdict() for it in found]}
 
     async def request(self, verb: str, args: Mapping[str, object]) -> object:

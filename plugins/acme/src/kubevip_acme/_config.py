@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from functools import cached_property
+from hashlib import sha256
 from pathlib import Path
 
 from attrs import field, frozen
@@ -111,6 +112,11 @@ class AcmeConfig:
     def hosts(self) -> frozenset[str]:
         """The names in lower case."""
         return frozenset(name.lower() for name in self.names)
+
+    @cached_property
+    def hosts_digest(self) -> str:
+        """A hash of `hosts`, which the members compare. A later version of kubevip has to compute the same."""
+        return sha256(" ".join(sorted(self.hosts)).encode()).hexdigest()[:16]
 
     def __attrs_post_init__(self) -> None:
         if not 1 <= len(self.names) <= MAX_NAMES:

@@ -2,7 +2,8 @@
 
 One request, `exchange`, does all of it. The caller may send records that it has just changed. The member keeps these,
 and answers with a hash of all its records. If the caller has another hash, it calls that member again with the digests
-of its records, and gets the records that it lacks.
+of its records, and gets the records that it lacks. The answer also has a hash of the member's `names`, because a member
+serves only the certificates of those, whatever records it has.
 
 Every member calls regularly, which serves those that return or join. The holder also calls before and after each order,
 so that a failover loses at most the order that is under way.
@@ -14,7 +15,7 @@ import logging
 from itertools import islice
 from typing import TYPE_CHECKING
 
-from anyio import CapacityLimiter, sleep, to_thread
+from anyio import CapacityLimiter, current_time, sleep, to_thread
 
 from kubevip.control import Client
 from kubevip.errors import ControlError, KubevipError
@@ -22,7 +23,7 @@ from kubevip.status import items, part, rows, text
 from kubevip_acme._records import read_record
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Iterable, Mapping, Sequence
 
     from kubevip import Host
     from kubevip_acme._records import Record
@@ -33,6 +34,8 @@ logger = logging.getLogger("kubevip.acme")
 #: The pause between two exchanges is short after the start, and doubles up to its maximum.
 FIRST_PAUSE_SECONDS = 0.25
 MAX_PAUSE_SECONDS = 10.0
+#: An edit reaches the members at slightly different times, so their names may differ for this long.
+EDIT_SECONDS = 5.0
 
 #: A request to the control socket holds 64 KiB. This is enough for 1,000 names at two CAs, in two revisions.
 MAX_DIGESTS = 4000
@@ -57,6 +60,9 @@ class Members:
     def __init__(self, host: Host, store: Store) -> None:
         self.are_unknown = False
         """Whether the daemon knew no other member at the last exchange."""
+        self.with_other_names: Sequence[str] = ()
+        """The members that have had other `names` than this node for longer than an edit takes."""
+        self._differing_since: dict[str, float] = {}  # by member
         self._host = host
         self._store = store
         self._daemon = Client(host.state_dir)
@@ -75,6 +81,7 @@ class Members:
         """Give `changed` to the members that answer, and fetch what this node lacks."""
         try:
             answers = await self._ask({"records": [it._asdict() for it in changed]})
+            self._compare_names(answers)
             for member, answer in answers.items():
                 if answer.get("summary") != self._store.summarize():
                     await self._fetch(member)
@@ -85,10 +92,17 @@ class Members:
         """Answer the `exchange` of another member."""
         await self._store.merge(_read_records(args))
         if "digests" not in args:
-            return {"summary": self._store.summarize()}
+            return {"summary": self._store.summarize(), "names": self._store.config.hosts_digest}
         known = set(map(str, items(args, "digests")))
         lacking = (self._store.records[key] for key, digest in self._store.digests.items() if digest not in known)
         return {"records": [it._asdict() for it in islice(lacking, MAX_RECORDS_IN_ANSWER)]}
+
+    def _compare_names(self, answers: Mapping[str, Mapping[str, object]]) -> None:
+        now = current_time()
+        own = self._store.config.hosts_digest
+        differing = sorted(member for member, answer in answers.items() if answer.get("names") != own)
+        self._differing_since = {member: self._differing_since.get(member, now) for member in differing}
+        self.with_other_names = [member for member in differing if now - self._differing_since[member] > EDIT_SECONDS]
 
     async def _fetch(self, member: str) -> None:
         """Merge all records in which a member differs."""

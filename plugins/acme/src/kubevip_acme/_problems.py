@@ -9,7 +9,7 @@ from kubevip.status import ProblemDetail, list_some
 from kubevip_acme._records import Record, choose_served
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterator, Mapping, Sequence
 
     from kubevip_acme._config import AcmeConfig
 
@@ -94,6 +94,14 @@ def describe_unknown_members() -> ProblemDetail:
     consequence = "after a failover, clients get no valid certificate until the new holder has ordered its own"
     remedy = "join the other machines, or configure the observer `cluster` on all of them"
     return ProblemDetail("acme-unshared", (), message, consequence, remedy)
+
+
+def describe_other_names(members: Sequence[str]) -> ProblemDetail:
+    """Return the problem of a node whose `names` differ from those of other members."""
+    message = f"the `names` differ from those on {list_some(members)}"
+    consequence = "while a member that lacks a name is the holder, clients get no valid certificate for it"
+    remedy = "give all members the same configuration, with `kubevip apply` if the cluster uses that command"
+    return ProblemDetail("acme-differs", tuple(members), message, consequence, remedy)
 
 
 def format_time(seconds: float) -> str:
