@@ -287,7 +287,7 @@ def test_pair_reports_a_name_that_only_one_machine_has():
         cluster.run("n1", f"sed -i 's/- {SHOP}/&\\n    - {BLOG}/' etc/kubevip/config.yaml; kubevip reload")
         serial = cluster.wait_for_site(BLOG)
         wait_until(lambda: cluster.list_problems("n1"), {("acme-differs", "n2")})
-        assert cluster.machines.run("n2", "kubevip status --check").returncode == 1
+        wait_until(lambda: cluster.list_problems("n2"), {("acme-differs", "n1")})
 
         cluster.run("n1", "kubevip apply")
         cluster.move("n2")

@@ -232,6 +232,19 @@ async def test_member_with_other_names_is_reported_after_a_while(world, monkeypa
         assert not await is_reported(30)
 
 
+async def test_report_of_other_names_ends_before_the_next_regular_exchange(world, monkeypatch):
+    monkeypatch.setattr(_members, "FIRST_PAUSE_SECONDS", DAY)
+    monkeypatch.setattr(_members, "DIFFERING_PAUSE_SECONDS", 0.01)
+    monkeypatch.setattr(_members, "EDIT_SECONDS", 0)
+    config = configure("a.org")
+    async with world.open("n1", config), world.open("n2", configure("b.org")) as second, create_task_group() as tasks:
+        tasks.start_soon(world.agents["n1"]._members.run)
+        await until(lambda: world.list_problems("n1"), [("acme-missing", "a.org"), ("acme-differs", "n2")])
+        second.reconfigure(config)
+        await until(lambda: world.list_problems("n1"), [("acme-missing", "a.org")])
+        tasks.cancel_scope.cancel()
+
+
 async def test_damaged_record_leaves_its_certificate(world):
     async with world.open("n1", configure("a.org"), is_holder=True):
         await until(lambda: world.list_served("n1"), ["a.org"])

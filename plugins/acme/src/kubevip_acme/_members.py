@@ -34,6 +34,8 @@ logger = logging.getLogger("kubevip.acme")
 #: The pause between two exchanges is short after the start, and doubles up to its maximum.
 FIRST_PAUSE_SECONDS = 0.25
 MAX_PAUSE_SECONDS = 10.0
+#: The pause while a member has other names, so that the problem ends soon after its repair.
+DIFFERING_PAUSE_SECONDS = 1.0
 #: An edit reaches the members at slightly different times, so their names may differ for this long.
 EDIT_SECONDS = 5.0
 
@@ -74,7 +76,7 @@ class Members:
         pause = FIRST_PAUSE_SECONDS
         while True:
             await self.exchange()
-            await sleep(pause)
+            await sleep(DIFFERING_PAUSE_SECONDS if self._differing_since else pause)
             pause = min(2 * pause, MAX_PAUSE_SECONDS)
 
     async def exchange(self, *changed: Record) -> None:
