@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from attrs import asdict, evolve, frozen
+from tests.support.waiting import wait_until
 
 from kubevip.errors import KubevipError
 from kubevip_lab._commands.demo import Demonstration
@@ -238,6 +239,8 @@ def test_lab_gives_up_at_once_when_a_daemon_has_ended(arena: Arena) -> None:
     def body() -> None:
         with arena.watched() as (lab, watch):
             wait_until_ready(lab, watch, TIMEOUT_SECONDS)
+            # A node looks ready with its first process, but handles SIGTERM only when it has started both.
+            wait_until(lambda: len(lab.subject.daemons["n2"].children()), 2)
             FAULTS["term"].inject(lab, "n2")
             watch.pump(1.0)
             wait_until_ready(lab, watch, 1000.0)
