@@ -539,6 +539,7 @@ class SupportsPeers(Protocol):
         - "history": the records of `Host.history`, as JSON.
         - "report": the answer of the observer `args["observer"]` to that verb.
         - "exchange": the answer of the agent `args["agent"]` to that verb and to `args`, which hold at most 64 KiB.
+          It is None if that agent does not run on the member.
         - "drain": the answer of the member's control socket to that verb.
 
         :raises KubevipError: when `node` is not a member.

@@ -318,6 +318,11 @@ async def test_impossible_request_is_refused_by_name(rig: Rig, request_: dict[st
             await rig.ask(**request_)
 
 
+async def test_exchange_with_an_agent_that_does_not_run_is_no_error(rig: Rig) -> None:
+    async with rig.running():
+        assert await rig.ask("exchange", kind="agent", name="sites") is None
+
+
 async def test_refusal_of_an_election_comes_through(rig: Rig) -> None:
     async with rig.running():
         with pytest.raises(ElectionError, match="'n9' is not a member"):

@@ -278,7 +278,7 @@ def test_partitioned_pair_agrees_on_a_wildcard():
     run_with_cluster(body)
 
 
-def test_pair_reports_a_name_that_only_one_machine_has():
+def test_pair_reports_a_name_or_an_agent_that_only_one_machine_has():
     def body(cluster):
         cluster.form("--pair", "n2")
         cluster.apply("n1", [SHOP])
@@ -294,6 +294,11 @@ def test_pair_reports_a_name_that_only_one_machine_has():
         assert cluster.wait_for_site(BLOG) == serial
         for node in ("n1", "n2"):
             wait_until(lambda: cluster.list_problems(node) == set())  # noqa: B023
+
+        file = cluster.machines.directory / "n1/etc/kubevip/config.yaml"
+        file.write_text(yaml.safe_dump(yaml.safe_load(file.read_text()) | {"agents": {}, "loadBalancers": []}))
+        cluster.run("n1", "kubevip reload")
+        wait_until(lambda: cluster.list_problems("n2"), {("acme-differs", "n1")})
         assert cluster.pebble.count_orders() == 2
 
     run_with_cluster(body)

@@ -232,6 +232,23 @@ async def test_member_with_other_names_is_reported_after_a_while(world, monkeypa
         assert not await is_reported(30)
 
 
+async def test_member_without_the_agent_is_reported_unless_it_is_unreachable(world, monkeypatch):
+    requests = []
+
+    def request(verb, args):
+        requests.append(args)
+        return {"n2": {"answer": None}, "n3": {"error": "no answer"}}
+
+    async with world.open("n1", configure("a.org")):
+        members = world.agents["n1"]._members
+        members._daemon.request = request
+        for now in (0, 10):
+            monkeypatch.setattr(_members, "current_time", lambda now=now: now)
+            await members.exchange()
+        assert world.list_problems("n1") == [("acme-missing", "a.org"), ("acme-differs", "n2")]
+        assert len(requests) == 2  # it has no records to fetch
+
+
 async def test_report_of_other_names_ends_before_the_next_regular_exchange(world, monkeypatch):
     monkeypatch.setattr(_members, "FIRST_PAUSE_SECONDS", DAY)
     monkeypatch.setattr(_members, "DIFFERING_PAUSE_SECONDS", 0.01)

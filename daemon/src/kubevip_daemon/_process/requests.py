@@ -127,6 +127,8 @@ class Requests:
         except ValueError:
             raise ControlError(f"there is no kind {request.kind!r}") from None
         service = self._reconciler.opened(kind, request.name or "")
+        if service is None and request.verb == "exchange":
+            return None  # after an error, the other member could not tell this node from one that is down
         if service is None:
             raise ControlError(f"{kind.value} {request.name!r} is not open here")
         if not isinstance(service, SupportsRequests):

@@ -63,7 +63,7 @@ class Members:
         self.are_unknown = False
         """Whether the daemon knew no other member at the last exchange."""
         self.with_other_names: Sequence[str] = ()
-        """The members that have had other `names` than this node for longer than an edit takes."""
+        """The members that have had other `names` than this node, or no agent, for longer than an edit takes."""
         self._differing_since: dict[str, float] = {}  # by member
         self._host = host
         self._store = store
@@ -85,7 +85,7 @@ class Members:
             answers = await self._ask({"records": [it._asdict() for it in changed]})
             self._compare_names(answers)
             for member, answer in answers.items():
-                if answer.get("summary") != self._store.summarize():
+                if answer and answer.get("summary") != self._store.summarize():
                     await self._fetch(member)
         except KubevipError as error:  # the daemon is starting or stopping
             logger.debug("cannot ask the other members: %s", error)
@@ -119,7 +119,10 @@ class Members:
             await self._store.merge(unseen)
 
     async def _ask(self, args: Mapping[str, object], member: str = "") -> dict[str, Mapping[str, object]]:
-        """Send `exchange` to one member, or to all. Return the answers by member, without the errors."""
+        """Send `exchange` to one member, or to all. Return the answers by member, without the errors.
+
+        The answer of a member that does not run the agent is empty.
+        """
         self._agent_name = self._agent_name or find_agent(await self._host.status())
         request = {"verb": "exchange", "args": {"agent": self._agent_name, **args}, "node": member}
         result = await to_thread.run_sync(
@@ -127,7 +130,7 @@ class Members:
         )
         results = part({"results": result}, "results")
         self.are_unknown = not results
-        return {name: answer for name in results if (answer := part(part(results, name), "answer"))}
+        return {name: part(part(results, name), "answer") for name in results if "answer" in part(results, name)}
 
 
 def _read_records(message: Mapping[str, object]) -> Iterable[Record]:

@@ -98,7 +98,7 @@ def describe_unknown_members() -> ProblemDetail:
 
 def describe_other_names(members: Sequence[str]) -> ProblemDetail:
     """Return the problem of a node whose `names` differ from those of other members."""
-    message = f"the `names` differ from those on {list_some(members)}"
+    message = f"on {list_some(members)}, the agent has other `names` or does not run"
     consequence = "while a member that lacks a name is the holder, clients get no valid certificate for it"
     remedy = "give all members the same configuration, with `kubevip apply` if the cluster uses that command"
     return ProblemDetail("acme-differs", tuple(members), message, consequence, remedy)

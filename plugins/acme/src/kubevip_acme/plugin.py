@@ -49,7 +49,7 @@ ACME = Provider(
     describe=describe_acme,
     claims=lambda config: "the automatic certificates",
     problem_kinds={
-        "acme-differs": "Another member has other names in the configuration of its agent.",
+        "acme-differs": "On another member, the agent has other names or does not run.",
         "acme-failed": "The last order of a certificate has failed.",
         "acme-missing": "This node has no certificate for a name yet.",
         "acme-unsaved": "This node cannot write its certificates to the disk.",
