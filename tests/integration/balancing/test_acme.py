@@ -325,6 +325,7 @@ def test_failovers_among_100_names_cost_one_order_each():
     run_with_cluster(body)
 
 
+@pytest.mark.timed  # copying that many takes half of COPY_SECONDS on two idle CPUs
 def test_thousand_certificates_do_not_move_the_address():
     names = tuple(f"site{number:03}.example.org" for number in range(1000))
 
