@@ -66,7 +66,14 @@ def test_one_file_holds_the_version_of_all_distributions() -> None:
 
 def test_core_version_rises_with_each_release() -> None:
     """Otherwise `pip install --upgrade` would keep the core of the previous release. Add each release to the table."""
-    core_of_release = {"0.2.0": "0.1.0.2.0", "0.3.0": "0.1.2", "0.4.0": "0.1.3", "0.5.0": "0.1.4", "0.6.0": "0.1.5"}
+    core_of_release = {
+        "0.2.0": "0.1.0.2.0",
+        "0.3.0": "0.1.2",
+        "0.4.0": "0.1.3",
+        "0.5.0": "0.1.4",
+        "0.6.0": "0.1.5",
+        "0.7.0": "0.1.6",
+    }
     assert core_of_release[__version__] == CORE_VERSION
     assert list(core_of_release.values()) == sorted(set(core_of_release.values()), key=Version)
     assert CORE_VERSION in SpecifierSet(">=0.1,<0.2"), "released plugins require this range"
