@@ -97,11 +97,22 @@ def arguments(description: str | None, *, rounds: int) -> argparse.Namespace:
 
 
 def argument_parser(description: str | None, *, rounds: int) -> argparse.ArgumentParser:
-    """What every benchmark understands; a benchmark may add to it."""
+    """Return the options that every benchmark has. Call this first, because it may start the program again."""
+    _restart_with_openssl_defaults()
     parser = argparse.ArgumentParser(description=(description or "").splitlines()[0])
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the rows here")
     parser.add_argument("--rounds", type=int, default=rounds)
     return parser
+
+
+def _restart_with_openssl_defaults() -> None:
+    """Make this program and its children ignore the machine's `openssl.cnf`.
+
+    That file can choose a curve that makes each handshake several times slower. OpenSSL reads it when `ssl` or
+    `hashlib` is imported, so setting the variable in the running process would reach only the children.
+    """
+    if os.environ.get("OPENSSL_CONF") != os.devnull:
+        os.execve(sys.executable, sys.orig_argv, {**os.environ, "OPENSSL_CONF": os.devnull})
 
 
 def enter_network_namespace() -> None:
