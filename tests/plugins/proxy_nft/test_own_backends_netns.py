@@ -10,7 +10,7 @@ from attrs import evolve
 from tests.support.proxies.nft_hosts import KINDS, PORT, VIPS, listener, play, run, say_soon, who
 from tests.support.waiting import until
 
-from kubevip import Backend, BackendCheck
+from kubevip import Backend, BackendCheck, Secret
 from kubevip_lab._network import sandbox
 from kubevip_netfilter.sock_diag import list_listening
 from kubevip_proxy_nft import _own_backends
@@ -21,6 +21,7 @@ from kubevip_proxy_nft._own_backends import NO_SOCKET, LocalSockets, OwnBackends
 pytestmark = pytest.mark.netns
 
 CHECK = BackendCheck(type="tcp", interval=0.1, timeout=5, rise=1, fall=1)
+UDP_CHECK = evolve(CHECK, type="udp", send=Secret("who"), timeout=0.1)
 
 #: The content of /proc/net/ip_vs when the module is loaded, and has no service.
 IPVS_HEADER = """IP Virtual Server version 1.2.1 (size=4096)
@@ -150,6 +151,34 @@ def test_backend_without_a_check_is_kept():
             await until(lambda: reasons(reports), [NO_SOCKET, "", ""])
 
     play(act)
+
+
+@pytest.mark.parametrize(
+    ("protocol", "check", "reason"),
+    [
+        ("udp", None, ""),
+        ("udp", CHECK, ""),
+        ("udp", evolve(UDP_CHECK, port=8081), ""),
+        ("tcp", evolve(CHECK, port=8081), ""),
+        ("udp", UDP_CHECK, NO_SOCKET),
+        ("tcp", evolve(CHECK, port=8080), NO_SOCKET),
+        ("tcp", None, NO_SOCKET),
+    ],
+)
+def test_sticky_backend_may_open_an_unchecked_port_later(protocol, check, reason):
+    """A server for passive FTP or for media opens a port only after the client has asked for it on another one."""
+
+    async def act(scene, proxy):
+        own = publish(scene, ports="8080-8081")
+        reports = []
+        other = evolve(scene.backend("a"), is_checked=False)
+        sticky = listener(protocol, 4, own, other, health_check=check, options=NftOptions(client_affinity=True))
+        async with proxy.serve(sticky, reports.append):
+            await until(lambda: reasons(reports), [reason, ""])
+            await sleep(0.3)  # nothing shows that no list was made
+            return reasons(reports)
+
+    assert play(act) == [reason, ""]
 
 
 def test_thousand_own_backends_follow_edits():

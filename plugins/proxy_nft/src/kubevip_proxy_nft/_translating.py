@@ -161,14 +161,13 @@ class TranslatingListener(KernelListener):
         self._watch_own_backends()
 
     def _watch_own_backends(self) -> None:
-        """Have the sockets of those backends watched that are on this node, unless they have `check: false`."""
+        """Have the sockets of those backends watched that are on this node, and need one."""
         self._machine = self._settings.machine
-        known = self._known if options_of(self._listener).require_local_socket else {}
         own = {
             (address, port)
-            for (address, port), backend in known.items()
+            for (address, port), backend in self._known.items()
             if self._machine.device_of(address) or address.is_loopback or address == self._balanced.address
-            if backend.is_checked
+            if _needs_socket(self._listener, backend)
         }
         self._own.set_backends(own, self._listener.health_check)
 
@@ -262,3 +261,24 @@ class TranslatingListener(KernelListener):
 
     def _traffic_of(self, end: End) -> Traffic:
         return self._traffic_counter.of(end_of(*end), has_bytes=not self._translations.has_flowtable)
+
+
+def _needs_socket(listener: Listener, backend: Backend) -> bool:
+    """Return whether `backend` is unusable on this node while no socket listens there.
+
+    With sticky sessions, a client may first ask the server for this port on another one, as in passive FTP or RTP. The
+    server opens it only then, and no other backend can serve that client. A check of this very port rules that out.
+    """
+    options = options_of(listener)
+    if not options.require_local_socket or not backend.is_checked:
+        return False
+    return not options.client_affinity or _checks_port(listener, backend.port)
+
+
+def _checks_port(listener: Listener, port: int) -> bool:
+    """Return whether the health check uses the same port of a backend as the clients, and the same protocol."""
+    check = listener.health_check
+    if check is None:
+        return listener.protocol == "tcp"  # the default check connects, and UDP has none
+    protocol = "udp" if check.type in ("udp", "dns") else "tcp"
+    return protocol == listener.protocol and check.port in (None, port)
