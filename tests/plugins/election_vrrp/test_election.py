@@ -229,7 +229,7 @@ async def test_group_returns_at_once_right_after_a_drain(tmp_path, interval, pre
             await sleep(0.01)
 
 
-@pytest.mark.parametrize("seconds", [0.5, 6.5])
+@pytest.mark.parametrize("seconds", [0.1, 1.5, 2.9, 6.5])
 async def test_backup_that_recovers_accepts_the_next_offer(tmp_path, seconds) -> None:
     async with open_segment(tmp_path) as segment:
         first, second = await start_pair(segment, config_of(id=51, interval="1400ms", priority=250))
@@ -237,8 +237,39 @@ async def test_backup_that_recovers_accepts_the_next_offer(tmp_path, seconds) ->
         first.fitness.set(0)
         await sleep(seconds)
         second.fitness.set(100)
-        assert await segment.watch(7.1) == [["n1"], ["n2"]]
+        assert await segment.watch(2.9) == [["n1"], ["n2"]]
         assert (first.records, second.records) == ([], [])
+
+
+@pytest.mark.parametrize(("interval", "fitness", "every"), [("1s", 0, 5), ("1400ms", 46, 5), ("1400ms", 0, 2)])
+async def test_slow_holder_offers_more_often_if_it_serves_nobody(tmp_path, interval, fitness, every) -> None:
+    config = config_of(id=51, interval=interval)
+    async with open_segment(tmp_path) as segment:
+        first = segment.start("n1", config)
+        await sleep(10)
+        segment.sent.clear()
+        first.fitness.set(fitness)
+        await sleep(9.5 * config.interval_seconds)
+        offers = [number for number, (*_, sent) in enumerate(segment.sent) if sent.priority == 0]
+        assert offers == [*range(0, 10, every)]
+
+
+@pytest.mark.parametrize("is_stopped", [True, False], ids=["stop", "drain"])
+@pytest.mark.parametrize(("members", "seconds"), [([], 1.2), ([{"name": "n1"}, {"name": "n2"}], 0.05)])
+async def test_fault_of_both_nodes_delays_no_planned_handover(tmp_path, is_stopped, members, seconds) -> None:
+    """Both nodes have the fitness 46 while one of their sites has no backend. The other sites have clients."""
+    config = config_of(id=51, interval="1400ms", priority=250, members=members)
+    async with open_segment(tmp_path) as segment:
+        first, second = await start_pair(segment, config)
+        second.fitness.set(46)
+        first.fitness.set(46)
+        assert await segment.watch(30) == [["n1"]]
+        if is_stopped:
+            first.scope.cancel()
+        else:
+            first.is_drained.set(True)
+        await sleep(seconds)
+        assert await segment.watch(30) == [["n2"]]
 
 
 async def test_holder_stays_while_all_are_unfit(tmp_path) -> None:

@@ -32,7 +32,6 @@ OWNER = 255  # the priority of the address owner (RFC 9568 5.2.4)
 #: A backup waits for at least three intervals. 1.2 is the safety margin that the other elections use too.
 LEASE_INTERVALS = 3 / 1.2
 
-_OFFER_EVERY = 5  # every fifth advertisement of an unfit holder has priority 0, so that a fit backup takes over
 _SOONEST_REPLY_SECONDS = 0.01  # limits the rate of replies to a flood of advertisements
 
 
@@ -215,7 +214,7 @@ class Router:
         if self.state is State.BACKUP:  # no holder was heard in time
             self.state = State.HOLDER
             self.holder = None
-            self._advertisements_until_offer = _OFFER_EVERY
+            self._advertisements_until_offer = self._count_between_offers()
             self._offered_until = -math.inf  # or it would yield to the last advertisement of the previous holder
         self._sent_at = now
         self.due = now + self._interval
@@ -223,9 +222,17 @@ class Router:
         self._advertisements_until_offer -= 1
         if self.rank.is_fit or self._advertisements_until_offer > 0:
             return self.rank.priority
-        self._advertisements_until_offer = _OFFER_EVERY
+        self._advertisements_until_offer = self._count_between_offers()
         self._offered_until = now + 2 * self._interval
         return GOODBYE
+
+    def _count_between_offers(self) -> int:
+        """Return after how many advertisements an unfit holder repeats its offer.
+
+        Offers are rare, because an unfit backup takes over if it misses the one advertisement after an offer. But a
+        holder that serves nobody has nothing to lose, and five long intervals would keep a recovered backup waiting.
+        """
+        return 2 if self.rank.priority == NO_ADDRESSES and self._interval > 1 else 5
 
     def _end_expired_lease(self, now: float) -> None:
         if self.state is State.HOLDER and now >= self.valid_until:
@@ -256,7 +263,9 @@ class Router:
             may_be_fault=not advertisement.is_planned,
         )
         self.due = now + self._skew(advertisement.interval_seconds)
-        if not self.rank.is_fit and holder_priority >= self.rank.priority:
+        # A sender that was stopped or drained serves nobody from now on, whatever it advertised last.
+        next_priority = NO_ADDRESSES if advertisement.is_planned else holder_priority
+        if not self.rank.is_fit and next_priority >= self.rank.priority:
             # If that was an offer, the sender is still the holder, and its next advertisement comes first.
             self.due += advertisement.interval_seconds
             return
