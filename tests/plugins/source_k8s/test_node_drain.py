@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from ipaddress import ip_interface
+
 import pytest
 from anyio import sleep
 from tests.support.k8s.objects import TAKES_PART, endpoint_slice, service
@@ -10,6 +12,7 @@ from tests.support.k8s.source import following
 from kubevip_k8s import ENDPOINT_SLICES, EVENTS, LEASES, NAMESPACES, NODES, SERVICES
 from kubevip_k8s.testing import Delay, Drop, Fail, FakeCluster
 from kubevip_source_k8s._config import K8sSourceConfig, Mode, NodeState
+from kubevip_source_k8s._objects.eligibility.subnets import Subnets
 from kubevip_source_k8s._objects.node import EXCLUDED
 
 pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
@@ -114,6 +117,31 @@ async def test_node_is_the_last_choice_after_30_s_not_ready(cluster, status):
         set_ready(cluster, "True")
         await sleep(1)
         assert source.source.status()["drained"] == ""
+
+
+@pytest.mark.parametrize(
+    ("own", "at_first", "is_second", "is_last"),
+    [
+        ("192.168.0.70/24", "True", True, False),
+        ("192.168.0.70/24", "False", False, True),
+        ("10.0.0.70/24", "True", True, True),
+    ],
+)
+async def test_lost_kubelet_moves_no_address_out_of_its_subnet(cluster, own, at_first, is_second, is_last):
+    """A ready node without the subnet is the second choice, and would win against the last choice."""
+    set_ready(cluster, at_first)
+    async with following(cluster, **STRICT) as source:
+        source.source._on_subnets(Subnets(frozenset({ip_interface(own)})))
+        await sleep(2)
+        set_ready(cluster, "Unknown")
+        await sleep(32)
+        groups = [group for part in (source.now, *source.now.parts.values()) for group in part.groups]
+        assert [(it.is_second_choice, it.is_last_choice) for it in groups] == [(is_second, is_last)] * 2
+
+        cluster.put(NODES, node("n1", "cordoned"))
+        await sleep(2)
+        groups = [group for part in (source.now, *source.now.parts.values()) for group in part.groups]
+        assert [it.is_last_choice for it in groups] == [True, True]
 
 
 async def test_node_that_registers_late_is_the_last_choice_at_once(cluster):

@@ -79,6 +79,11 @@ class NodeDrain:
         return f"{what} no effect, because Nodes cannot be read: {why}" if why else ""
 
     @property
+    def has_lost_readiness(self) -> bool:
+        """Whether the node is drained only because it is not ready, and its network has worked before."""
+        return self.reason.value is DrainReason.NOT_READY and self._tolerated_until > -math.inf
+
+    @property
     def is_known(self) -> bool:
         """Whether the `ban` is decided, or the API does not answer."""
         return self._is_last_resort or self.is_read

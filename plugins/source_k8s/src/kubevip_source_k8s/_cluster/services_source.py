@@ -371,8 +371,8 @@ class ServicesSource:
             self._on_bgp_settings()
 
     def _on_drain(self) -> None:
-        reason = self._drain.reason.value
-        self._translator.set_drained(reason.is_severe, self._drain.ban, is_last_choice=reason.is_mild)
+        drain = self._drain
+        self._translator.set_drained(drain.reason.value, drain.ban, has_lost_readiness=drain.has_lost_readiness)
         self._schedule_save()
         self._update_bgp()
         self._publication.touch()

@@ -86,6 +86,7 @@ class Placer:
         self.ban: Ban | None = None  # set while this node must not be a candidate for any address
         self.is_drained = False  # whether this node should give its addresses to other nodes
         self.is_last_choice = False  # whether this node should hold only addresses that no other node can hold
+        self.has_lost_readiness = False  # whether it is the last choice only because its Node is no longer ready
 
     def place_address(
         self, address: IPAddress, requests: Sequence[AddressRequest], knows_endpoints: Callable[[], bool]
@@ -150,22 +151,26 @@ class Placer:
 
         :param in_use: the pairs of `shared_group` and `lacks_subnet` that occur in the current placements.
         """
-        yield from (self._with_node_state(it, name=it.name) for it in self.advertising.groups)
+        yield from map(self._with_node_state, self.advertising.groups)
         for group in self._settings.groups:
             for name in sorted({group.name, *(name for name, _ in in_use if name)}):
                 # This node is the second choice only if it lacks the subnet of every address in the group. Otherwise a
                 # single object could move all other addresses away.
                 lacks_subnets = (name, True) in in_use and (name, False) not in in_use
-                yield self._with_node_state(group, name=name, is_second_choice=lacks_subnets)
+                shared = evolve(group, name=name, is_second_choice=lacks_subnets)
+                yield self._with_node_state(shared, is_chosen_by_subnet=(name, False) in in_use)
 
-    def _with_node_state(self, group: Group, *, name: str, is_second_choice: bool = False) -> Group:
-        return evolve(
-            group,
-            name=name,
-            is_second_choice=is_second_choice,
-            is_drained=self.is_drained,
-            is_last_choice=self.is_last_choice,
-        )
+    def _with_node_state(self, group: Group, *, is_chosen_by_subnet: bool = False) -> Group:
+        """Return a group with the flags that follow from the state of this Node.
+
+        A Node that has lost its kubelet still serves its subnets, while a ready node without them serves nobody. So the
+        first only drops to the rank of the second, and the election moves nothing between equal nodes.
+
+        :param is_chosen_by_subnet: other nodes are the second choice for this group if they lack its subnet.
+        """
+        if self.has_lost_readiness and is_chosen_by_subnet and self.subnets.own and not group.is_second_choice:
+            return evolve(group, is_second_choice=True)
+        return evolve(group, is_drained=group.is_drained or self.is_drained, is_last_choice=self.is_last_choice)
 
     def has_better_node(self, local: Sequence[AddressRequest]) -> bool:
         """Return whether another node has ready endpoints of all requests that this node has them for, and of more."""
@@ -199,14 +204,15 @@ class Placer:
         # node withdraws in its favour only if all endpoints on this node are terminating.
         has_better_node = self.has_better_node(local)
         withdraws = has_better_node and self._settings.node not in self._index.find_ready_services_by_node(local)
-        return Group(
+        group = Group(
             name=group_with_leases(name, leases) if leases else name,
             election=ANYCAST if announcement.is_anycast else self._settings.local_election,
-            is_drained=self.is_drained or withdraws,
+            is_drained=withdraws,
             is_second_choice=lacks_subnet or has_better_node or announcement.is_second_choice,
-            is_last_choice=self.is_last_choice,
             places=first.places,
         )
+        is_chosen_by_subnet = announcement.is_on_segment and not announcement.needs_own_group
+        return self._with_node_state(group, is_chosen_by_subnet=is_chosen_by_subnet)
 
     def _name_shared_group(self, address: IPAddress, interface: str) -> str:
         """Return the name of the group for an address that needs no group of its own."""

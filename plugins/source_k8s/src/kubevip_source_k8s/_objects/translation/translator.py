@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from kubevip import Instance, IPAddress, LoadBalancer, Problem, VirtualIP
     from kubevip_k8s.fields import Key
     from kubevip_source_k8s._objects.advertising import Advertising
-    from kubevip_source_k8s._objects.eligibility.ban import Ban
+    from kubevip_source_k8s._objects.eligibility.ban import Ban, DrainReason
     from kubevip_source_k8s._objects.eligibility.subnets import Subnets
     from kubevip_source_k8s._objects.endpoints import Endpoint
     from kubevip_source_k8s._objects.request import AddressRequest
@@ -154,13 +154,14 @@ class Translator:
             self._placer.advertising = advertising
             self.reconsider(None)
 
-    def set_drained(self, is_drained: bool, ban: Ban | None, *, is_last_choice: bool = False) -> None:
-        """Set whether this node is drained or is the last choice. With a `ban` it is no candidate for any address."""
+    def set_drained(self, reason: DrainReason, ban: Ban | None, *, has_lost_readiness: bool) -> None:
+        """Set why this node is drained or is the last choice. With a `ban` it is no candidate for any address."""
         if ban != self._placer.ban:
             self._placer.ban = ban
             self.reconsider(None)
-        self._placer.is_drained = is_drained
-        self._placer.is_last_choice = is_last_choice
+        self._placer.is_drained = reason.is_severe
+        self._placer.is_last_choice = reason.is_mild
+        self._placer.has_lost_readiness = has_lost_readiness
         self._dirty_addresses.update(
             {address: None for address, it in self._placements.items() if it.group is not None}
         )
