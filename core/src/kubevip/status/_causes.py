@@ -56,9 +56,12 @@ def _lead_with_urgent(cause: ProblemDetail, effects: list[ProblemDetail]) -> tup
 
 
 def _index_by_backends(problems: Sequence[ProblemDetail]) -> Mapping[tuple[str, ...], ProblemDetail]:
-    """Return the worst problem for each set of backends that are down. Several listeners may share them."""
+    """Return the worst problem for each set of backends that are down. Several listeners may share them.
+
+    Nodes list their listeners in different orders, so sorting makes all of them choose the same one.
+    """
     worst: dict[tuple[str, ...], ProblemDetail] = {}
-    for problem in sorted(problems, key=lambda it: not it.is_urgent):
+    for problem in sorted(problems, key=lambda it: (not it.is_urgent, it.message)):
         if problem.kind == ProblemKind.BACKEND_DOWN:
             worst.setdefault(problem.objects, problem)
     return worst

@@ -187,7 +187,10 @@ def _merge_problems(reports: Sequence[Report], unheld: Sequence[Problem]) -> tup
     problems = [*(it._replace(nodes=(report.node,)) for report in reports for it in report.problems), *unheld]
     subjects = {it.what: it.subject for it in problems if it.subject}  # an earlier release reports none
     # Only one node may see a cause: a standby does not list the backends for which its listener fails.
-    explained = {effect for it in problems for effect in it.effects if effect != it.what}
+    explained = set[str]()
+    for problem in problems:
+        if problem.what not in explained:  # two nodes may each call the other's cause an effect
+            explained |= set(problem.effects) - {problem.what}
     merged: dict[tuple[str, bool], Problem] = {}
     for problem in (it for it in problems if it.what not in explained):
         key = (subjects.get(problem.what, problem.what), problem.is_urgent)
