@@ -13,7 +13,7 @@ from kubevip.status import HistoryRow, read_status
 from kubevip_daemon._cli.status import degraded
 from kubevip_web._facts.history import MAX_FAILOVERS, MAX_SAMPLES, Failover, History, Holding, count_failovers
 from kubevip_web._facts.overview import DEFAULT_ROWS, Filter, Overview, overview
-from kubevip_web._facts.report import Report, decode_report, encode_report, report_of
+from kubevip_web._facts.report import Problem, Report, decode_report, encode_report, report_of
 from kubevip_web._facts.words import format_duration, format_milliseconds, format_time
 
 
@@ -291,6 +291,27 @@ def test_nodes_share_a_dead_backend_in_any_words() -> None:
     (problem,) = seen(lose_backend("n1", "refused"), decode_report(encode_report(other))).problems
     assert (problem.nodes, len(problem.effects)) == (("n1", "n2"), 3)
     assert "timeout" in problem.effects[-1]
+
+
+def test_nodes_may_list_shared_backends_in_any_order() -> None:
+    listeners = [listener(number, [backend(**DOWN)]) for number in range(3)]
+    other = report_of(read_status(status(node="n2", listeners=listeners[::-1])), History(began_at=NOW).past())
+    (problem,) = seen(status(listeners=listeners), other).problems
+    assert (problem.nodes, problem.is_urgent, len(problem.effects)) == (("n1", "n2"), True, 2)
+
+
+@pytest.mark.parametrize("circle", ["ab", "abc"])
+def test_problems_that_explain_each_other_do_not_all_vanish(circle) -> None:
+    pairs = zip(circle, circle[1:] + circle[0], strict=True)
+    reports = [Report(node=f"n-{what}", problems=(Problem(what, effects=(effect,)),)) for what, effect in pairs]
+    assert seen(status(), *reports).problems
+
+
+def test_remedy_for_a_drain_names_the_node() -> None:
+    """People read it on other nodes too, where the command would undo nothing."""
+    drained = status(node="n2", is_drained=True, groups=[{"name": "vip0", "problem": "this node is drained"}])
+    (problem,) = report_of(read_status(drained), History(began_at=NOW).past()).problems
+    assert "`kubevip drain --undo n2`" in problem.remedy
 
 
 def test_report_of_an_earlier_release_adds_no_second_problem() -> None:

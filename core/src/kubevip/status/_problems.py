@@ -268,7 +268,7 @@ def _of_groups(status: Status) -> Iterator[ProblemDetail]:
     for problem, names in by_problem.items():
         reason = re.sub(r"^listener ", "load balancer ", problem)  # the row keeps the word that scripts may expect
         message = f"{_name_some(names, 'group')}: {reason}"
-        remedy = "when the maintenance is over, run `kubevip drain --undo`" if status.is_drained else ""
+        remedy = f"when the maintenance is over, run `kubevip drain --undo {status.node}`" if status.is_drained else ""
         yield ProblemDetail(ProblemKind.GROUP_UNFIT, tuple(names), message, "other nodes are preferred", remedy)
     alone = tuple(it.name for it in status.groups if it.has_spare is False)
     if alone:
