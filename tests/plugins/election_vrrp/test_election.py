@@ -183,6 +183,21 @@ async def test_one_holder_stays_within_an_interval_after_a_partition(tmp_path, p
         assert segment.nodes[winner].election._candidates["web"].router.split_brains == 1  # so it announces again
 
 
+@pytest.mark.parametrize("seed", range(12))
+async def test_one_unfit_holder_stays_after_a_partition(tmp_path, seed) -> None:
+    """The loser advertises once more, which the winner must not take for the acceptance of its offer."""
+    rng = Random(seed)
+    async with open_segment(tmp_path) as segment:
+        nodes = await start_pair(segment, config_of(id=51, interval="1400ms", priority=250))
+        segment.dropped |= {("n1", "n2"), ("n2", "n1")}
+        await sleep(6)
+        for node in nodes:
+            node.fitness.set(0)
+            await sleep(3 * rng.random())
+        segment.dropped.clear()
+        assert [len(it) for it in await segment.watch(10)] == [2, 1]
+
+
 async def test_holder_advertises_at_once_when_it_hears_priority_0(tmp_path) -> None:
     async with open_segment(tmp_path) as segment:
         await start_pair(segment)

@@ -220,6 +220,8 @@ class Router:
         self.due = now + self._interval
         self.valid_until = now + LEASE_INTERVALS * self.interval_at(now)
         self._advertisements_until_offer -= 1
+        if self._advertisements_until_offer == 1:  # with no gap between offers, two holders would yield to each other
+            self._offered_until = -math.inf
         if self.rank.is_fit or self._advertisements_until_offer > 0:
             return self.rank.priority
         self._advertisements_until_offer = self._count_between_offers()
@@ -230,7 +232,7 @@ class Router:
         """Return after how many advertisements an unfit holder repeats its offer.
 
         Offers are rare, because an unfit backup takes over if it misses the one advertisement after an offer. But a
-        holder that serves nobody has nothing to lose, and five long intervals would keep a recovered backup waiting.
+        holder with the lowest priority should give the group away, and five long intervals would keep a backup waiting.
         """
         return 2 if self.rank.priority == NO_ADDRESSES and self._interval > 1 else 5
 
