@@ -56,7 +56,8 @@ class NftOptions(BackendOptions):
     require_local_socket: bool = True
     """If true, a backend on the node itself counts as down while no socket listens there and another backend is up,
     because the node cannot forward clients to its own published port or NodePort. Set it to false if IPVS serves such
-    a port, which needs no socket. It has no effect with `direct: true`.
+    a port, which needs no socket. It has no effect with `direct: true`, or with `clientAffinity` on a port that no
+    check tests.
     """
 
     def __attrs_post_init__(self) -> None:
