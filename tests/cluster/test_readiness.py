@@ -3,8 +3,9 @@
 import pytest
 from tests.cluster.cluster import SERVICES_STATE, VIP, eventually, is_ready, pause
 
+from kubevip import FitnessScale
+
 API_SERVER = "/etc/kubernetes/manifests/kube-apiserver.yaml"
-SECOND_CHOICE = 25  # the fitness of a Node that has the subnet, and is no longer ready
 
 
 @pytest.fixture(scope="module")
@@ -33,7 +34,11 @@ def list_ready(cluster):
 
 def list_drained(cluster):
     statuses = {node: cluster.status(node, SERVICES_STATE) for node in cluster.nodes}
-    return [node for node, status in statuses.items() if any(it["fitness"] <= SECOND_CHOICE for it in status["groups"])]
+    return [
+        node
+        for node, status in statuses.items()
+        if any(it["fitness"] < FitnessScale.SERVES_ALL for it in status["groups"])
+    ]
 
 
 def test_restart_of_the_kubelet_moves_nothing(cluster, address):

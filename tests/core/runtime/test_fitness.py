@@ -396,6 +396,16 @@ async def test_source_lowers_the_fitness_without_a_problem() -> None:
     assert seen == [(25, False, True, ""), (2, False, False, ""), (0, True, False, ""), (100, False, False, "")]
 
 
+@pytest.mark.parametrize("is_second", [False, True])
+async def test_yielding_node_loses_only_to_one_that_is_as_good(is_second) -> None:
+    def rate(dead, *, yields):
+        fitness = with_ports(dead, 4)
+        fitness.set_choice(is_second=is_second, yields_to_equals=yields)
+        return min(fitness.value.value, 50)
+
+    assert rate(0, yields=False) > rate(0, yields=True) > rate(1, yields=False) > rate(1, yields=True)
+
+
 async def test_holder_counts_a_fall_late_and_a_rise_at_once() -> None:
     tenure: Any = Latest(Tenure("api", 1, current_time() + 60))
     fitness = with_ports(1, 2, tenure)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from ipaddress import ip_interface
-
 import pytest
 from anyio import sleep
 from tests.support.k8s.objects import TAKES_PART, endpoint_slice, service
@@ -12,7 +10,6 @@ from tests.support.k8s.source import following
 from kubevip_k8s import ENDPOINT_SLICES, EVENTS, LEASES, NAMESPACES, NODES, SERVICES
 from kubevip_k8s.testing import Delay, Drop, Fail, FakeCluster
 from kubevip_source_k8s._config import K8sSourceConfig, Mode, NodeState
-from kubevip_source_k8s._objects.eligibility.subnets import Subnets
 from kubevip_source_k8s._objects.node import EXCLUDED
 
 pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
@@ -93,13 +90,13 @@ def set_ready(cluster, status):
     cluster.put(NODES, node("n1") | {"status": {"conditions": [{"type": "Ready", "status": status}]}})
 
 
-def was_last_choice(source):
-    published = source.published.value
-    return any(group.is_last_choice for it in published for part in (it, *it.parts.values()) for group in part.groups)
+def has_yielded(source):
+    groups = (group for it in source.published.value for part in (it, *it.parts.values()) for group in part.groups)
+    return any(it.is_last_choice or it.yields_to_equals for it in groups)
 
 
 @pytest.mark.parametrize("status", ["False", "Unknown"])
-async def test_node_is_the_last_choice_after_30_s_not_ready(cluster, status):
+async def test_node_yields_after_30_s_not_ready(cluster, status):
     set_ready(cluster, "True")
     async with following(cluster, **STRICT) as source:
         for _ in range(2):  # as when the kubelet restarts twice
@@ -110,38 +107,33 @@ async def test_node_is_the_last_choice_after_30_s_not_ready(cluster, status):
         await sleep(2)
         set_ready(cluster, status)
         await sleep(28)
-        assert not was_last_choice(source)
+        assert not has_yielded(source)
         await sleep(4)
-        assert was_last_choice(source)
+        assert has_yielded(source)
         assert (len(source.addresses), source.source.status()["drained"]) == (2, "not ready")
         set_ready(cluster, "True")
         await sleep(1)
         assert source.source.status()["drained"] == ""
 
 
-@pytest.mark.parametrize(
-    ("own", "at_first", "is_second", "is_last"),
-    [
-        ("192.168.0.70/24", "True", True, False),
-        ("192.168.0.70/24", "False", False, True),
-        ("10.0.0.70/24", "True", True, True),
-    ],
-)
-async def test_lost_kubelet_moves_no_address_out_of_its_subnet(cluster, own, at_first, is_second, is_last):
-    """A ready node without the subnet is the second choice, and would win against the last choice."""
+@pytest.mark.parametrize(("at_first", "flags"), [("True", (True, False)), ("False", (False, True))])
+async def test_node_that_was_ready_yields_only_to_equal_nodes(cluster, at_first, flags):
+    """As the last choice, it would lose its addresses to a ready node outside their subnet."""
+
+    def list_flags():
+        groups = (group for part in (source.now, *source.now.parts.values()) for group in part.groups)
+        return [(it.yields_to_equals, it.is_last_choice) for it in groups]
+
     set_ready(cluster, at_first)
     async with following(cluster, **STRICT) as source:
-        source.source._on_subnets(Subnets(frozenset({ip_interface(own)})))
         await sleep(2)
         set_ready(cluster, "Unknown")
         await sleep(32)
-        groups = [group for part in (source.now, *source.now.parts.values()) for group in part.groups]
-        assert [(it.is_second_choice, it.is_last_choice) for it in groups] == [(is_second, is_last)] * 2
+        assert list_flags() == [flags] * 2
 
         cluster.put(NODES, node("n1", "cordoned"))
         await sleep(2)
-        groups = [group for part in (source.now, *source.now.parts.values()) for group in part.groups]
-        assert [it.is_last_choice for it in groups] == [True, True]
+        assert list_flags() == [(False, True)] * 2
 
 
 async def test_node_that_registers_late_is_the_last_choice_at_once(cluster):
@@ -149,7 +141,7 @@ async def test_node_that_registers_late_is_the_last_choice_at_once(cluster):
         await sleep(5)
         set_ready(cluster, "False")
         await sleep(1)
-        assert was_last_choice(source)
+        assert has_yielded(source)
 
 
 async def test_outage_of_the_api_does_not_count_as_not_ready(cluster):
@@ -165,7 +157,7 @@ async def test_outage_of_the_api_does_not_count_as_not_ready(cluster):
         await sleep(25)
         set_ready(cluster, "True")
         await sleep(60)
-        assert not was_last_choice(source)
+        assert not has_yielded(source)
 
 
 async def test_routes_are_demoted_while_a_service_has_no_endpoint(cluster):

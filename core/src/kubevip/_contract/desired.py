@@ -143,6 +143,8 @@ class Group:
     """
     is_last_choice: bool = False
     """If true, this node leaves the group to any other node that can serve at least some of the group's clients."""
+    yields_to_equals: bool = False
+    """If true, this node leaves the group to any other node that would serve as many clients, but to no worse one."""
     withdraws_when_unfit: bool = False
     """If true, a node that fails the group's health checks never holds the group, even if no other node can."""
     has_many_holders: bool = False

@@ -144,8 +144,9 @@ def _change(wanted: Unit, running: Unit) -> Literal["none", "update", "restart",
                 return "replace" if moves else "restart"
             return "none" if wanted.balancers == running.balancers else "update"
         case GroupUnit(), GroupUnit() if wanted != running:
-            # These three flags only change the fitness, so they need no new election.
-            flags = {it: getattr(running.group, it) for it in ("is_drained", "is_second_choice", "is_last_choice")}
+            # These flags only change the fitness, so they need no new election.
+            names = ("is_drained", "is_second_choice", "is_last_choice", "yields_to_equals")
+            flags = {it: getattr(running.group, it) for it in names}
             return "update" if evolve(wanted.group, **flags) == running.group else "restart"
         case _:
             return "none" if wanted == running else "restart"

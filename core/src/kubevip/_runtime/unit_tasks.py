@@ -205,7 +205,12 @@ class _Candidacy(UnitTask[GroupUnit]):
         self.unit = unit
         group = unit.group
         fitness = self._shared.group_states[group.name].fitness
-        fitness.set_choice(is_drained=group.is_drained, is_second=group.is_second_choice, is_last=group.is_last_choice)
+        fitness.set_choice(
+            is_drained=group.is_drained,
+            is_second=group.is_second_choice,
+            is_last=group.is_last_choice,
+            yields_to_equals=group.yields_to_equals,
+        )
 
     def retire(self) -> None:
         self._task.retire()

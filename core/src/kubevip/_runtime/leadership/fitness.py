@@ -149,7 +149,14 @@ class Fitness:
         self._delayed(address).is_up = False
         self._advance(address)
 
-    def set_choice(self, *, is_drained: bool = False, is_second: bool = False, is_last: bool = False) -> None:
+    def set_choice(
+        self,
+        *,
+        is_drained: bool = False,
+        is_second: bool = False,
+        is_last: bool = False,
+        yields_to_equals: bool = False,
+    ) -> None:
         """Lower the fitness on purpose, as the flags of `Group` say. The status does not show this as a problem."""
         level: int = Level.GOOD
         if is_drained:
@@ -157,7 +164,10 @@ class Fitness:
         elif is_last:
             level = FitnessScale.LAST_CHOICE
         self._facts.set_condition(_SOURCE, Condition(int(level)))
-        self._facts.role = self._facts.role._replace(is_second_choice=is_second and not is_drained)
+        is_second_choice = is_second and not is_drained
+        self._facts.role = self._facts.role._replace(
+            is_second_choice=is_second_choice, yields_to_equals=yields_to_equals
+        )
         self._publish()
 
     def forget(self, part: str) -> None:

@@ -73,6 +73,7 @@ class Role(NamedTuple):
     is_holder: bool = False
     has_many_holders: bool = False
     is_second_choice: bool = False
+    yields_to_equals: bool = False
 
 
 class Loss(NamedTuple):
@@ -143,10 +144,12 @@ def rate(losses: Mapping[Loss, int], checks: Collection[Check], role: Role) -> R
     if not role.has_many_holders:  # with many holders, routers that cannot reach this node use another holder
         thousandths += sum(it.unreached_ports * count for it, count in losses.items())
     lost = thousandths / 1000
-    if lost or role.is_second_choice:
+    if lost or role.is_second_choice or role.yields_to_equals:
         # The scale is logarithmic, so that one more fault is visible next to a few faults that all nodes share, and
         # thousands of faults still fit.
         limit = (FitnessScale.SERVES_ALL - math.ceil(4 * math.log2(1 + lost))) // (1 + role.is_second_choice)
+        if role.yields_to_equals:
+            limit -= 1
         level = min(level, max(limit, FitnessScale.LAST_CHOICE))
     addresses = [it for it in losses if it.is_address]
     if addresses and all(it.serves_nobody for it in addresses):

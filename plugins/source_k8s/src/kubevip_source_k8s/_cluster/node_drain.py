@@ -1,8 +1,9 @@
 """Moves addresses away from this node if its Node is cordoned, excluded, deleted or not ready, or has no network.
 
 The Kubernetes source runs `NodeDrain`, and passes its result on to the election. A drained node is the last choice for
-every virtual IP. With `lastResort: false`, an excluded or deleted node also gets a ban: after a short time for an
-orderly failover, the node stops being a candidate, even for addresses that no other node can hold.
+every virtual IP, unless it has only lost its readiness. With `lastResort: false`, an excluded or deleted node also gets
+a ban: after a short time for an orderly failover, the node stops being a candidate, even for addresses that no other
+node can hold.
 """
 
 from __future__ import annotations
@@ -157,7 +158,7 @@ class NodeDrain:
     def _set_reason(self, reason: DrainReason) -> None:
         if reason is not DrainReason.NONE:
             is_mild = self._is_last_resort or reason.is_mild
-            held = "only addresses that no other node can hold" if is_mild else "no addresses"
+            held = "only addresses that no other node can serve" if is_mild else "no addresses"
             log.info("node %s is %s: it holds %s", self._node, reason.value, held)
         else:
             before = self.reason.value

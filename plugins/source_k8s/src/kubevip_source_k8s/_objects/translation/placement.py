@@ -86,7 +86,7 @@ class Placer:
         self.ban: Ban | None = None  # set while this node must not be a candidate for any address
         self.is_drained = False  # whether this node should give its addresses to other nodes
         self.is_last_choice = False  # whether this node should hold only addresses that no other node can hold
-        self.has_lost_readiness = False  # whether it is the last choice only because its Node is no longer ready
+        self.has_lost_readiness = False  # softens that, if the reason is a Node that is no longer ready
 
     def place_address(
         self, address: IPAddress, requests: Sequence[AddressRequest], knows_endpoints: Callable[[], bool]
@@ -151,25 +151,24 @@ class Placer:
 
         :param in_use: the pairs of `shared_group` and `lacks_subnet` that occur in the current placements.
         """
-        yield from map(self._with_node_state, self.advertising.groups)
+        yield from (self._with_node_state(it, is_open_to_all=False) for it in self.advertising.groups)
         for group in self._settings.groups:
             for name in sorted({group.name, *(name for name, _ in in_use if name)}):
                 # This node is the second choice only if it lacks the subnet of every address in the group. Otherwise a
                 # single object could move all other addresses away.
                 lacks_subnets = (name, True) in in_use and (name, False) not in in_use
-                shared = evolve(group, name=name, is_second_choice=lacks_subnets)
-                yield self._with_node_state(shared, is_chosen_by_subnet=(name, False) in in_use)
+                yield self._with_node_state(evolve(group, name=name, is_second_choice=lacks_subnets))
 
-    def _with_node_state(self, group: Group, *, is_chosen_by_subnet: bool = False) -> Group:
+    def _with_node_state(self, group: Group, *, is_open_to_all: bool = True) -> Group:
         """Return a group with the flags that follow from the state of this Node.
 
-        A Node that has lost its kubelet still serves its subnets, while a ready node without them serves nobody. So the
-        first only drops to the rank of the second, and the election moves nothing between equal nodes.
+        A Node that has lost its kubelet keeps serving. As the last choice, it would lose its addresses even to a node
+        outside their subnet, where no client finds them.
 
-        :param is_chosen_by_subnet: other nodes are the second choice for this group if they lack its subnet.
+        :param is_open_to_all: False for anycast, and if the pool selects or prefers nodes.
         """
-        if self.has_lost_readiness and is_chosen_by_subnet and self.subnets.own and not group.is_second_choice:
-            return evolve(group, is_second_choice=True)
+        if self.has_lost_readiness and is_open_to_all:
+            return evolve(group, yields_to_equals=True)
         return evolve(group, is_drained=group.is_drained or self.is_drained, is_last_choice=self.is_last_choice)
 
     def has_better_node(self, local: Sequence[AddressRequest]) -> bool:
@@ -211,8 +210,8 @@ class Placer:
             is_second_choice=lacks_subnet or has_better_node or announcement.is_second_choice,
             places=first.places,
         )
-        is_chosen_by_subnet = announcement.is_on_segment and not announcement.needs_own_group
-        return self._with_node_state(group, is_chosen_by_subnet=is_chosen_by_subnet)
+        is_open_to_all = not announcement.is_anycast and not announcement.needs_own_group
+        return self._with_node_state(group, is_open_to_all=is_open_to_all)
 
     def _name_shared_group(self, address: IPAddress, interface: str) -> str:
         """Return the name of the group for an address that needs no group of its own."""
