@@ -13,6 +13,7 @@ import pytest
 from acme import messages
 from tests.support.certificates import Authority
 from tests.support.servers.pebble import DAY, HMAC_KEY, open_pebble
+from tests.support.users import outside_user_namespace
 
 from kubevip import Duration
 from kubevip.testing import free_port, make_host
@@ -59,6 +60,7 @@ def fail(config, directory, name=NAME):
 
 
 @pytest.mark.long
+@outside_user_namespace
 def test_wildcard_gets_the_profile_and_a_window(pebble, tmp_path):
     config = configure(pebble, tmp_path, profile="short")
     account_key = make_key()
@@ -80,6 +82,7 @@ def test_wildcard_gets_the_profile_and_a_window(pebble, tmp_path):
 
 
 @pytest.mark.long
+@outside_user_namespace
 @pytest.mark.parametrize(
     ("changes", "kind", "words"),
     [
@@ -106,6 +109,7 @@ def test_failure_has_a_kind_and_a_reason(pebble, tmp_path, changes, kind, words)
 
 
 @pytest.mark.long
+@outside_user_namespace
 def test_ca_refuses_a_name_or_a_wrong_key(pebble, tmp_path):
     config = configure(pebble, tmp_path)
     assert fail(config, tmp_path, "blocked.example.org").kind == "rejectedIdentifier"

@@ -5,6 +5,7 @@ from copy import deepcopy
 
 import pytest
 from tests.support.check_command import check, load_registry
+from tests.support.users import outside_user_namespace
 
 from kubevip_daemon._config.options import Options
 from kubevip_daemon._config.survey import ChangeValidator
@@ -62,8 +63,10 @@ def edit(changes):
     ("changes", "status", "words"),
     [
         ({}, 0, ""),
-        (DNS | {"agents.acme.names": ["*.Example.org"], "loadBalancers.0": None}, 0, ""),
-        (DNS | ANYCAST, 0, ""),
+        pytest.param(
+            DNS | {"agents.acme.names": ["*.Example.org"], "loadBalancers.0": None}, 0, "", marks=outside_user_namespace
+        ),
+        pytest.param(DNS | ANYCAST, 0, "", marks=outside_user_namespace),
         (
             {"virtualIPs": None, "groups": None, "agents.acme.group": None}
             | {f"loadBalancers.{it}.bindTo": "all" for it in (0, 1)},
