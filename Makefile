@@ -92,7 +92,7 @@ check-style:
 
 check-imports:
 	@mkdir -p build
-	$(BIN)/lint-imports --config import-contracts.toml --no-logo >build/imports.log || { cat build/imports.log; exit 1; }
+	$(BIN)/lint-imports import-contracts.toml --no-logo >build/imports.log || { cat build/imports.log; exit 1; }
 
 # Type checkers read the source, not the tests, and run again only when a file or directory of it has changed since.
 CORE := core/src daemon/src testkit/src

@@ -71,7 +71,7 @@ def _find_invalid_outside_comments(data: bytes) -> int | None:
     text = body.decode(errors="surrogateescape")
     try:  # only the scanner knows whether a "#" begins a comment, or is part of a value
         marks = [(token.start_mark, token.end_mark) for token in yaml.scan(_INVALID.sub("x", text), yaml.SafeLoader)]
-        spans = [(start.index, end.index) for start, end in marks]
+        spans = [(start.index, end.index) for start, end in marks if start and end]
     except yaml.YAMLError:
         spans = [(0, len(text))]
     found = next(filter(None, (_INVALID.search(text, start, end) for start, end in spans)), None)

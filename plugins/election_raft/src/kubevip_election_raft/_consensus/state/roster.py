@@ -248,7 +248,7 @@ class Roster:
         is_outside = not self.is_member or (may_be_removed and self.max_voters > 0)
         # A replacement is a voter by its name, but the cluster's record has the address of the previous machine.
         is_unlisted = self.is_new and all(it.name != self.process.name for it in self.introductions.listed)
-        guests = (own,) if own is not None and (is_outside or is_unlisted) else ()
+        guests: tuple[MemberRecord, ...] = (own,) if own is not None and (is_outside or is_unlisted) else ()
         if self.is_new:
             return Introduction(has_state=False, members=self.introductions.listed, guests=guests, knows_subgroups=True)
         if peer in self.non_voters and peer != self.process.name:
