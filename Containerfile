@@ -5,7 +5,7 @@
 # Runs as root: Kubernetes gives a container's capabilities to root alone. It needs no others than NET_ADMIN, NET_RAW and
 # NET_BIND_SERVICE, and a root file system that cannot be written; what it keeps is in /var/lib/kubevip.
 
-ARG BASE=docker.io/library/python:3.13-slim
+ARG BASE=docker.io/library/python:3.15-slim
 
 # kubevip's own wheels are the same for every platform, so they are built once, without emulation.
 FROM --platform=$BUILDPLATFORM ${BASE} AS wheels

@@ -64,7 +64,7 @@ def test_all_but_what_is_compiled_has_a_wheel_for(machine: str, compiled: set[st
     command = [sys.executable, "-m", "pip", "install", "--dry-run", "--quiet", "--ignore-installed", "--no-deps"]
     command += ["--retries=0", "--timeout=10", "--disable-pip-version-check", f"--target={tmp_path}"]
     command += [f"--platform=manylinux_2_{minor}_{machine}" for minor in LIBRARIES]
-    command += ["--only-binary=:all:", "--python-version=3.13"]
+    command += ["--only-binary=:all:", "--python-version=3.15"]
     command += [f"{name}=={version}" for name, version in needed.items() if name not in compiled]
     done = subprocess.run(command, capture_output=True, text=True, timeout=180, check=False)
     if "connection" in done.stderr.lower():
