@@ -11,16 +11,19 @@ permissions:
 
 jobs:
   test:
-    name: ${{ matrix.target }}
+    name: ${{ matrix.target }} (${{ matrix.python }})
     runs-on: ubuntu-24.04
     timeout-minutes: 60 # without the cache, Go first builds the Kubernetes API server
     strategy:
       fail-fast: false
       matrix:
         target: [lint, test, test-computing, test-packaging, test-realtime, test-timed]
+        python: ["3.15"]
+        include:
+          - {target: test, python: "3.11"} # the packages bundle Debian 12's Python
     # The tests use the programs of Debian 12, and make network namespaces.
     container:
-      image: python:3.11-bookworm
+      image: python:${{ matrix.python }}-bookworm
       options: --privileged --init --shm-size 1g
     env: # the checkout belongs to another user than the container's
       GIT_CONFIG_COUNT: 1
