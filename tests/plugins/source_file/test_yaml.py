@@ -101,7 +101,7 @@ CHAIN = "a0: &a0 [x]\n" + "".join(f"a{n}: &a{n} [*a{n - 1}]\n" for n in range(1,
     [
         (BOMB, "c.yaml:6: more than 400,000 values, with aliases expanded"),
         (CHAIN, f"c.yaml:{MAX_DEPTH}: nested deeper than {MAX_DEPTH} levels by alias *a{MAX_DEPTH - 2}"),
-        ("[" * 100_000, f"c.yaml:1: nested deeper than {MAX_DEPTH} levels"),
+        ("[" * 500, f"c.yaml:1: nested deeper than {MAX_DEPTH} levels"),
         ("- " * 10_000, f"c.yaml:1: nested deeper than {MAX_DEPTH} levels"),
         ("{a: " * 10_000, f"c.yaml:1: nested deeper than {MAX_DEPTH} levels"),
         ("a: &a [*a]", "c.yaml:1: an alias (*) names no anchor before it; quote a text that begins with *"),
@@ -123,6 +123,13 @@ CHAIN = "a0: &a0 [x]\n" + "".join(f"a{n}: &a{n} [*a{n - 1}]\n" for n in range(1,
 )
 def test_reader_refuses_what_is_out_of_bounds(data: bytes | str, problem: str) -> None:
     assert problems_of(data) == [problem]
+
+
+def test_reader_refuses_a_line_of_many_brackets():
+    """The scanner reads ahead in such a line, so a libyaml with its own limit refuses it before the reader does."""
+    (problem,) = problems_of("[" * 100_000)
+    assert problem.startswith("c.yaml:1: ")
+    assert "nest" in problem
 
 
 @pytest.mark.parametrize("text", ["a: [", "a: b: c", "a: 'x", "*", "%YAML 9.9\n---\na", "a: \x00", "a: \x01", "@a"])
