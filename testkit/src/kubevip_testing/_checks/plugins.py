@@ -30,6 +30,10 @@ HEAVY = frozenset(
     ("asyncio", "email", "http", "multiprocessing", "pydoc", "sqlite3", "ssl", "tkinter", "unittest", "xml")
 )
 
+#: attrs loads its validators and converters on first use. `_missing_stdlib_info` is part of Python 3.15, but
+#: `sys.stdlib_module_names` lacks it.
+_ALLOWED = frozenset(("kubevip", "attr", "attrs", "_missing_stdlib_info"))
+
 _LIGHT = "a plugin's entry module imports kubevip, the standard library and configuration classes only"
 _DOCUMENTED = "every field of a configuration class is documented below it"
 
@@ -168,7 +172,7 @@ def _check_imports(name: str) -> None:
     # Configuration code that plugins share is in a library's module whose name ends with "options".
     shared = [module for module in modules if "." in module and module.endswith("options")]
     light = {name for module in shared for name in (module, module.rpartition(".")[0])}
-    loaded = {module.partition(".")[0] for module in modules - light} - {own, "kubevip"}
+    loaded = {module.partition(".")[0] for module in modules - light} - {own, *_ALLOWED}
     foreign = sorted(loaded - sys.stdlib_module_names)
     require(not foreign, _LIGHT, f"importing {name} loads {', '.join(foreign)}; import them inside open_x")
     heavy = sorted(loaded & HEAVY)
