@@ -14,6 +14,7 @@ import signal
 import ssl
 import subprocess
 import time
+import urllib.error
 import urllib.request
 from contextlib import contextmanager
 from pathlib import Path
@@ -185,5 +186,8 @@ def _is_ready(url: str, context: ssl.SSLContext | None) -> bool:
     try:
         with _make_opener(context).open(url, timeout=5) as answer:
             return bool(answer.status == 200)
+    except urllib.error.HTTPError as error:
+        error.close()  # it is also the open response
+        return False
     except OSError:
         return False
