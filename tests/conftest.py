@@ -23,6 +23,7 @@ import sys
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from anyio._backends import _asyncio
 from tests.support.event_loops import virtual_time_backend
 from tests.support.k8s import api_servers, kube_proxy
 from tests.support.networks.own_namespace import become_root, enter_own_network
@@ -117,7 +118,8 @@ def pytest_collection_finish(session: pytest.Session) -> None:
 
 
 def pytest_runtest_setup() -> None:
-    """Give each test new worker threads. trio reuses idle ones, which are still in an earlier test's namespace."""
+    """Give each test new worker threads. Both backends reuse idle ones, which are in an earlier test's namespace."""
+    _asyncio._threadpool = _asyncio.WorkerThreadPool()
     _thread_cache.THREAD_CACHE = _thread_cache.ThreadCache()
 
 

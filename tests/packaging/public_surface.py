@@ -10,6 +10,7 @@ import argparse
 import inspect
 import sys
 from collections.abc import Iterator
+from enum import EnumType
 from importlib import import_module
 from pathlib import Path
 from typing import Any
@@ -37,7 +38,7 @@ def parameters(function: Any) -> Iterator[str]:
     """Yield the parameters that a caller may use: `x`, `x=` with a default, `*, x` by name only."""
     try:
         found = inspect.signature(function).parameters.values()
-    except (TypeError, ValueError):  # an enum, an alias of types
+    except (TypeError, ValueError):  # an alias of types
         return
     for parameter in found:
         if parameter.name in ("self", "cls") or parameter.name.startswith("_"):
@@ -60,7 +61,7 @@ def of_module(name: str) -> Iterator[str]:
         whole = f"{name}.{public}"
         yield whole
         is_ours = home.startswith("kubevip") and (inspect.isclass(value) or inspect.isfunction(value))
-        if is_ours:
+        if is_ours and not isinstance(value, EnumType):  # an enum's parameters are Python's, and vary with its version
             yield from (f"{whole}({parameter})" for parameter in parameters(value))
         if not is_ours or not inspect.isclass(value):
             continue

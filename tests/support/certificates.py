@@ -16,6 +16,17 @@ from kubevip_election_raft._tls.key_store import KeyStore
 
 NAMES = ("n1", "n2", "n3")
 DAY = timedelta(days=1)
+SIGNS_CERTIFICATES = x509.KeyUsage(
+    digital_signature=True,
+    content_commitment=False,
+    key_encipherment=False,
+    data_encipherment=False,
+    key_agreement=False,
+    key_cert_sign=True,
+    crl_sign=False,
+    encipher_only=False,
+    decipher_only=False,
+)
 
 
 @frozen
@@ -44,11 +55,13 @@ def make_rsa_key():
     return rsa.generate_private_key(public_exponent=65537, key_size=2048)
 
 
-def make_certificate(common_name, *names, issuer=None, key=None, is_ca=False, usages=(), first=None, last=None):
+def make_certificate(
+    common_name, *names, issuer=None, key=None, is_ca=False, has_key_usage=False, usages=(), first=None, last=None
+):
     """Return a `KeyPair`. By default it is self-signed, has a P-256 key, and is valid from yesterday to tomorrow.
 
     Each of the alternative `names` is a DNS name, an address or a `GeneralName`. Like `openssl req -x509`, this gives a
-    CA no key usage, which Python 3.13 demands by default.
+    CA no key usage by default. Python 3.13 and aioquic demand one.
     """
     now = datetime.now(UTC)
     key = key or ec.generate_private_key(ec.SECP256R1())
@@ -68,6 +81,8 @@ def make_certificate(common_name, *names, issuer=None, key=None, is_ca=False, us
     )
     if names:
         builder = builder.add_extension(x509.SubjectAlternativeName(map(_to_general_name, names)), critical=False)
+    if has_key_usage:
+        builder = builder.add_extension(SIGNS_CERTIFICATES, critical=True)
     if usages:
         builder = builder.add_extension(x509.ExtendedKeyUsage(usages), critical=False)
     digest = None if isinstance(signing_key, ed25519.Ed25519PrivateKey) else SHA256()
@@ -86,10 +101,11 @@ def _to_general_name(name):
 class Authority:
     """A CA that writes the certificates that it issues into `directory`. With `root` it is an intermediate CA."""
 
-    def __init__(self, directory, root=None):
+    def __init__(self, directory, root=None, *, has_key_usage=False):
         directory.mkdir(parents=True, exist_ok=True)
         self.directory = directory
-        self.pair = make_certificate("intermediate" if root else "tests", issuer=root and root.pair, is_ca=True)
+        name = "intermediate" if root else "tests"
+        self.pair = make_certificate(name, issuer=root and root.pair, is_ca=True, has_key_usage=has_key_usage)
         self.file = directory / "ca.crt"
         self.key_file = directory / "ca.key"
         self.pair.write(self.file, self.key_file, PrivateFormat.TraditionalOpenSSL)

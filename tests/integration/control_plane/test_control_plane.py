@@ -59,7 +59,8 @@ virtualIPs:
 
     def install(self) -> None:
         """Do what an installer does: make the cluster's CA, and with it the servers' certificates."""
-        self.certificate = Authority(self.ca.parent).issue_files("apiserver", "kube-apiserver", "kubernetes")
+        authority = Authority(self.ca.parent, has_key_usage=True)
+        self.certificate = authority.issue_files("apiserver", "kube-apiserver", "kubernetes")
 
     def serve(self, host: Host) -> None:
         state = self.folder / f"{host.name}.state"

@@ -172,7 +172,7 @@ def test_daemon_leaves_only_its_state_when_it_stops(tmp_path: Path) -> None:
             node, daemon = lab.network.hosts["n1"], subject.daemons["n1"]
             pids = daemon.tree()
             assert daemon.pid is not None
-            signal.pidfd_send_signal(_pidfd(daemon.pid), signal.SIGTERM)
+            os.kill(daemon.pid, signal.SIGTERM)
             exit_status = daemon.wait(10)
             return {
                 "exit": exit_status,
@@ -306,7 +306,7 @@ def test_two_instances_on_one_host_leave_each_other_alone(tmp_path: Path) -> Non
                 since = status(subject)["vips"][0]["held_since"]
                 tables = lab_hosts.output(node, "nft", "list", "tables")
                 assert second.pid is not None
-                signal.pidfd_send_signal(_pidfd(second.pid), signal.SIGTERM)
+                os.kill(second.pid, signal.SIGTERM)
                 second.wait(10)
             finally:
                 second.kill()
@@ -377,7 +377,3 @@ def test_group_replaces_dead_holders_while_it_has_a_majority(tmp_path: Path) -> 
             return {"different": len(set(gone)), "held": [name for name in holders(lab) if name in living]}
 
     assert sandbox.call(body) == {"different": 3, "held": []}
-
-
-def _pidfd(pid: int) -> int:
-    return os.pidfd_open(pid)

@@ -21,7 +21,7 @@ TEXT = b"Welcome to the shop. " * 200
 class Site:
     def __init__(self, directory):
         self.host = make_host(directory)
-        self.authority = Authority(directory)
+        self.authority = Authority(directory, has_key_usage=True)
         self.port = free_port()
         self.reports = []
         self.streams = 0

@@ -151,7 +151,7 @@ async def test_grpc_goes_through_envoy(tmp_path: Path) -> None:
 
 @pytest.mark.process
 async def test_envoy_encrypts_on_both_sides(tmp_path: Path) -> None:
-    authority, port, reports = Authority(tmp_path), free_port(), list[ListenerHealth]()
+    authority, port, reports = Authority(tmp_path, has_key_usage=True), free_port(), list[ListenerHealth]()
 
     async def tell(request: web.Request) -> web.Response:
         return web.Response(text=f"{request.scheme} {'X-Forwarded-For' in request.headers}")

@@ -20,6 +20,7 @@ from kubevip_proxy_nft._own_backends import NO_SOCKET, LocalSockets, OwnBackends
 
 pytestmark = pytest.mark.netns
 
+IPPROTO_MPTCP = 262  # some builds of Python lack the name
 CHECK = BackendCheck(type="tcp", interval=0.1, timeout=5, rise=1, fall=1)
 UDP_CHECK = evolve(CHECK, type="udp", send=Secret("who"), timeout=0.1)
 
@@ -245,7 +246,7 @@ def test_kernel_lists_the_sockets_that_get_new_clients(kind):
             serve("::", 2003, is_v6_only=True)
             serve("::ffff:127.0.0.2", 2004)
             try:
-                serve("0.0.0.0", 2005, protocol=socket.IPPROTO_MPTCP)  # the default of servers in Go
+                serve("0.0.0.0", 2005, protocol=IPPROTO_MPTCP)  # the default of servers in Go
             except OSError:
                 serve("0.0.0.0", 2005)
             with suppress(OSError):
