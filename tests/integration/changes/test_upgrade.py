@@ -42,6 +42,12 @@ KEPT = 10
 LONGEST_SILENCE_SECONDS = 5.0
 #: The pause of an upgrade outlasts a lease of the relaxed timing, which no stall of a busy machine does.
 SLOW_START_SECONDS = 1.5
+#: 9db9d400 needs two functions that some builds of Python lack. 434 is the system call's number on every CPU of ours.
+MISSING_FUNCTIONS = """import ctypes, os
+libc = ctypes.CDLL(None)
+vars(os).setdefault("pidfd_open", lambda pid, flags=0: libc.syscall(434, pid, flags))
+vars(os).setdefault("memfd_create", lambda name, flags=1: libc.memfd_create(name.encode(), flags))
+"""
 
 
 def reload(lab: Lab, subject: Kubevip, node: str) -> subprocess.CompletedProcess[str]:
@@ -185,6 +191,7 @@ def test_fence_of_9db9d400_stays_open_in_an_upgrade(tmp_path: Path, nodes: int, 
     subprocess.run(["tar", "-xC", tmp_path], input=archive.stdout, check=True)
     for source in (tmp_path / "core" / "src", *tmp_path.glob("plugins/*/src")):
         shutil.copytree(source, tmp_path / "old", dirs_exist_ok=True)
+    (tmp_path / "old" / "sitecustomize.py").write_text(MISSING_FUNCTIONS)
     install(tmp_path / "new", "1.1.0")
 
     def body() -> dict[str, Any]:
