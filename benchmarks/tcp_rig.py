@@ -15,6 +15,7 @@ from pathlib import Path
 
 from balancers import SPLICING, Subject, name_programs, wait_until
 
+from kubevip_keeper.memory import open_memory
 from kubevip_lab._network.network import SUBNET, open_network
 
 #: The port of a balancer is that of its backends: bytes, an endless stream, and the server of the changed listener.
@@ -228,7 +229,7 @@ class Rig:
 def stream() -> None:
     """Send without end to everybody who says something."""
     size = 16 << 20
-    source = os.memfd_create("stream")
+    source = open_memory()
     os.truncate(source, size)
     os.pwrite(source, os.urandom(size), 0)
 
