@@ -207,5 +207,8 @@ def _digest(*directories: Path) -> str:
 
 def _write(file: Path, text: str, mode: int = 0o644) -> None:
     file.parent.mkdir(parents=True, exist_ok=True)
-    file.write_bytes(gzip.compress(text.encode(), mtime=0) if file.suffix == ".gz" else text.encode())
+    data = text.encode()
+    if file.suffix == ".gz":
+        data = gzip.compress(data, compresslevel=9, mtime=0)  # Debian's policy demands the highest level
+    file.write_bytes(data)
     file.chmod(mode)
