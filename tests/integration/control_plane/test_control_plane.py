@@ -6,7 +6,6 @@ Raft among the nodes, the check `apiserver` on each, and clients that know nothi
 from __future__ import annotations
 
 import socket
-import ssl
 import subprocess
 import sys
 from pathlib import Path
@@ -59,8 +58,8 @@ virtualIPs:
 
     def install(self) -> None:
         """Do what an installer does: make the cluster's CA, and with it the servers' certificates."""
-        authority = Authority(self.ca.parent, has_key_usage=True)
-        self.certificate = authority.issue_files("apiserver", "kube-apiserver", "kubernetes")
+        self.authority = Authority(self.ca.parent)
+        self.certificate = self.authority.issue_files("apiserver", "kube-apiserver", "kubernetes")
 
     def serve(self, host: Host) -> None:
         state = self.folder / f"{host.name}.state"
@@ -78,7 +77,7 @@ virtualIPs:
 
     def answering(self, client: Host) -> str:
         """Return which node's API server answers a client that knows the address and the CA."""
-        context = ssl.create_default_context(cafile=str(self.ca))
+        context = self.authority.client()
         with client.entered(), socket.create_connection((VIP, 6443), timeout=2) as plain:
             with context.wrap_socket(plain, server_hostname="kubernetes") as connection:
                 connection.sendall(b"GET /version HTTP/1.1\r\n\r\n")
