@@ -93,6 +93,26 @@ async def test_hung_disk_delays_neither_events_nor_the_stop(tmp_path, monkeypatc
         released.set()
 
 
+@pytest.mark.anyio
+async def test_stop_is_recorded_while_an_earlier_write_syncs(tmp_path, monkeypatch):
+    entered = threading.Event()
+    released = threading.Event()
+
+    def sync_slowly(descriptor):
+        entered.set()
+        released.wait()
+
+    try:
+        async with open_history(make_host(tmp_path)) as history:
+            await until(lambda: kinds(tmp_path))
+            monkeypatch.setattr(os, "fsync", sync_slowly)
+            history.notify(FAILOVER)
+            await until(lambda: entered.is_set() and "failover" in kinds(tmp_path))
+        await until(lambda: kinds(tmp_path) == ["daemon", "failover", "daemon"])
+    finally:
+        released.set()
+
+
 def test_file_keeps_the_newest_records(tmp_path):
     file = HistoryFile(tmp_path / FILE_NAME)
     for start in range(0, 3500, 500):

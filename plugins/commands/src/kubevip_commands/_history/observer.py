@@ -68,7 +68,6 @@ class History:
         self._health: dict[str, tuple[float, dict[str, str]]] = {}
         self._degraded_groups: set[str] = set()
         self._changed = anyio.Event()
-        self._thread = CapacityLimiter(1)
         self._has_failed = False
 
     def history(self) -> Sequence[HistoryRow]:
@@ -141,8 +140,10 @@ class History:
         if not records:
             return
         self._unsaved.clear()
+        # A limiter for each write, so that the last write of a stop does not wait for a cancelled one that still syncs.
+        limiter = CapacityLimiter(1)
         try:
-            await to_thread.run_sync(self._file.append, records, limiter=self._thread, abandon_on_cancel=True)
+            await to_thread.run_sync(self._file.append, records, limiter=limiter, abandon_on_cancel=True)
         except OSError as error:
             self._unsaved = deque((*records, *self._unsaved), maxlen=MAX_RECORDS)
             if not self._has_failed:
