@@ -73,3 +73,12 @@ def holding(nodes, directory, text):
     with lab_of(nodes, directory, text) as (lab, subject):
         eventually(lambda: not subject.trouble(), "a holder")
         yield lab, subject, holders(lab)[0]
+
+
+def install_plugin(directory, name, source):
+    """Make `source` the plugin `name` of each daemon that has `directory` in its PYTHONPATH."""
+    (directory / f"{name}.py").write_text(source)
+    record = directory / f"{name}-1.dist-info"
+    record.mkdir()
+    (record / "METADATA").write_text(f"Metadata-Version: 2.1\nName: {name}\nVersion: 1\n")
+    (record / "entry_points.txt").write_text(f"[kubevip]\n{name} = {name}\n")

@@ -10,6 +10,7 @@ import threading  # noqa: TID251 -- the test is synchronous
 from contextlib import suppress
 from types import SimpleNamespace
 
+from tests.integration.failover.daemons import install_plugin
 from tests.support.k8s.lab_cluster import Kubectl
 from tests.support.networks.routed import Node, ip, open_network
 from tests.support.servers import etcd_members
@@ -56,13 +57,6 @@ def kubevip_config_sources():
 """
 
 
-def install_broken_plugin(folder):
-    (folder / "broken.py").write_text(BROKEN_PLUGIN)
-    (record := folder / "broken-1.dist-info").mkdir()
-    (record / "METADATA").write_text("Metadata-Version: 2.1\nName: broken\nVersion: 1\n")
-    (record / "entry_points.txt").write_text("[kubevip]\nbroken = broken\n")
-
-
 class Answerer:
     """Answers each connection to a port of a host with the host's name."""
 
@@ -96,7 +90,7 @@ class Site:
         self.port, self.answerers = 80, {}
         stack.callback(lambda: [it.close() for it in self.answerers.values()])
         self._wire()
-        install_broken_plugin(folder)
+        install_plugin(folder, "broken", BROKEN_PLUGIN)
         neighbors = [Neighbor(f"10.0.{it[1]}.2") for it in NODES]
         self.router = stack.enter_context(open_router(Bird, self.hosts["router"], neighbors))
         self._start_stores(stack)

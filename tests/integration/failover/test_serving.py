@@ -5,7 +5,17 @@ import signal
 from functools import partial
 
 import pytest
-from tests.integration.failover.daemons import RAFT, SINGLE, VIP, holders, holding, kubevip, lab_of, status
+from tests.integration.failover.daemons import (
+    RAFT,
+    SINGLE,
+    VIP,
+    holders,
+    holding,
+    install_plugin,
+    kubevip,
+    lab_of,
+    status,
+)
 from tests.support import lab_hosts
 from tests.support.lab_hosts import eventually
 
@@ -106,10 +116,7 @@ def test_commands_keep_their_order_through_a_move_and_an_upgrade(tmp_path):
             assert [it for it in lines() if "lost" not in it] == [f"{old} after", f"{new} before", f"{new} gained"]
 
             log.write_text("")
-            (info := site / "late-1.dist-info").mkdir()
-            (info / "METADATA").write_text("Metadata-Version: 2.1\nName: late\nVersion: 1\n")
-            (info / "entry_points.txt").write_text("[kubevip]\nlate = late\n")
-            (site / "late.py").write_text(LATE)
+            install_plugin(site, "late", LATE)
             (tmp_path / "config.yaml").write_text(text.replace("observers: {", "observers: {late: {}, "))
             assert "run: kubevip reload --upgrade" in kubevip(subject, new, "reload").stderr
             upgraded = kubevip(subject, new, "reload", "--upgrade")
@@ -132,4 +139,35 @@ class Late:
 @kubevip.hookimpl
 def kubevip_observers():
     yield kubevip.Provider(name="late", summary="", config=Late, open=lambda it, host: contextlib.nullcontext(it))
+"""
+
+
+def test_check_gets_a_thread_after_many_probes_have_hung(tmp_path):
+    def body():
+        os.environ["PYTHONPATH"] = str(tmp_path)
+        install_plugin(tmp_path, "hanging", HANGING)
+        with lab_of(1, tmp_path, SINGLE + "groups: {web: {healthCheck: {type: hanging, interval: 1s}}}\n") as (lab, _):
+            return eventually(lambda: holders(lab), "a holder")
+
+    assert sandbox.call(body) == ["n1"]
+
+
+#: The first probe leaves as many hung threads as anyio allows. Each later probe passes if it gets a thread.
+HANGING = """
+import anyio.to_thread, attrs, contextlib, functools, kubevip, threading
+
+in_thread = functools.partial(anyio.to_thread.run_sync, abandon_on_cancel=True)
+stalled_reads = [threading.Event().wait] * 40
+
+@attrs.frozen
+class Hanging:
+    async def probe(self, target):
+        async with anyio.create_task_group() as tg:
+            while stalled_reads:
+                tg.start_soon(in_thread, stalled_reads.pop())
+        return await in_thread(lambda: kubevip.CheckResult(is_good=True))
+
+@kubevip.hookimpl
+def kubevip_checks():
+    yield kubevip.Provider(name="hanging", summary="", config=Hanging, open=lambda it, host: contextlib.nullcontext(it))
 """

@@ -62,6 +62,7 @@ from kubevip_daemon._process.requests import Requests
 from kubevip_daemon._process.scheduling.garbage import GarbageCollection, without_garbage_collection
 from kubevip_daemon._process.scheduling.large_start import relax_during_large_start
 from kubevip_daemon._process.scheduling.realtime import RealTime
+from kubevip_daemon._process.scheduling.threads import replace_hung_threads
 from kubevip_daemon._process.state_dir import keep_last_good, watch_state_dir
 from kubevip_daemon._process.status_line import update_status_line
 from kubevip_daemon._process.upgrades import Upgrades
@@ -253,6 +254,7 @@ class _Node:
             tg.start_soon(watch_members, core.reconciler, core.observers)
             tg.start_soon(self._report_unread_sources)
             tg.start_soon(self._garbage.collect_periodically)
+            tg.start_soon(replace_hung_threads)
             tg.start_soon(keep_last_good, self._last_good, core.sources, core.reconciler)
             if "INVOCATION_ID" in os.environ:  # systemd sets it (systemd.exec(5)); elsewhere nobody reads the line
                 tg.start_soon(update_status_line, core.store.published, self._status_from_thread, self._link.show)

@@ -15,10 +15,10 @@ import sys
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from anyio import BrokenResourceError, EndOfStream, connect_tcp, wait_readable, wait_writable
+from anyio import BrokenResourceError, EndOfStream, connect_tcp, to_thread, wait_readable, wait_writable
 from anyio.streams.tls import TLSStream
 
-from kubevip import CheckResult, in_background, make_tls_context
+from kubevip import CheckResult, make_tls_context
 from kubevip_checks._config import show_server
 from kubevip_dataplane import dns
 from kubevip_observing.client import Reply, get
@@ -95,7 +95,7 @@ class HttpCheck:
 
     async def _fetch(self) -> Reply:
         if self._config.tls and self._context is None:
-            self._context = await in_background(self._make_context)
+            self._context = await to_thread.run_sync(self._make_context, abandon_on_cancel=True)
         async with await connect_tcp(self._server.address, self._server.port) as plain:
             if self._context is None:
                 return await self._exchange(plain)

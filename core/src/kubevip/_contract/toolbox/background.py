@@ -11,10 +11,12 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, TypeVar
 
-from anyio import CapacityLimiter, to_thread
+from anyio import to_thread
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+    from anyio import CapacityLimiter
 
 T = TypeVar("T")
 
@@ -35,12 +37,7 @@ async def in_background(work: Callable[[], T], limiter: CapacityLimiter | None =
     Giving the thread of `work` a lower priority would not solve the problem. On a busy machine that thread would wait
     for a CPU while it holds Python's global interpreter lock (GIL), and so block the event loop.
     """
-    if limiter is not None:
-        return await to_thread.run_sync(_run_with_pauses, work, abandon_on_cancel=True, limiter=limiter)
-    # anyio keeps a token until its thread ends. A health check that hangs on a disk at every interval would use up the
-    # default limiter, and stop all other work. So the task holds that token, and returns it when it is cancelled.
-    async with to_thread.current_default_thread_limiter():
-        return await in_background(work, CapacityLimiter(1))
+    return await to_thread.run_sync(_run_with_pauses, work, abandon_on_cancel=True, limiter=limiter)
 
 
 def _run_with_pauses(work: Callable[[], T]) -> T:

@@ -1,1 +1,1 @@
-"""Keeps the heartbeat on time: the priority of this process, and when it collects garbage."""
+"""Keeps work on time: the priority of this process, when it collects garbage, and how many threads it may use."""

@@ -4,8 +4,8 @@ The control process has one `Names` for each proxy. A listener *follows* the nam
 when their addresses change.
 
 Lookups run in daemon threads. getaddrinfo cannot be interrupted, and blocks for a minute if the DNS server is down. At
-exit the interpreter waits for the worker threads of asyncio and anyio, so a lookup in those threads would delay the
-shutdown past its deadline. The interpreter does not wait for daemon threads.
+exit the interpreter waits for the worker threads of asyncio, and of anyio before 4.17, so a lookup in those threads
+would delay the shutdown past its deadline. The interpreter does not wait for daemon threads.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import logging
 import socket
 from functools import lru_cache
 from ipaddress import ip_address
-from threading import Thread  # noqa: TID251  anyio has no daemon threads, and these may never be waited for
+from threading import Thread  # noqa: TID251  older anyio has no daemon threads, and these are never waited for
 from typing import TYPE_CHECKING, NamedTuple
 
 from anyio import CapacityLimiter, Event, create_task_group, current_time, move_on_after, sleep, wait_readable

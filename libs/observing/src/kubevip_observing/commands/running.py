@@ -23,7 +23,6 @@ from typing import TYPE_CHECKING
 
 from anyio import move_on_after, sleep, to_thread
 
-from kubevip import in_background
 from kubevip_observing.commands.needs import REMEDY, sends_pings
 from kubevip_observing.commands.programs import PATH, CommandError, find_program
 
@@ -102,7 +101,7 @@ async def run_command(
         if is_privileged and is_under_systemd():
             process = await to_thread.run_sync(_start_in_own_unit, words, environment)
         else:
-            launch = await in_background(lambda: _plan_launch(words, environment, is_privileged))
+            launch = await to_thread.run_sync(_plan_launch, words, environment, is_privileged, abandon_on_cancel=True)
             process = await to_thread.run_sync(_start, words[0], launch, environment, subprocess.DEVNULL)
         try:
             output = await _wait(process)

@@ -5,9 +5,8 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Any
 
-from anyio import current_time, move_on_after, sleep
+from anyio import current_time, move_on_after, sleep, to_thread
 
-from kubevip import in_background
 from kubevip_announce_cloud._driver import CloudError, require_tenure
 from kubevip_announce_cloud._drivers.http import MAX_PAGES, ApiError, read_code
 from kubevip_announce_cloud._drivers.token import read_token
@@ -46,7 +45,7 @@ class HetznerApi:
 
     async def read_token(self) -> None:
         """Read the token's file again."""
-        self._token = await in_background(lambda: read_token(self._config.token_file))
+        self._token = await to_thread.run_sync(read_token, self._config.token_file, abandon_on_cancel=True)
 
     async def list_all(self, kind: str) -> list[Json]:
         """Return all objects of a kind, such as "servers"."""
