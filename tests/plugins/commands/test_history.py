@@ -99,15 +99,15 @@ async def test_stop_is_recorded_while_an_earlier_write_syncs(tmp_path, monkeypat
     released = threading.Event()
 
     def sync_slowly(descriptor):
-        entered.set()
-        released.wait()
+        if "failover" in kinds(tmp_path):
+            entered.set()
+            released.wait()
 
+    monkeypatch.setattr(os, "fsync", sync_slowly)
     try:
         async with open_history(make_host(tmp_path)) as history:
-            await until(lambda: kinds(tmp_path))
-            monkeypatch.setattr(os, "fsync", sync_slowly)
             history.notify(FAILOVER)
-            await until(lambda: entered.is_set() and "failover" in kinds(tmp_path))
+            await until(entered.is_set)
         await until(lambda: kinds(tmp_path) == ["daemon", "failover", "daemon"])
     finally:
         released.set()
