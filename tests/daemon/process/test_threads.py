@@ -4,13 +4,14 @@ from threading import Event  # noqa: TID251 -- stands for a disk that does not a
 
 import pytest
 from anyio import create_task_group, to_thread
+from attrs import fields
 from tests.support.waiting import until
 
+from kubevip import NodeCheck
 from kubevip_daemon._process.scheduling import threads
 
-pytestmark = pytest.mark.anyio
 
-
+@pytest.mark.anyio
 async def test_limit_grows_only_while_threads_hang(monkeypatch):
     monkeypatch.setattr(threads, "SAMPLE_SECONDS", 0.01)
     disk = Event()
@@ -26,3 +27,7 @@ async def test_limit_grows_only_while_threads_hang(monkeypatch):
             disk.set()
         await until(lambda: (limiter.borrowed_tokens, limiter.available_tokens), (0, 2))
         tg.cancel_scope.cancel()
+
+
+def test_hung_thread_is_replaced_within_a_checks_timeout():
+    assert fields(NodeCheck).timeout_seconds.default >= 2 * threads.SAMPLE_SECONDS

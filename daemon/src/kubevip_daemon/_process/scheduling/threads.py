@@ -9,8 +9,9 @@ from __future__ import annotations
 
 from anyio import sleep, to_thread
 
-#: A thread counts as hung if it has its token at two samples that are this far apart.
-SAMPLE_SECONDS = 1.0
+#: A thread counts as hung if it has its token at two samples that are this far apart. Two such intervals have to fit
+#: into a check's default timeout of 1 s, or healthy checks would time out while they wait for a token.
+SAMPLE_SECONDS = 0.5
 
 
 async def replace_hung_threads() -> None:

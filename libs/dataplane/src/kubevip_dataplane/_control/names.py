@@ -15,7 +15,7 @@ import logging
 import socket
 from functools import lru_cache
 from ipaddress import ip_address
-from threading import Thread  # noqa: TID251  older anyio has no daemon threads, and these are never waited for
+from threading import Thread  # noqa: TID251  anyio before 4.17 has no daemon threads
 from typing import TYPE_CHECKING, NamedTuple
 
 from anyio import CapacityLimiter, Event, create_task_group, current_time, move_on_after, sleep, wait_readable
