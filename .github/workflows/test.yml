@@ -20,7 +20,9 @@ jobs:
         target: [lint, test, test-computing, test-packaging, test-realtime, test-timed]
         python: ["3.15"]
         include:
-          - {target: test, python: "3.11"} # the packages bundle Debian 12's Python
+          # The packages bundle Debian 12's Python.
+          - {target: test, python: "3.11"}
+          - {target: test-realtime, python: "3.11"}
     # The tests use the programs of Debian 12, and make network namespaces.
     container:
       image: python:${{ matrix.python }}-bookworm
