@@ -121,6 +121,6 @@ def _at_rest(node: str, role: str, process: str, before: Usage, after: Usage, se
         resident_mb=round(after.resident_bytes / 1e6, 1),
         proportional_mb=round(after.proportional_bytes / 1e6, 1),
         private_mb=round(after.private_bytes / 1e6, 1),
-        switches_per_second=round((after.switches - before.switches) / seconds, 1),
+        switches_per_second=round(after.count_switches_since(before) / seconds, 1),
         written_bytes=after.written_bytes - before.written_bytes,
     )

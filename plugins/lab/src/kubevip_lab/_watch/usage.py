@@ -12,19 +12,25 @@ _CPUCLOCK_SCHED = 2  # linux/posix-timers.h
 
 @frozen(kw_only=True)
 class Usage:
-    """The resources that all threads of a process have used since they began, and the memory that it has now.
+    """The resources that a process has used since it began, and the memory that it has now.
 
-    `switches` are context switches, voluntary or not. `written_bytes` were written to file systems on a disk.
+    `switches_by_thread` has the context switches, voluntary or not, by the ID of each thread that still runs.
+    `written_bytes` were written to file systems on a disk.
     Of memory, `resident_bytes` counts all pages, `proportional_bytes` a page that n processes share by 1/n,
     and `private_bytes` the pages that no other process shares.
     """
 
     cpu_seconds: float
-    switches: int
+    switches_by_thread: dict[int, int]
     written_bytes: int
     resident_bytes: int
     proportional_bytes: int
     private_bytes: int
+
+    def count_switches_since(self, earlier: Usage) -> int:
+        """Count the context switches since an earlier reading. /proc has none of the threads that have ended."""
+        before = earlier.switches_by_thread
+        return sum(count - before.get(thread, 0) for thread, count in self.switches_by_thread.items())
 
 
 def usage(pid: int) -> Usage:
@@ -34,10 +40,9 @@ def usage(pid: int) -> Usage:
     """
     process = Path("/proc", str(pid))
     memory = _fields((process / "smaps_rollup").read_text())
-    threads = list((process / "task").iterdir())
     return Usage(
         cpu_seconds=_read_cpu_seconds(pid),
-        switches=sum(_switches(thread) for thread in threads),
+        switches_by_thread=_read_switches_by_thread(process),
         written_bytes=_fields((process / "io").read_text())["write_bytes"],
         resident_bytes=memory["Rss"] * 1024,
         proportional_bytes=memory["Pss"] * 1024,
@@ -50,9 +55,15 @@ def _read_cpu_seconds(pid: int) -> float:
     return time.clock_gettime(~pid << 3 | _CPUCLOCK_SCHED)
 
 
-def _switches(thread: Path) -> int:
-    fields = _fields((thread / "status").read_text())
-    return fields["voluntary_ctxt_switches"] + fields["nonvoluntary_ctxt_switches"]
+def _read_switches_by_thread(process: Path) -> dict[int, int]:
+    switches: dict[int, int] = {}
+    for thread in (process / "task").iterdir():
+        try:
+            fields = _fields((thread / "status").read_text())
+        except (FileNotFoundError, ProcessLookupError):  # the thread has just ended
+            continue
+        switches[int(thread.name)] = fields["voluntary_ctxt_switches"] + fields["nonvoluntary_ctxt_switches"]
+    return switches
 
 
 def _fields(text: str) -> dict[str, int]:
