@@ -241,6 +241,17 @@ class Site:
         holder = self.holder()
         return holder, next(name for name in NODES if name != holder)
 
+    def wait_until_nodes_know(self, holder):
+        """Wait until only the holder has saved that the address points at it.
+
+        Without the API a node relies on its last read, which may be older than the last move.
+        """
+
+        def has_saved_address(node):
+            return any(json.loads(file.read_text())["here"] for file in (self.folder / node).glob("cloud-*.json"))
+
+        self.wait_until(lambda: [name for name in NODES if has_saved_address(name)], [holder])
+
     # The client
 
     def _open_servers(self):
