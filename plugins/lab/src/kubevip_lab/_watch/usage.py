@@ -28,7 +28,7 @@ class Usage:
     private_bytes: int
 
     def count_switches_since(self, earlier: Usage) -> int:
-        """Count the context switches since an earlier reading. /proc has none of the threads that have ended."""
+        """Count the context switches since an earlier reading. Ended threads are missing, because /proc drops them."""
         before = earlier.switches_by_thread
         return sum(count - before.get(thread, 0) for thread, count in self.switches_by_thread.items())
 
