@@ -241,7 +241,7 @@ class Site:
         holder = self.holder()
         return holder, next(name for name in NODES if name != holder)
 
-    def wait_until_nodes_know(self, holder):
+    def wait_until_location_is_saved(self, holder):
         """Wait until only the holder has saved that the address points at it.
 
         Without the API a node relies on its last read, which may be older than the last move.

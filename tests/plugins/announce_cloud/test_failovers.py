@@ -73,7 +73,7 @@ def test_client_is_served_through_each_fault(kind, tmp_path):
         assert f"ok  announcer cloud: {site.vip} does not point at this node" in report, report
         assert "!!  announcer cloud" not in report, report
 
-        site.wait_until_nodes_know(holder)
+        site.wait_until_location_is_saved(holder)
         began = time.monotonic()
         site.refuse_api(*NODES)
         site.wait_until(lambda: [site.status(name).groups[0].fitness < 50 for name in NODES].count(True), 2)
@@ -146,7 +146,7 @@ def test_client_is_served_with_the_permissions_of_a_pod(kind, tmp_path):
         site.start_all()
         cut(site)
         holder, _ = site.wait_until_calm()
-        site.wait_until_nodes_know(holder)
+        site.wait_until_location_is_saved(holder)
         site.refuse_api(*NODES)  # so the holder needs its saved locations
         site.restart(holder)
         site.wait_until(lambda: any(vip.is_held for vip in site.status(holder).vips))
@@ -277,7 +277,7 @@ def test_address_of_a_service_moves_in_the_cloud(tmp_path):
         assert kubectl.ingress("web")[0]["ip"] == site.vip
         assert f"{site.vip} does not point at this node" in site.command(other, "doctor").stdout
 
-        site.wait_until_nodes_know(holder)
+        site.wait_until_location_is_saved(holder)
         site.refuse_api(*NODES)
         site.wait_until(lambda: [site.status(name).groups[0].fitness < 25 for name in NODES].count(True), 2)
         site.restart(holder)
