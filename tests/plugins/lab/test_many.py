@@ -79,16 +79,17 @@ def test_client_measures_the_silence_of_each_moved_address(addresses: Sequence[I
                 assert pinger.pump(20.0, lambda: not pinger.outages.due)  # it finds them without an announcement
                 pinger.watch_over(pinger.holders[0])
                 pinger.pump(0.1)
-                pinger.begin(monotonic())
+                began = monotonic()  # before the cut, which can take long on a busy machine
+                pinger.begin(began)
                 network.cut("a")
-                began = monotonic()
                 pinger.pump(0.2)
                 known: list[float] = []
-                for part in (addresses[:30], addresses[30:]):
+                for part, left in ((addresses[:30], 10), (addresses[30:], 0)):
                     change("add", new, part)
                     announce(new, part)
-                    pinger.pump(0.1)
+                    assert pinger.pump(20.0, lambda left=left: len(pinger.outages.due) == left)
                     known += [monotonic() - began] * len(part)
+                    pinger.pump(0.1)
                 moved = pinger.outages.silences()
                 doubles = list(pinger.doubles)
                 network.restore("a")
