@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import struct
 from ipaddress import IPv6Address
 from time import monotonic
@@ -68,7 +69,9 @@ def announce(host: Host, addresses: Sequence[IPv4Address | IPv6Address]) -> None
 
 @pytest.mark.netns
 @pytest.mark.parametrize("addresses", [ADDRESSES, IPV6_ADDRESSES], ids=["IPv4", "IPv6"])
-def test_client_measures_the_silence_of_each_moved_address(addresses: Sequence[IPv4Address | IPv6Address]) -> None:
+def test_client_measures_the_silence_of_each_moved_address(
+    addresses: Sequence[IPv4Address | IPv6Address], monkeypatch: pytest.MonkeyPatch
+) -> None:
     def body() -> dict[str, list[float]]:
         with open_network() as network:
             client, old, new = (network.add_host(name, SUBNET[place]) for place, name in enumerate("cab", 11))
@@ -77,23 +80,28 @@ def test_client_measures_the_silence_of_each_moved_address(addresses: Sequence[I
             with open_pinger(client, addresses) as pinger:
                 change("add", old, addresses)
                 assert pinger.pump(20.0, lambda: not pinger.outages.due)  # it finds them without an announcement
+                # From now on, only an announcement leads the client to a new holder.
+                monkeypatch.setattr("kubevip_lab._watch.pinger.FORGET_SECONDS", math.inf)
                 pinger.watch_over(pinger.holders[0])
                 pinger.pump(0.1)
                 began = monotonic()  # before the cut, which can take long on a busy machine
                 pinger.begin(began)
                 network.cut("a")
                 pinger.pump(0.2)
+                moved: list[float] = []
                 known: list[float] = []
                 for part, left in ((addresses[:30], 10), (addresses[30:], 0)):
                     change("add", new, part)
                     announce(new, part)
                     assert pinger.pump(20.0, lambda left=left: len(pinger.outages.due) == left)
+                    # Read them now: a later pause of this process would be a silence of the sampled addresses.
+                    moved += pinger.outages.silences()[len(moved) :][: len(part)]
                     known += [monotonic() - began] * len(part)
                     pinger.pump(0.1)
-                moved = pinger.outages.silences()
+                assert pinger.outages.silences()[1] == moved[1]  # this address is not sampled
                 doubles = list(pinger.doubles)
                 network.restore("a")
-                pinger.pump(5.0, lambda: bool(pinger.doubles))
+                pinger.pump(30.0, lambda: bool(pinger.doubles))
                 return {"known": known, "moved": moved, "doubles before": doubles, "doubles": pinger.doubles}
 
     seen = call(body)
