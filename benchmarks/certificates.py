@@ -105,7 +105,7 @@ def prepare(network: Network, layout: Plan, directory: Path, records: Sequence[R
 def check_certificates(lab: Lab, directory: Path, records: Sequence[Record]) -> None:
     """Raise an error unless each node has all certificates, and a client gets the last one."""
     for node in lab.nodes:
-        if len(list((directory / node).glob("certificates/*.pem"))) != len(records):
+        if len(list((directory / node).glob("automatic-certificates/*.pem"))) != len(records):
             raise KubevipError(f"{node} lacks certificates")
     context = ssl.create_default_context(cadata=records[-1].pem)
     with lab.client.entered(), socket.create_connection((str(VIP), 443), 5) as plain:

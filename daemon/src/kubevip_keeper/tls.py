@@ -32,7 +32,8 @@ CA_BUNDLES = (
 )
 
 #: The entry of the state directory whose files `*.pem` are the automatic certificates, each with its private key.
-AUTOMATIC_DIRECTORY = "certificates"
+#: kubevip deletes files there, so the name is one that users do not give to a directory of their own certificates.
+AUTOMATIC_DIRECTORY = "automatic-certificates"
 
 
 def make_tls_context(

@@ -157,8 +157,8 @@ def test_status_and_metrics_report_the_certificates():
 
 @pytest.mark.parametrize("is_used", [True, False])
 def test_expired_automatic_certificate_is_a_problem(tmp_path, is_used):
-    (tmp_path / "certificates").mkdir()
-    (tmp_path / "certificates/shop.pem").write_text(EXPIRED + KEY_PEM)
+    (tmp_path / "automatic-certificates").mkdir()
+    (tmp_path / "automatic-certificates/shop.pem").write_text(EXPIRED + KEY_PEM)
     check(BASE | balancer(http={"tls": {"automaticCertificates": True}} if is_used else {}), tmp_path)
     resolved = survey(Options(config=tmp_path / "config.yaml", node="n1"), load_registry()).resolved
     rows = examine_automatic_certificates(resolved, tmp_path)

@@ -79,7 +79,7 @@ class Cluster(Reader):
         return wait_until(lambda: len(found := self.machines.list_holders(VIP)) == 1 and found[0])
 
     def read_certificates(self, node):
-        files = (self.machines.directory / node / "state/certificates").glob("*.pem")
+        files = (self.machines.directory / node / "state/automatic-certificates").glob("*.pem")
         return {file.name: file.read_text() for file in files}
 
     def wait_for_copies(self, *nodes):
@@ -224,8 +224,8 @@ def test_restart_and_edits_order_nothing():
 
         shown = cluster.run("n1", "kubevip status --json; kubevip history --json; kubevip plan; kubevip doctor || :")
         assert "PRIVATE KEY" not in shown
-        assert f"certificates/{SHOP}.pem" in shown  # which gives the metric of its expiry
-        assert machines.check("n3", "find state/certificates -perm /077") == ""
+        assert f"automatic-certificates/{SHOP}.pem" in shown  # which gives the metric of its expiry
+        assert machines.check("n3", "find state/automatic-certificates -perm /077") == ""
         cluster.run("n3", "kubevip leave")
         assert machines.check("n3", "grep -rl 'PRIVATE KEY' state etc/kubevip || :") == ""
 

@@ -221,8 +221,8 @@ class Lab:
         self.node.file.with_suffix(".new").replace(self.node.file)
         if self.node.daemon.pid is None:
             self.node.state.mkdir(0o700, exist_ok=True)
-            (self.node.state / "certificates").mkdir(0o700, exist_ok=True)
-            shutil.copy(self.automatic_certificate, self.node.state / "certificates")
+            (self.node.state / "automatic-certificates").mkdir(0o700, exist_ok=True)
+            shutil.copy(self.automatic_certificate, self.node.state / "automatic-certificates")
             self.node.daemon.start()
             self.node.wait_for(self.node.status)
         return self.node.request("reload", wait=True)

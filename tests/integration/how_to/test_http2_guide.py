@@ -115,7 +115,7 @@ def test_chromium_gets_compressed_http2_after_a_failover(tmp_path):
 
             files = [site.home / f"{name}.example.org.pem" for name in expected]
             for node in NODES:
-                site.run(node, f"install -D -m 600 -t state/certificates {files[0]} {files[1]}")
+                site.run(node, f"install -D -m 600 -t state/automatic-certificates {files[0]} {files[1]}")
             for name in expected:  # curl verifies the names, and Chromium only the keys
                 site.run("admin", f"{SHOP.replace('shop', name)}/", f"Welcome to the {name}")
 

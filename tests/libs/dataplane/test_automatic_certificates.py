@@ -20,7 +20,7 @@ from kubevip_dataplane.pem import AUTOMATIC, key_of, pair_up
 async def test_certificates_come_and_go_and_never_make_unfit(tmp_path, monkeypatch):
     monkeypatch.setattr(module, "POLL_SECONDS", 0.01)
     authority = Authority(tmp_path)
-    directory = tmp_path / "certificates"
+    directory = tmp_path / "automatic-certificates"
     files = module.Files(state_dir=tmp_path)
     files.follow("listener", [AUTOMATIC], lambda: None)
 
@@ -51,7 +51,7 @@ async def test_certificates_come_and_go_and_never_make_unfit(tmp_path, monkeypat
 @pytest.mark.parametrize("name", ["a.org", "b.org"])
 def test_poll_sees_a_rename_but_examines_no_file(tmp_path, monkeypatch, name):
     authority = Authority(tmp_path)
-    directory = tmp_path / "certificates"
+    directory = tmp_path / "automatic-certificates"
     directory.mkdir()
     authority.issue("a.org").rename(directory / "a.org.pem")
     unfinished = authority.issue(name).rename(directory / f"{name}.pem.new")

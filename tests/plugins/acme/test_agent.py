@@ -100,7 +100,7 @@ class World:
         del self.agents[node]
 
     def list_served(self, node):
-        return sorted(it.stem for it in (self.directory / node).glob("certificates/*.pem"))
+        return sorted(it.stem for it in (self.directory / node).glob("automatic-certificates/*.pem"))
 
     def list_problems(self, node):
         return [(it["kind"], *it["objects"]) for it in self.agents[node].status()["problem_details"]]
@@ -171,7 +171,17 @@ async def test_failed_renewal_keeps_the_certificate(world):
         world.now += DAY / 2
         await until(lambda: ("acme-failed", "a.org") in world.list_problems("n2"))
         assert store.get("a.org").retry_at == world.now + 5000
-    assert (world.directory / "n1/certificates/a.org.pem").read_text() == pem
+    assert (world.directory / "n1/automatic-certificates/a.org.pem").read_text() == pem
+
+
+async def test_agent_keeps_the_users_own_certificates(world):
+    own = world.directory / "n1/certificates/a.org.pem"
+    own.parent.mkdir(parents=True)
+    for file in own, own.with_stem("b.org"):
+        file.write_text("a key")
+    async with world.open("n1", configure("a.org"), is_holder=True) as store:
+        await until(lambda: store.get("a.org").pem)
+    assert [it.read_text() for it in own.parent.glob("*.pem")] == ["a key", "a key"]
 
 
 async def test_renew_on_a_standby_reaches_the_holder(world):
@@ -265,7 +275,7 @@ async def test_report_of_other_names_ends_before_the_next_regular_exchange(world
 async def test_damaged_record_leaves_its_certificate(world):
     async with world.open("n1", configure("a.org"), is_holder=True):
         await until(lambda: world.list_served("n1"), ["a.org"])
-    (file,) = world.directory.glob("n1/certificates/acme/*a.org.json")
+    (file,) = world.directory.glob("n1/automatic-certificates/acme/*a.org.json")
     file.write_text("{")
     async with world.open("n1", configure("a.org")):
         assert world.list_served("n1") == ["a.org"]
@@ -274,10 +284,10 @@ async def test_damaged_record_leaves_its_certificate(world):
 async def test_bad_disk_is_reported_and_written_later(world):
     config = configure("a.org")
     async with world.open("n2", config), world.open("n1", config) as store:
-        (world.directory / "n1/certificates").write_text("in the way")
+        (world.directory / "n1/automatic-certificates").write_text("in the way")
         await store.merge([Record(LETS_ENCRYPT, "a.org", "pem", world.now, world.now + DAY)])
         await until(lambda: world.list_problems("n1"), [("acme-unsaved",)])
-        (world.directory / "n1/certificates").unlink()
+        (world.directory / "n1/automatic-certificates").unlink()
         await until(lambda: world.list_problems("n1"), [])
         assert world.list_served("n1") == ["a.org"]
 

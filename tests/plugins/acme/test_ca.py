@@ -105,7 +105,7 @@ def test_wildcard_gets_the_profile_and_a_window(pebble, tmp_path):
 def test_failure_has_a_kind_and_a_reason(pebble, tmp_path, changes, kind, words):
     error = fail(configure(pebble, tmp_path, **changes), tmp_path)
     assert (error.kind, words in str(error)) == (kind, True), error
-    assert not (tmp_path / "certificates/acme/challenge").exists()
+    assert not (tmp_path / "automatic-certificates/acme/challenge").exists()
 
 
 @pytest.mark.long

@@ -45,6 +45,16 @@ def test_leave_keeps_and_names_the_users_original(machines, capsys):
     assert str(original) in capsys.readouterr().out
 
 
+def test_leave_deletes_only_the_automatic_certificates(machines):
+    state = machines[2].home
+    own = state / "certificates/shop.pem"
+    for file in own, state / "automatic-certificates/blog.pem":
+        file.parent.mkdir(exist_ok=True)
+        file.write_text("a key")
+    machines[2].run("leave")
+    assert list(state.rglob("*.pem")) == [own]
+
+
 @pytest.mark.parametrize(
     "shown",
     [

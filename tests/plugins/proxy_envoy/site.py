@@ -30,7 +30,7 @@ class Site:
         self._file.write_bytes(TEXT)
 
     def file_of(self, name):
-        return self.host.state_dir / "certificates" / f"{name.replace('*', '_')}.pem"
+        return self.host.state_dir / "automatic-certificates" / f"{name.replace('*', '_')}.pem"
 
     def issue(self, name):
         """Store a new automatic certificate, as the agent does. Return it in DER."""

@@ -102,8 +102,8 @@ The core warns about problems with the certificates, such as a certificate that 
 CertifiedName = Annotated[str, Role.CERTIFIED_NAME]
 """The type for a configuration key that holds a host name for which the plugin gets an automatic certificate.
 
-Store each certificate, with its chain and its private key, in a file `certificates/*.pem` of `Host.state_dir`. Write
-it with `save_file`, because listeners notice only that a file is added, replaced or deleted.
+Store each certificate, with its chain and its private key, in a file `automatic-certificates/*.pem` of
+`Host.state_dir`. Write it with `save_file`, because listeners notice only that a file is added, replaced or deleted.
 """
 
 UsesAutomaticCertificates = Annotated[bool, Role.AUTOMATIC_CERTIFICATES]

@@ -1,7 +1,7 @@
 """Keeps the records in memory, and makes the state directory follow them.
 
-    certificates/NAME.pem             what the listeners serve; derived from the records and the configuration
-    certificates/acme/CA-NAME.json    one record
+    automatic-certificates/NAME.pem             what the listeners serve; derived from the records and the configuration
+    automatic-certificates/acme/CA-NAME.json    one record
 
 If the disk refuses, the records stay in memory, the members still get them, and the store tries again.
 """
