@@ -6,12 +6,15 @@ import logging
 
 import pytest
 from anyio import create_task_group, sleep
+from anyio.lowlevel import checkpoint
 from tests.plugins.election_etcd.nodes import opened, standing
 from tests.support.servers.etcd_members import running
 from tests.support.waiting import until
 
 from kubevip import Placement
 from kubevip.errors import ElectionError
+from kubevip_election_etcd._client.connection import Connection
+from kubevip_election_etcd._client.errors import NoSpaceError
 from kubevip_election_etcd._driver import alarm
 
 pytestmark = [pytest.mark.anyio, pytest.mark.etcd, pytest.mark.on_asyncio]
@@ -30,6 +33,25 @@ def member(server, monkeypatch):
     set_alarm(server, "DEACTIVATE")
 
 
+@pytest.fixture(params=["new etcd", "old etcd"])
+def fill(request, member, monkeypatch):
+    """Return a function that makes etcd full. Before 3.4.20 and 3.5.7, etcd then refuses every transaction."""
+    send = Connection._request_once
+
+    async def refuse_transactions(connection, method, *arguments):
+        if method == "KV/Txn":
+            await checkpoint()
+            raise NoSpaceError("mvcc: database space exceeded")
+        return await send(connection, method, *arguments)
+
+    def fill():
+        set_alarm(member, "ACTIVATE")
+        if request.param == "old etcd":
+            monkeypatch.setattr(Connection, "_request_once", refuse_transactions)
+
+    return fill
+
+
 def set_alarm(member, action):
     identifier = member.ask("maintenance/status", {})["header"]["member_id"]
     member.ask("maintenance/alarm", {"action": action, "memberID": identifier, "alarm": "NOSPACE"})
@@ -43,10 +65,10 @@ def has_warning(node):
     return node.election.status().get("warnings") == [alarm.PROBLEM]
 
 
-async def test_group_passes_unfit_nodes_and_stays_on_the_last(member, tmp_path, caplog):
+async def test_group_passes_unfit_nodes_and_stays_on_the_last(member, fill, tmp_path, caplog):
     async with standing(tmp_path, member.url, "n1", "n2", "n3") as nodes:
         await wait_for_queue(nodes["n1"], 3)
-        set_alarm(member, "ACTIVATE")
+        fill()
         for name in ("n2", "n3", "n1"):
             nodes[name].fitness.set(0)
             await until(lambda name=name: has_warning(nodes[name]))
@@ -56,10 +78,10 @@ async def test_group_passes_unfit_nodes_and_stays_on_the_last(member, tmp_path, 
         assert nodes["n1"].election.status()["members"][0]["state"].startswith("in use")
 
 
-async def test_stopping_holder_hands_over_before_its_lease_ends(member, tmp_path):
+async def test_stopping_holder_hands_over_before_its_lease_ends(member, fill, tmp_path):
     async with standing(tmp_path, member.url, "n1", "n2") as nodes:
         await wait_for_queue(nodes["n1"], 2)
-        set_alarm(member, "ACTIVATE")
+        fill()
         nodes["n1"].stop()  # n1 goes on renewing its lease
         assert await nodes.holder() is nodes["n2"]
 

@@ -24,6 +24,7 @@ from kubevip_election_etcd._client.errors import (
     CompactedError,
     EtcdError,
     LeaseNotFoundError,
+    NoSpaceError,
     TokenError,
     translated,
 )
@@ -165,11 +166,22 @@ class Connection:
     async def write(self, writes: Sequence[Write]) -> None:
         """Apply `writes` in one transaction. There may be up to `MAX_WRITES`, each for a different key.
 
+        Before 3.4.20 and 3.5.7, a full etcd refuses even a transaction that only deletes. A holder that has withdrawn
+        its addresses would then block its successor, so the keys are deleted one by one, without their condition. The
+        condition only protects a key that was written again, and a full etcd refuses such a write.
+
         :raises LeaseNotFoundError: the lease of a key no longer exists; nothing was written.
         :raises NoSpaceError: etcd is full, and there is a put among the writes; nothing was written.
         """
         request = messages.TxnRequest(success=[_operation(write) for write in writes])
-        await self._request("KV/Txn", request, messages.TxnResponse)
+        try:
+            await self._request("KV/Txn", request, messages.TxnResponse)
+        except NoSpaceError:
+            if any(isinstance(write, Put) for write in writes):
+                raise
+            for write in writes:
+                deletion = messages.DeleteRangeRequest(key=write.key)
+                await self._request("KV/DeleteRange", deletion, messages.DeleteRangeResponse)
 
     async def check_space(self, key: bytes) -> None:
         """Ask whether etcd would accept a put of `key`, without changing anything.

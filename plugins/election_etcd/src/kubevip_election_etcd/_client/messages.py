@@ -24,6 +24,7 @@ RangeRequest: key bytes 1, range_end bytes 2, limit int64 3, revision int64 4
 RangeResponse: header .ResponseHeader 1, kvs *.KeyValue 2, more bool 3, count int64 4
 PutRequest: key bytes 1, value bytes 2, lease int64 3
 DeleteRangeRequest: key bytes 1
+DeleteRangeResponse: header .ResponseHeader 1
 Compare: result int32 1, target int32 2, key bytes 3, create_revision int64 5
 RequestOp: request_put .PutRequest 2, request_delete_range .DeleteRangeRequest 3, request_txn .TxnRequest 4
 TxnRequest: compare *.Compare 1, success *.RequestOp 2, failure *.RequestOp 3
@@ -73,6 +74,8 @@ def _message(name: str) -> Any:  # a class that exists at run time only
 
 RangeRequest = _message("RangeRequest")
 RangeResponse = _message("RangeResponse")
+DeleteRangeRequest = _message("DeleteRangeRequest")
+DeleteRangeResponse = _message("DeleteRangeResponse")
 TxnRequest = _message("TxnRequest")
 TxnResponse = _message("TxnResponse")
 WatchRequest = _message("WatchRequest")

@@ -49,9 +49,6 @@ TOKEN_SECONDS = 60.0
 #: The timeout for revoking the lease at shutdown, when no group depends on the lease any more.
 REVOKE_SECONDS = 1.0
 
-#: The pause before a refused transaction is repeated. etcd 3.5.0 refuses all of them while it exceeds its quota.
-REFUSED_SECONDS = 0.2
-
 #: How long changes of a group's addresses are gathered, before their keys are written.
 GATHER_SECONDS = 0.01
 
@@ -279,11 +276,7 @@ class EtcdElection:
             try:
                 await self._writer.run(connection)
             except NoSpaceError:
-                if self._alarm.space.is_full:  # it became known meanwhile, or this etcd refuses even deletions
-                    await sleep(REFUSED_SECONDS)
-                    self._decide_writes_again()
-                else:
-                    self._alarm.record_refusal()
+                self._alarm.record_refusal()
             except LeaseNotFoundError:
                 self._renewer.lose()
                 raise
@@ -314,11 +307,8 @@ class EtcdElection:
         self.cleanup.set(self._renewer.id, self._connection)
 
     def _space_changed(self) -> None:
-        self._mark_if_working()
-        self._decide_writes_again()
-
-    def _decide_writes_again(self) -> None:
         """Replace the pending writes, because a full etcd refuses the puts among them, and all that is sent along."""
+        self._mark_if_working()
         self._writer.forget()
         self._groups.review_groups(self._table)
 
