@@ -11,7 +11,7 @@ from contextlib import asynccontextmanager
 from itertools import groupby
 from typing import Any
 
-from anyio import fail_after
+from anyio import create_task_group, fail_after
 from anyio.lowlevel import checkpoint
 from grpclib.client import Channel, StreamStreamMethod, UnaryUnaryMethod
 from grpclib.config import Configuration
@@ -166,12 +166,8 @@ class Connection:
     async def write(self, writes: Sequence[Write]) -> None:
         """Apply `writes` in one transaction. There may be up to `MAX_WRITES`, each for a different key.
 
-        Before 3.4.20 and 3.5.7, a full etcd refuses even a transaction that only deletes. A holder that has withdrawn
-        its addresses would then block its successor, so the keys are deleted one by one, without their condition. The
-        condition only protects a key that was written again, and a full etcd refuses such a write.
-
         :raises LeaseNotFoundError: the lease of a key no longer exists; nothing was written.
-        :raises NoSpaceError: etcd is full, and there is a put among the writes; nothing was written.
+        :raises NoSpaceError: etcd is full, and there is a put among the writes. They may have been applied.
         """
         request = messages.TxnRequest(success=[_operation(write) for write in writes])
         try:
@@ -179,9 +175,21 @@ class Connection:
         except NoSpaceError:
             if any(isinstance(write, Put) for write in writes):
                 raise
-            for write in writes:
-                deletion = messages.DeleteRangeRequest(key=write.key)
-                await self._request("KV/DeleteRange", deletion, messages.DeleteRangeResponse)
+            await self._delete_unconditionally([write.key for write in writes])
+
+    async def _delete_unconditionally(self, keys: Sequence[bytes]) -> None:
+        """Delete keys without a transaction, which a full etcd refuses before 3.4.20 and 3.5.7.
+
+        A holder that has withdrawn its addresses must delete its key, or no node would serve them. The condition of a
+        `Delete` protects a key that was written again. A node does that only after this call, and after the alarm has
+        ended, so only a request that is delayed for the rest of the alarm can delete the new key.
+
+        :raises ExceptionGroup: of `EtcdError`, if requests failed.
+        """
+        async with create_task_group() as tg:  # concurrent requests share etcd's writes to its disk
+            for key in keys:
+                request = messages.DeleteRangeRequest(key=key)
+                tg.start_soon(self._request, "KV/DeleteRange", request, messages.DeleteRangeResponse)
 
     async def check_space(self, key: bytes) -> None:
         """Ask whether etcd would accept a put of `key`, without changing anything.

@@ -307,7 +307,7 @@ class EtcdElection:
         self.cleanup.set(self._renewer.id, self._connection)
 
     def _space_changed(self) -> None:
-        """Replace the pending writes, because a full etcd refuses the puts among them, and all that is sent along."""
+        """Decide the pending writes again, because a full etcd refuses a whole transaction that contains a put."""
         self._mark_if_working()
         self._writer.forget()
         self._groups.review_groups(self._table)
