@@ -14,7 +14,7 @@ from tests.support.waiting import until
 from kubevip import Placement
 from kubevip.errors import ElectionError
 from kubevip_election_etcd._client.connection import Connection
-from kubevip_election_etcd._client.errors import NoSpaceError
+from kubevip_election_etcd._client.errors import DisconnectedError, NoSpaceError
 from kubevip_election_etcd._driver import alarm
 
 pytestmark = [pytest.mark.anyio, pytest.mark.etcd, pytest.mark.on_asyncio]
@@ -84,6 +84,25 @@ async def test_stopping_holder_hands_over_before_its_lease_ends(member, fill, tm
         fill()
         nodes["n1"].stop()  # n1 goes on renewing its lease
         assert await nodes.holder() is nodes["n2"]
+
+
+@pytest.mark.parametrize("fill", ["old etcd"], indirect=True)
+async def test_deletion_is_repeated_after_the_connection_broke(member, fill, tmp_path, monkeypatch):
+    send = Connection._request
+    failures = [DisconnectedError("the connection broke")]
+
+    async def fail_first_deletion(connection, method, *arguments):
+        if method == "KV/DeleteRange" and failures:
+            raise failures.pop()
+        return await send(connection, method, *arguments)
+
+    monkeypatch.setattr(Connection, "_request", fail_first_deletion)
+    async with standing(tmp_path, member.url, "n1", "n2") as nodes:
+        await wait_for_queue(nodes["n1"], 2)
+        fill()
+        nodes["n1"].fitness.set(0)
+        await until(nodes["n2"].leads)
+        assert not failures
 
 
 async def test_failback_and_move_wait_for_the_end_of_the_alarm(member, tmp_path, monkeypatch):
