@@ -167,7 +167,8 @@ class Connection:
         """Apply `writes` in one transaction. There may be up to `MAX_WRITES`, each for a different key.
 
         :raises LeaseNotFoundError: the lease of a key no longer exists; nothing was written.
-        :raises NoSpaceError: etcd is full, and there is a put among the writes. They may have been applied.
+        :raises NoSpaceError: etcd is full, and there is a put among the writes; it may have applied them nevertheless.
+        :raises ExceptionGroup: of `EtcdError`, if an older, full etcd got separate deletions and some of them failed.
         """
         request = messages.TxnRequest(success=[_operation(write) for write in writes])
         try:
@@ -178,13 +179,12 @@ class Connection:
             await self._delete_unconditionally([write.key for write in writes])
 
     async def _delete_unconditionally(self, keys: Sequence[bytes]) -> None:
-        """Delete keys without a transaction, which a full etcd refuses before 3.4.20 and 3.5.7.
+        """Delete each key separately, because a full etcd before 3.4.20 or 3.5.7 refuses every transaction.
 
         A holder that has withdrawn its addresses must delete its key, or no node would serve them. The condition of a
-        `Delete` protects a key that was written again. A node does that only after this call, and after the alarm has
-        ended, so only a request that is delayed for the rest of the alarm can delete the new key.
-
-        :raises ExceptionGroup: of `EtcdError`, if requests failed.
+        `Delete` protects a key that was written again. This node writes its own keys again only after this call, and
+        after the alarm has ended. A request would have to be delayed until then to delete the new key, which could
+        cause split brain until this node sees the deletion.
         """
         async with create_task_group() as tg:  # concurrent requests share etcd's writes to its disk
             for key in keys:

@@ -50,7 +50,7 @@ class Put:
 
 @frozen(kw_only=True)
 class Delete:
-    """Delete `key`, but only if its create revision is still `created`. `Connection.write` has one exception."""
+    """Delete `key`, but only if its create revision is still `created`. An older, full etcd ignores the condition."""
 
     key: bytes
     created: int
