@@ -66,7 +66,7 @@ cluster:         ## As root: a real kubeadm cluster in namespaces, with the imag
 	@echo "tools/cluster/cluster exec n1 kubectl get nodes; tools/cluster/cluster down"
 
 # The last release, from which a test upgrades.
-RELEASED := 9c5690eb
+RELEASED := 21ac6881
 
 test-cluster: setup ## As root: the documentation's commands in such clusters; TESTS=upstream or neighbours for those
 	@tools/cluster/cluster prepare $(RELEASED)

@@ -125,7 +125,7 @@ def test_doctor_names_a_port_that_was_closed_later(machines):
 
 
 def test_firewalld_works_beside_the_fence_and_proxy_nft(machines):
-    machines.sh("n1", f"dist/install /opt/kubevip/0.7.0 {MORE_EXTRAS}")
+    machines.sh("n1", f"dist/install /opt/kubevip/0.8.0 {MORE_EXTRAS}")
     machines.sh("n1", "echo net.ipv4.ip_forward=1 >/etc/sysctl.d/forward.conf; sysctl --system")
     for node in MEMBERS:
         machines.sh(node, "sysctl net.ipv4.ip_forward=1")

@@ -73,6 +73,7 @@ def test_core_version_rises_with_each_release() -> None:
         "0.5.0": "0.1.4",
         "0.6.0": "0.1.5",
         "0.7.0": "0.1.6",
+        "0.8.0": "0.1.7",
     }
     assert core_of_release[__version__] == CORE_VERSION
     assert list(core_of_release.values()) == sorted(set(core_of_release.values()), key=Version)

@@ -150,7 +150,7 @@ def test_plugin_installs_without_the_root_distribution(dist: Path, offline, tmp_
 def test_guide_installs_from_its_archive_and_takes_no_strangers_wheel(dist: Path, offline, tmp_path: Path) -> None:
     """The manual's commands, beside an index that has a later build of one of kubevip's names."""
     commands = re.findall(
-        r"^[$#] (tar .* kubevip.tar.*|dist/install /opt/kubevip/0.7.0 .*)$", GUIDE.read_text(), re.MULTILINE
+        r"^[$#] (tar .* kubevip.tar.*|dist/install /opt/kubevip/0.8.0 .*)$", GUIDE.read_text(), re.MULTILINE
     )
     assert len(commands) == 3
     builder, machine, index = (tmp_path / name for name in ("builder", "a machine", "index"))
@@ -166,7 +166,7 @@ def test_guide_installs_from_its_archive_and_takes_no_strangers_wheel(dist: Path
     variables["PATH"] = f"{Path(sys.executable).parent}:{variables['PATH']}"
     run("sh", "-ec", "\n".join(commands[1:]).replace("/opt", str(tmp_path)), cwd=machine, env=variables)
     assert "[Service]" in (machine / "examples" / "kubevip.service").read_text()
-    kubevip = tmp_path / "kubevip" / "0.7.0" / "bin" / "kubevip"
+    kubevip = tmp_path / "kubevip" / "0.8.0" / "bin" / "kubevip"
     assert serve(kubevip, tmp_path) == "served"
     hint = run(kubevip.with_name("python"), "-c", "import kubevip.errors as e; print(e.how_to_install('web'))").stdout
     assert hint == f"'{machine}/dist/install' '{kubevip.parents[1]}' web\n"
