@@ -256,6 +256,49 @@ def test_fence_waits_for_a_late_order_and_outlives_a_lost_one(transit: float, in
     assert (fence.installs, fence.restores) == (installs, 0)
 
 
+@pytest.mark.parametrize("transits", [[0.2], [0.0, 0.2], [1.5], [0.0, 1.5], [0.1, 0.3, 0.7]], ids=str)
+def test_fence_stays_open_while_a_confirmation_is_late(transits: list[float]) -> None:
+    """A real-time process on the only CPU delays ksoftirqd, which carries the orders out."""
+    fence, model = make()
+    fence.renew({"a": model.now + 2.7})
+    model.sleep(0.2)
+    model.transits = iter(transits)
+    seen: list[float] = []
+    model.after_change = lambda: seen.append(model.passes_until(0))
+    assert fence.renew({"a": model.now + 2.7}) == Renewal(opened=frozenset("a"))
+    assert fence.installs == 1
+    assert min(seen) > 0
+    assert model.passes_until(0) > model.now + 0.5
+
+
+def test_fence_gives_a_lost_order_up_when_the_first_key_ends() -> None:
+    fence, model = make()
+    fence.renew({"a": model.now + 0.5, "b": model.now + 5})
+    first_end = model.passes_until(0)
+    model.transits = iter([LOST])
+    assert fence.renew({"a": model.now + 2, "b": model.now + 5.5}).opened == {"a", "b"}
+    assert model.now == pytest.approx(first_end, abs=0.03)
+
+
+def test_fence_does_not_wait_for_the_keys_that_it_deletes() -> None:
+    fence, model = make()
+    fence.renew({"a": model.now + 5})
+    model.transits, began = iter([LOST]), model.now
+    fence.close(["a"])
+    assert model.ends(0) == [0, 0]
+    assert model.now < began + 0.1
+
+
+def test_fence_does_not_wait_for_tables_that_were_changed(monkeypatch: pytest.MonkeyPatch) -> None:
+    fence, model = make()
+    fence.renew({"a": model.now + 4})
+    monkeypatch.setattr(model, "is_intact", lambda sizes: False)
+    model.transits, began = iter([LOST]), model.now
+    fence.renew({"a": model.now + 5})
+    assert fence.restores == 1
+    assert model.now < began + 0.1
+
+
 def test_fence_names_lo_when_no_order_arrives() -> None:
     fence, model = make()
     model.transits = itertools.repeat(LOST)
@@ -365,7 +408,7 @@ def look_at_the_clock_once(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def wait_for_no_order(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Orders, "_wait_for", lambda self, sent, timeout_seconds: True)
+    monkeypatch.setattr(Orders, "_wait_for", lambda *arguments: True)
 
 
 def keep_the_secret(monkeypatch: pytest.MonkeyPatch) -> None:

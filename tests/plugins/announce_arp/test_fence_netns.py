@@ -323,11 +323,11 @@ def refused_commit(is_applied):
     """Expect the body to fail at its first order or transaction; if that `is_applied`, only the answer is lost."""
 
     def refusing(real):
-        def refuse(owner, steps):
+        def refuse(owner, steps, **keywords):
             if not steps:
                 return True
             if is_applied:
-                real(owner, steps)
+                real(owner, steps, **keywords)
             raise OSError("no memory")
 
         return refuse

@@ -425,8 +425,12 @@ class Fence:
                 raise
 
     def _carry_out(self, orders: Sequence[bytes]) -> bool:
-        """Send orders, and return True if the kernel executed all. Otherwise install new, closed tables."""
-        if self._orders.carry_out(orders):
+        """Send orders, and return True if the kernel executed all. Otherwise install new, closed tables.
+
+        New tables interrupt all groups. So a late order is awaited for as long as the open groups stay open anyway.
+        """
+        began = self._clock()
+        if self._orders.carry_out(orders, keeps_waiting=lambda: self._keys.have_lasted(began) and self._is_intact()):
             return True
         if not self._restore():
             _logger.warning("fence: the kernel lost a packet on lo, or was very late; the tables are written again")

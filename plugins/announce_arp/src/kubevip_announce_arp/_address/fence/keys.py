@@ -22,7 +22,8 @@ So no order ever writes the guard. A closed group has no keys, which makes eithe
 steps. A group stays open without interruption as long as step 3 comes before the former guard ends.
 
 An order that the kernel does not confirm may still arrive, and would then write a key that has become the guard. So
-the fence sends no further order to those tables: it replaces them by closed ones with another secret.
+the fence sends no further order to those tables: it replaces them by closed ones with another secret. It first waits
+for as long as the keys last, because on a busy CPU this real-time process itself delays ksoftirqd, and so the order.
 
 Keys are written in place. Deleting and adding them would fill the set with dead elements, which the kernel cannot
 collect while other programs commit one transaction after the other. Closing a group does delete its keys. The kernel's
@@ -145,6 +146,8 @@ class Keys:
             if len(opened) == len(groups):  # nearly always
                 break
 
+        # A group whose renewal came too late for this lease stays open by its earlier keys.
+        opened.update([name for name in groups.keys() - opened if _is_open(groups[name], self._clock(), until[name])])
         if not self.close(name for name, group in groups.items() if name not in opened and group.guard_ends_by):
             opened.clear()
         return Renewal(opened=frozenset(opened), lapsed=frozenset(lapsed))
@@ -152,10 +155,17 @@ class Keys:
     def close(self, names: Iterable[str]) -> bool:
         """Delete both keys of these groups. Return False if the tables had to be replaced, which closes all groups."""
         groups = [self._groups[name] for name in names]
+        for group in groups:
+            group.open_until = 0.0  # so that a lost order is not awaited for as long as these keys last
         is_done = self._carry_out([order(DELETE_KEY, group.number, slot) for group in groups for slot in (0, 1)])
         for group in groups:
             group.note_closed()
         return is_done
+
+    def have_lasted(self, since: float) -> bool:
+        """Return whether some groups were open at that time, and all of them still are."""
+        ends = [group.open_until for group in self._groups.values() if group.open_until > since]
+        return self._clock() < min(ends, default=0.0)
 
     def _write_spares(self, lifetimes_ms: Mapping[str, int]) -> bool:
         """Give the spare key of each group a lifetime. Return False if the tables had to be replaced."""
@@ -172,6 +182,11 @@ def lifetime_ms(seconds: float) -> int:
     """Return the longest lifetime that the tables offer and that does not exceed `seconds`; 0 if there is none."""
     shorter = bisect_right(LIFETIMES_MS, seconds * 1000)
     return LIFETIMES_MS[shorter - 1] if shorter else 0
+
+
+def _is_open(group: FencedGroup, now: float, until: float) -> bool:
+    """Return whether a group is open now, and closes by itself in time."""
+    return now < group.open_until and group.guard_ends_by <= until
 
 
 def _gains_nothing(group: FencedGroup, new_end: float, until: float) -> bool:

@@ -22,10 +22,11 @@ if TYPE_CHECKING:
 
     from kubevip_netfilter.nftables_socket import NftablesSocket
 
-#: After this time an order counts as lost. The kernel nearly always carries it out within `send`; under load it leaves
+#: After this time an order may be lost. The kernel nearly always carries it out within `send`; under load it leaves
 #: the frame to ksoftirqd, and drops it when netdev_max_backlog (1,000) frames wait.
 TIMEOUT_SECONDS = 0.05
 _FIRST_PAUSE_SECONDS = 0.00005
+_MAX_PAUSE_SECONDS = 0.01
 _CHUNK_SIZE = 128
 
 
@@ -62,8 +63,16 @@ class Orders:
         counted = self._count()
         self._sent = None if None in counted else counted
 
-    def carry_out(self, orders: Sequence[bytes], timeout_seconds: float = TIMEOUT_SECONDS) -> bool:
-        """Return whether both tables have carried out all orders. After one failure nothing is sent until `begin`."""
+    def carry_out(
+        self,
+        orders: Sequence[bytes],
+        timeout_seconds: float = TIMEOUT_SECONDS,
+        keeps_waiting: Callable[[], bool] = lambda: False,
+    ) -> bool:
+        """Return whether both tables have carried out all orders. After one failure nothing is sent until `begin`.
+
+        :param keeps_waiting: extends the wait beyond `timeout_seconds`, for as long as it returns True.
+        """
         for start in range(0, len(orders), _CHUNK_SIZE):
             sent = self._sent
             self._sent = None
@@ -77,7 +86,7 @@ class Orders:
             except OSError:
                 return False
             sent = [(count or 0) + len(chunk) for count in sent]
-            if not self._wait_for(sent, timeout_seconds):
+            if not self._wait_for(sent, timeout_seconds, keeps_waiting):
                 return False
             self._sent = sent
         return True
@@ -87,14 +96,16 @@ class Orders:
         for sock in self.sockets:
             sock.close()
 
-    def _wait_for(self, sent: Sequence[int | None], timeout_seconds: float) -> bool:
+    def _wait_for(self, sent: Sequence[int | None], timeout_seconds: float, keeps_waiting: Callable[[], bool]) -> bool:
         """Wait for the counters. This counts pauses, not time, so that a process that was frozen checks once more."""
         pause = _FIRST_PAUSE_SECONDS
+        waited = 0.0
         while (counted := self._count()) != sent:
-            if None in counted or pause > timeout_seconds:
+            if None in counted or (waited > timeout_seconds and not keeps_waiting()):
                 return False
             self._sleep(pause)
-            pause *= 2
+            waited += pause
+            pause = min(2 * pause, _MAX_PAUSE_SECONDS)
         return True
 
     def _count(self) -> list[int | None]:
