@@ -406,6 +406,18 @@ async def test_yielding_node_loses_only_to_one_that_is_as_good(is_second) -> Non
     assert rate(0, yields=False) > rate(0, yields=True) > rate(1, yields=False) > rate(1, yields=True)
 
 
+async def test_raised_last_choice_lies_between_near_and_far_nodes() -> None:
+    def rate(dead, **choice):
+        fitness = with_ports(dead, 200)
+        fitness.set_choice(**choice)
+        assert (fitness.is_last_choice.value, fitness.is_drained.value) == ("is_last" in choice, False)
+        return fitness.value.value
+
+    cordoned = {"is_last": True, "yields_to_equals": True, "max_fitness": 26}
+    assert rate(3) > rate(0, **cordoned) == rate(3, **cordoned) > rate(0, is_second=True)
+    assert rate(150) > rate(150, **cordoned) > rate(150, is_second=True)
+
+
 async def test_holder_counts_a_fall_late_and_a_rise_at_once() -> None:
     tenure: Any = Latest(Tenure("api", 1, current_time() + 60))
     fitness = with_ports(1, 2, tenure)

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+from ipaddress import ip_interface
+
 import pytest
 from anyio import sleep
 from tests.support.k8s.objects import TAKES_PART, endpoint_slice, service
 from tests.support.k8s.source import following
 
+from kubevip._runtime.leadership.fitness import Fitness
 from kubevip_k8s import ENDPOINT_SLICES, EVENTS, LEASES, NAMESPACES, NODES, SERVICES
 from kubevip_k8s.testing import Delay, Drop, Fail, FakeCluster
 from kubevip_source_k8s._config import K8sSourceConfig, Mode, NodeState
+from kubevip_source_k8s._objects.eligibility.subnets import Subnets
 from kubevip_source_k8s._objects.node import EXCLUDED
 
 pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
@@ -222,3 +226,68 @@ async def test_excluded_node_leaves_the_lease_to_older_pods(cluster):
 def test_last_resort_is_refused_without_states():
     with pytest.raises(ValueError, match="lastResort: also set drainWhen"):
         K8sSourceConfig(last_resort=False)
+
+
+NEAR, FAR = "192.168.0.11/24", "10.9.0.11/24"
+
+
+async def rate_groups(cluster, own, *states, **config):
+    """Return the fitness of a healthy node for each group, after its Node has passed through `states`."""
+    cluster.put(NODES, states[0])
+    async with following(cluster, **STRICT, **config) as source:
+        source.source._on_subnets(Subnets(frozenset({ip_interface(own)})))
+        for state in states:
+            cluster.put(NODES, state)
+            await sleep(35)
+        groups = [group for part in (source.now, *source.now.parts.values()) for group in part.groups]
+    return [rate(it) for it in groups]
+
+
+def rate(group):
+    fitness = Fitness()
+    fitness.set_choice(
+        is_drained=group.is_drained,
+        is_second=group.is_second_choice,
+        is_last=group.is_last_choice,
+        yields_to_equals=group.yields_to_equals,
+        max_fitness=group.max_fitness,
+    )
+    return fitness.value.value
+
+
+def node_with(state="", **conditions):
+    return node("n1", state) | {"status": {"conditions": [{"type": k, "status": v} for k, v in conditions.items()]}}
+
+
+CORDONED = node_with("cordoned", Ready="True")
+
+
+@pytest.mark.parametrize(
+    ("own", "states", "fitness"),
+    [
+        (NEAR, [node_with()], 100),
+        (NEAR, [CORDONED], 26),
+        (NEAR, [CORDONED, node_with("cordoned", Ready="Unknown")], 26),
+        (NEAR, [node_with("cordoned", Ready="False"), CORDONED], 26),
+        (FAR, [node_with()], 25),
+        (FAR, [CORDONED], 2),  # also each node of a routed pool
+        (NEAR, [CORDONED, node_with("cordoned", NetworkUnavailable="True")], 2),
+        (NEAR, [node_with("cordoned", Ready="False")], 2),
+    ],
+)
+async def test_cordoned_node_ranks_above_nodes_outside_the_subnet(cluster, own, states, fitness):
+    assert await rate_groups(cluster, own, *states) == [fitness] * 2
+
+
+async def test_cordoned_node_is_the_last_choice_with_bgp(cluster):
+    assert await rate_groups(cluster, NEAR, CORDONED, announce=("address", "bgp")) == [2, 2]
+
+
+@pytest.mark.parametrize(("own", "state", "fitness"), [(NEAR, "", 25), (NEAR, "cordoned", 24), (FAR, "", 12)])
+async def test_cordoned_node_ranks_below_a_second_choice_in_the_subnet(cluster, own, state, fitness):
+    """n2 has the Pods of both Services of an address, and n1 those of one."""
+    ports = [{"name": "p", "port": 81, "protocol": "TCP"}]
+    cluster.put(SERVICES, service("db", ip="192.168.0.81", policy="Local", ports=ports))
+    cluster.put(ENDPOINT_SLICES, endpoint_slice("db", "10.0.0.2", node="n2"))
+    cluster.put(ENDPOINT_SLICES, endpoint_slice("www", "10.0.0.3", node="n2", name="second"))
+    assert (await rate_groups(cluster, own, node_with(state)))[1] == fitness

@@ -145,6 +145,10 @@ class Group:
     """If true, this node leaves the group to any other node that can serve at least some of the group's clients."""
     yields_to_equals: bool = False
     """If true, this node leaves the group to any other node that would serve as many clients, but to no worse one."""
+    max_fitness: int | None = None
+    """The highest fitness of this node for the group, on the `FitnessScale`. It replaces the limit that
+    `is_last_choice` sets, so that a source can rank its last choice above nodes that clients cannot find.
+    """
     withdraws_when_unfit: bool = False
     """If true, a node that fails the group's health checks never holds the group, even if no other node can."""
     has_many_holders: bool = False

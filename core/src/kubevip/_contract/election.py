@@ -142,7 +142,7 @@ class Candidacy:
     is_second_choice: Latest[bool] = field(factory=lambda: Latest(False))
     """Whether this node's fitness is lowered on purpose, because `Group.is_second_choice` is set."""
     is_last_choice: Latest[bool] = field(factory=lambda: Latest(False))
-    """Whether this node's fitness is at most `FitnessScale.LAST_CHOICE` on purpose, as on a cordoned Node."""
+    """Whether this node's fitness is low on purpose because `Group.is_last_choice` is set, as on a cordoned Node."""
     fitness_without_checks: Latest[int] = field(factory=lambda: Latest(100))
     """The fitness that this node would have if all health checks passed, for an election that weighs checks itself."""
     weights: Latest[int] = field(factory=lambda: Latest(0))

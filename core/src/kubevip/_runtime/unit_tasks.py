@@ -210,6 +210,7 @@ class _Candidacy(UnitTask[GroupUnit]):
             is_second=group.is_second_choice,
             is_last=group.is_last_choice,
             yields_to_equals=group.yields_to_equals,
+            max_fitness=group.max_fitness,
         )
 
     def retire(self) -> None:

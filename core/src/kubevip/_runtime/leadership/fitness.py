@@ -156,17 +156,22 @@ class Fitness:
         is_second: bool = False,
         is_last: bool = False,
         yields_to_equals: bool = False,
+        max_fitness: int | None = None,
     ) -> None:
         """Lower the fitness on purpose, as the flags of `Group` say. The status does not show this as a problem."""
         level: int = Level.GOOD
         if is_drained:
             level = Level.FAILED
+        elif max_fitness is not None:
+            level = max_fitness
         elif is_last:
             level = FitnessScale.LAST_CHOICE
         self._facts.set_condition(_SOURCE, Condition(int(level)))
         is_second_choice = is_second and not is_drained
         self._facts.role = self._facts.role._replace(
-            is_second_choice=is_second_choice, yields_to_equals=yields_to_equals
+            is_second_choice=is_second_choice,
+            is_last_choice=is_last and not is_drained,
+            yields_to_equals=yields_to_equals,
         )
         self._publish()
 
@@ -282,7 +287,7 @@ class Fitness:
         changed = [
             _set(self.is_second_choice, facts.role.is_second_choice),
             _set(self.is_drained, any(facts.condition_of(it).level == Level.FAILED for it in (DRAIN, _SOURCE))),
-            _set(self.is_last_choice, facts.condition_of(_SOURCE).level == FitnessScale.LAST_CHOICE),
+            _set(self.is_last_choice, facts.role.is_last_choice),
             _set(self.without_checks, rating.without_checks),
             _set(self.value, rating.value),
             _set(self.offered, rating.offered),

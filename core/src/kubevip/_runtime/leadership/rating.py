@@ -73,6 +73,7 @@ class Role(NamedTuple):
     is_holder: bool = False
     has_many_holders: bool = False
     is_second_choice: bool = False
+    is_last_choice: bool = False
     yields_to_equals: bool = False
 
 

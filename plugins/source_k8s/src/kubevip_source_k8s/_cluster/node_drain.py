@@ -1,9 +1,9 @@
 """Moves addresses away from this node if its Node is cordoned, excluded, deleted or not ready, or has no network.
 
 The Kubernetes source runs `NodeDrain`, and passes its result on to the election. A drained node is the last choice for
-every virtual IP, unless it has only lost its readiness. With `lastResort: false`, an excluded or deleted node also gets
-a ban: after a short time for an orderly failover, the node stops being a candidate, even for addresses that no other
-node can hold.
+every virtual IP, but while its network works it loses no address to a node outside that address's subnet. With
+`lastResort: false`, an excluded or deleted node also gets a ban: after a short time for an orderly failover, the node
+stops being a candidate, even for addresses that no other node can hold.
 """
 
 from __future__ import annotations
@@ -80,9 +80,9 @@ class NodeDrain:
         return f"{what} no effect, because Nodes cannot be read: {why}" if why else ""
 
     @property
-    def has_lost_readiness(self) -> bool:
-        """Whether the node is drained only because it is not ready, and its network has worked before."""
-        return self.reason.value is DrainReason.NOT_READY and self._tolerated_until > -math.inf
+    def has_network(self) -> bool:
+        """Whether the Node has been seen ready, so that its network has worked, and reports no loss of that network."""
+        return self._tolerated_until > -math.inf and not self.own.lacks_network
 
     @property
     def is_known(self) -> bool:
@@ -123,13 +123,14 @@ class NodeDrain:
     def update(self) -> None:
         """Follow a change of the Nodes."""
         listed = next(iter(self._nodes.own.objects.values()), None)
-        if listed is not None and listed != self.own:
-            self.own = listed
-            self._on_change()
+        before = self.own
+        self.own = listed or before
         if self.own.is_not_ready:
             self._tolerated_until = min(self._tolerated_until, current_time() + NOT_READY_SECONDS)
         elif listed is not None:
             self._tolerated_until = math.inf
+        if self.own != before:
+            self._on_change()
         reason = self._find_reason(listed)
         if reason != self.reason.value:
             self._set_reason(reason)

@@ -372,7 +372,7 @@ class ServicesSource:
 
     def _on_drain(self) -> None:
         drain = self._drain
-        self._translator.set_drained(drain.reason.value, drain.ban, has_lost_readiness=drain.has_lost_readiness)
+        self._translator.set_drained(drain.reason.value, drain.ban, has_network=drain.has_network)
         self._schedule_save()
         self._update_bgp()
         self._publication.touch()

@@ -41,6 +41,7 @@ class Announcement:
     :param routes: the BGP routes to advertise to the peers.
     :param needs_own_group: nodes differ in whether they may hold the address, in preference, or in the interface.
     :param is_everywhere: announce on all interfaces if no interface is in the address's subnet.
+    :param has_preference: the pool prefers some nodes.
     :param is_second_choice: another node is preferred.
     """
 
@@ -50,6 +51,7 @@ class Announcement:
     routes: tuple[Route, ...] = ()
     needs_own_group: bool = False
     is_everywhere: bool = False
+    has_preference: bool = False
     is_second_choice: bool = False
 
     @property
@@ -160,6 +162,7 @@ class Advertising:
             routes=routes,
             needs_own_group=all(it.nodes or it.interfaces for it in on_segment) or has_preference,
             is_everywhere=has_any_interface and pool.is_of_metallb,
+            has_preference=has_preference,
             is_second_choice=has_preference and _score(on_segment, self.labels) < self._best_score(on_segment),
         )
 

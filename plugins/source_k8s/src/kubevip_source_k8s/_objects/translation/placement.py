@@ -11,9 +11,10 @@ from typing import TYPE_CHECKING
 
 from attrs import evolve, frozen
 
-from kubevip import Group, Place, VirtualIP
+from kubevip import FitnessScale, Group, Place, VirtualIP
 from kubevip_k8s.leases import group_with_leases
 from kubevip_source_k8s._objects.advertising import ANYCAST, BGP, Advertising, as_last_choice
+from kubevip_source_k8s._objects.eligibility.ban import DrainReason
 from kubevip_source_k8s._objects.eligibility.subnets import Subnets
 from kubevip_source_k8s._objects.endpoints import active
 from kubevip_source_k8s._objects.settings import SUBGROUP
@@ -31,6 +32,9 @@ if TYPE_CHECKING:
 
 #: Problems of the common group are reported here, because they belong to the source and not to a Kubernetes object.
 GROUP = Place(file="source k8s", path=("group",))
+
+#: The fitness of a healthy node that is the second choice.
+_SECOND_CHOICE = FitnessScale.SERVES_ALL // 2
 
 
 @frozen(kw_only=True)
@@ -84,9 +88,8 @@ class Placer:
         self.subnets = Subnets()  # the subnets of this node's interfaces
         self.advertising = Advertising()  # what the address pools say about announcing their addresses
         self.ban: Ban | None = None  # set while this node must not be a candidate for any address
-        self.is_drained = False  # whether this node should give its addresses to other nodes
-        self.is_last_choice = False  # whether this node should hold only addresses that no other node can hold
-        self.has_lost_readiness = False  # softens that, if the reason is a Node that is no longer ready
+        self.drain_reason = DrainReason.NONE  # why this node should give its addresses to other nodes
+        self.has_network = False  # whether this node's network works, so that it keeps serving while it is drained
 
     def place_address(
         self, address: IPAddress, requests: Sequence[AddressRequest], knows_endpoints: Callable[[], bool]
@@ -151,25 +154,43 @@ class Placer:
 
         :param in_use: the pairs of `shared_group` and `lacks_subnet` that occur in the current placements.
         """
-        yield from (self._with_node_state(it, is_open_to_all=False) for it in self.advertising.groups)
+        yield from (self._as_drained(it) for it in self.advertising.groups)
         for group in self._settings.groups:
             for name in sorted({group.name, *(name for name, _ in in_use if name)}):
                 # This node is the second choice only if it lacks the subnet of every address in the group. Otherwise a
                 # single object could move all other addresses away.
                 lacks_subnets = (name, True) in in_use and (name, False) not in in_use
-                yield self._with_node_state(evolve(group, name=name, is_second_choice=lacks_subnets))
+                yield self._with_node_state(evolve(group, name=name), lacks_subnet=lacks_subnets)
 
-    def _with_node_state(self, group: Group, *, is_open_to_all: bool = True) -> Group:
-        """Return a group with the flags that follow from the state of this Node.
+    def _with_node_state(
+        self, group: Group, *, lacks_subnet: bool, is_open_to_all: bool = True, is_ranked: bool = False
+    ) -> Group:
+        """Return a group with the flags that follow from this node's subnets, and from the state of its Node.
 
-        A Node that has lost its kubelet keeps serving. As the last choice, it would lose its addresses even to a node
-        outside their subnet, where no client finds them.
+        A Node that is cordoned or has lost its kubelet keeps serving. So it ranks below the other nodes in the subnet
+        of the addresses, but above the nodes outside that subnet, where no client finds the addresses.
 
-        :param is_open_to_all: False for anycast, and if the pool selects or prefers nodes.
+        :param is_open_to_all: False if the pool selects or prefers nodes.
+        :param is_ranked: nodes in the subnet can be the second choice too, so nodes outside it need a lower rank.
         """
-        if self.has_lost_readiness and is_open_to_all:
-            return evolve(group, yields_to_equals=True)
-        return evolve(group, is_drained=group.is_drained or self.is_drained, is_last_choice=self.is_last_choice)
+        if lacks_subnet:
+            group = evolve(group, is_second_choice=True)
+        is_serving = self.drain_reason.is_mild and self.has_network
+        if is_serving and self.drain_reason is DrainReason.NOT_READY and is_open_to_all:
+            group = evolve(group, yields_to_equals=True)
+        elif is_serving and self.subnets.own and not lacks_subnet and BGP not in self._settings.announcers:
+            max_fitness = _SECOND_CHOICE - 1 if is_ranked else _SECOND_CHOICE + 1
+            return evolve(group, is_last_choice=True, yields_to_equals=True, max_fitness=max_fitness)
+        else:
+            group = self._as_drained(group)
+        if lacks_subnet and is_ranked and not group.is_last_choice:
+            return evolve(group, max_fitness=_SECOND_CHOICE // 2 - group.yields_to_equals)
+        return group
+
+    def _as_drained(self, group: Group) -> Group:
+        """Return a group that this node leaves to any other node while its Node is drained."""
+        reason = self.drain_reason
+        return evolve(group, is_drained=group.is_drained or reason.is_severe, is_last_choice=reason.is_mild)
 
     def has_better_node(self, local: Sequence[AddressRequest]) -> bool:
         """Return whether another node has ready endpoints of all requests that this node has them for, and of more."""
@@ -207,11 +228,17 @@ class Placer:
             name=group_with_leases(name, leases) if leases else name,
             election=ANYCAST if announcement.is_anycast else self._settings.local_election,
             is_drained=withdraws,
-            is_second_choice=lacks_subnet or has_better_node or announcement.is_second_choice,
+            is_second_choice=has_better_node or announcement.is_second_choice,
             places=first.places,
         )
-        is_open_to_all = not announcement.is_anycast and not announcement.needs_own_group
-        return self._with_node_state(group, is_open_to_all=is_open_to_all)
+        if announcement.is_anycast:
+            return self._as_drained(evolve(group, is_second_choice=group.is_second_choice or lacks_subnet))
+        return self._with_node_state(
+            group,
+            lacks_subnet=lacks_subnet,
+            is_open_to_all=not announcement.needs_own_group,
+            is_ranked=announcement.has_preference or len(local) > 1,
+        )
 
     def _name_shared_group(self, address: IPAddress, interface: str) -> str:
         """Return the name of the group for an address that needs no group of its own."""

@@ -154,14 +154,13 @@ class Translator:
             self._placer.advertising = advertising
             self.reconsider(None)
 
-    def set_drained(self, reason: DrainReason, ban: Ban | None, *, has_lost_readiness: bool) -> None:
+    def set_drained(self, reason: DrainReason, ban: Ban | None, *, has_network: bool) -> None:
         """Set why this node is drained or is the last choice. With a `ban` it is no candidate for any address."""
         if ban != self._placer.ban:
             self._placer.ban = ban
             self.reconsider(None)
-        self._placer.is_drained = reason.is_severe
-        self._placer.is_last_choice = reason.is_mild
-        self._placer.has_lost_readiness = has_lost_readiness
+        self._placer.drain_reason = reason
+        self._placer.has_network = has_network
         self._dirty_addresses.update(
             {address: None for address, it in self._placements.items() if it.group is not None}
         )
