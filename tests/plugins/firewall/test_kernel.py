@@ -130,6 +130,36 @@ def test_kernel_translates_and_filters_as_configured(at):
     assert sandbox.call(body) == {name: [at[name]] * count for name, count in counts.items()}
 
 
+def answers_ping(client, address, seconds):
+    is_six = ":" in address
+    family, protocol = (socket.AF_INET6, socket.IPPROTO_ICMPV6) if is_six else (socket.AF_INET, socket.IPPROTO_ICMP)
+    request = b"\x80\0\0\0\0\0\0\0" if is_six else b"\x08\0\xf7\xff\0\0\0\0"
+    with client.entered(), socket.socket(family, socket.SOCK_RAW, protocol) as raw:
+        raw.settimeout(seconds)
+        raw.sendto(request, (address, 0))
+        try:
+            while raw.recv(200)[0 if is_six else 20] != (129 if is_six else 0):
+                continue
+        except TimeoutError:
+            return False
+    return True
+
+
+@pytest.mark.netns
+@pytest.mark.parametrize("at", [FOUR, SIX], ids=["ipv4", "ipv6"])
+def test_filter_lets_pings_pass_if_it_is_told_to(at):
+    def body():
+        with open_network() as network:
+            node, server, _ = wire(network, at)
+            keys = {"open": {at["vip"]: ["tcp/80"]}, "beforeNat": [at["vip"]]}
+            install(node, _rules.port_filter_table, PortFilterConfig, **keys)
+            seen = [answers_ping(server, at["vip"], 0.3)]
+            install(node, _rules.port_filter_table, PortFilterConfig, **keys, allowPing=True)
+            return [*seen, answers_ping(server, at["vip"], 10), seen_as(server, node, at["vip"], 22, 0.3)]
+
+    assert sandbox.call(body) == [False, True, None]
+
+
 @pytest.mark.netns
 @pytest.mark.parametrize("at", [FOUR, SIX], ids=["ipv4", "ipv6"])
 def test_filter_closes_a_node_port_before_it_is_translated(at):

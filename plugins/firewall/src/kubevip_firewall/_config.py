@@ -88,19 +88,21 @@ class EgressConfig:
 class PortFilterConfig:
     """The agent `port-filter` closes all ports of a virtual IP except those that you list.
 
-    Without the filter, every server on the node that listens on all addresses is also reachable at the virtual IP. If
-    `onlyServicePorts` or `resetUnknown` is true in `sources.k8s`, kubevip configures this agent automatically for the
-    addresses of Kubernetes Services.
+    Without the filter, every server on the node that listens on all addresses is also reachable at the virtual IP. The
+    source `k8s` configures this agent itself, for the addresses of Kubernetes Services. To configure the agent yourself
+    beside that source, set `onlyServicePorts` and `resetUnknown` to false there.
     """
 
     open: Mapping[IPAddress, tuple[str, ...]] = field(factory=dict[IPAddress, tuple[str, ...]], validator=_check_open)
     """The open ports of each address, as in `{192.168.0.80: [tcp/443]}`. The node drops all other new connections to
-    the address, and also pings.
+    the address.
     """
+    allow_ping: bool = False
+    """If true, the addresses in `open` answer pings. The source `k8s` sets this key."""
     before_nat: tuple[IPAddress, ...] = ()
     """Addresses from `open` that are also filtered before destination NAT. This closes the NodePorts and hostPorts of
-    Kubernetes on these addresses too. A source `k8s` that has `onlyAllocated: true` fills in this list itself, with
-    every address whose Services have fewer than 100 ports.
+    Kubernetes on these addresses too. The source `k8s` fills in this list itself: with `onlyAllocated: true` it lists
+    every address, and otherwise the addresses of Services that have source ranges.
     """
     devices: Mapping[IPv4Address, tuple[str, ...]] = field(factory=dict[IPv4Address, tuple[str, ...]])
     """The only interfaces on which the kernel answers ARP requests for each IPv4 address, as in

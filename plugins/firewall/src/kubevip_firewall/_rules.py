@@ -65,6 +65,8 @@ _ARP_TARGET = 24
 _TCP = b"\x06"
 _TCP_FLAGS = 13
 _SYN = b"\x02"
+#: The protocol number of ICMP and the type of an echo request, by IP version (RFC 792, RFC 4443 4.1).
+_ECHO_REQUESTS = {4: (b"\x01", b"\x08"), 6: (b"\x3a", b"\x80")}
 _ALIVE = struct.pack("=I", 1)
 
 
@@ -113,6 +115,8 @@ def port_filter_table(table: str, config: PortFilterConfig) -> list[Change]:
     early_rules = list[bytes]()
     for version, family in FAMILIES.items():
         changes += _port_sets(table, config, version)
+        if config.allow_ping:
+            rules.append(_is_ping(version) + nft.verdict(nft.ACCEPT))
         rules += _port_rules(version)
         # These addresses are also filtered before destination NAT, which closes their NodePorts and hostPorts.
         before_nat = sorted({it.packed for it in config.before_nat if it.version == version})
@@ -155,6 +159,14 @@ def _port_rules(version: int) -> list[bytes]:
         # Only new connections are dropped, so that neighbour discovery and ICMP errors pass.
         to.is_ip(version) + is_filtered + to.is_new() + nft.verdict(nft.DROP),
     ]
+
+
+def _is_ping(version: int) -> bytes:
+    """End the rule unless the packet is an echo request."""
+    protocol, kind = _ECHO_REQUESTS[version]
+    return (
+        to.is_ip(version) + nft.meta_is(nft.META_L4PROTO, protocol) + nft.load(nft.TRANSPORT, 0, 1) + nft.equals(kind)
+    )
 
 
 def _reset_chain(table: str, addresses: Sequence[IPAddress]) -> list[Change]:
