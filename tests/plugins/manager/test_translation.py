@@ -48,6 +48,11 @@ def test_check_accepts_the_printed_configuration(manager, tmp_path, capsys, vari
     assert main(["check", str(tmp_path / "config.yaml")]) == 0, capsys.readouterr()
 
 
+@pytest.mark.parametrize(("value", "is_on"), [("", True), ("true", True), ("false", False)])
+def test_service_security_is_on_unless_it_is_false(value, is_on):
+    assert written(**SERVICES, enable_service_security=value)["sources"]["k8s"]["onlyServicePorts"] is is_on
+
+
 def test_static_pod_elects_by_kube_vips_lease_at_its_own_server():
     election = {"type": "k8s", "lease": "kube-system/plndr-cp-lock", "mayPatch": False, "kubeconfig": ADMIN_CONF}
     election |= {"leaseDuration": "5s", "renewDeadline": "3s", "retryPeriod": "1s"}

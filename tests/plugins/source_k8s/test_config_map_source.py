@@ -50,7 +50,7 @@ async def test_each_namespace_elects_on_its_own_lease(cluster: FakeCluster) -> N
     put(cluster, WEB)
     async with follow(cluster) as running:
         await running.until_addresses("192.168.0.80")
-        (election,) = running.now.instances
+        election, _ = running.now.instances
         assert (election.section.provider, election.section.data) == ("k8s", {"lease": "shop/plunder-lock"})
         assert [group.election for group in running.now.groups] == [election.name]
 

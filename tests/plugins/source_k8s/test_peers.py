@@ -24,7 +24,7 @@ def put_node(cluster, labels=None, **annotations):
 
 async def peers(source):
     await sleep(2)
-    (announcer,) = source.now.instances
+    announcer, _ = source.now.instances
     return structure(announcer.section, BgpConfig).peers_of("n1")
 
 

@@ -591,4 +591,4 @@ async def test_source_has_unknown_connections_reset(cluster, monkeypatch, is_in_
         cluster.put(SERVICES, service("www", ip="192.168.0.81"))
         await node.until_addresses("192.168.0.80", "192.168.0.81")
         (agent,) = (it for it in node.now.instances if it.name == "port-filter")
-        assert agent.section.data == {"resetUnknown": ["192.168.0.80", "192.168.0.81"]}
+        assert agent.section.data["resetUnknown"] == ["192.168.0.80", "192.168.0.81"]

@@ -14,7 +14,6 @@ from kubevip_k8s import ENDPOINT_SLICES, EVENTS, NAMESPACES, SERVICES
 from kubevip_k8s.pools import ingress_addresses
 from kubevip_k8s.testing import FakeCluster
 from kubevip_source_k8s._objects.eligibility.subnets import Subnets
-from kubevip_source_k8s._objects.service import SOURCES_ANNOTATION
 
 pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
@@ -131,26 +130,6 @@ async def test_edits_and_rare_repairs_are_no_second_controller(cluster, addresse
     assert list_warned(cluster, "StatusOverwritten") == []
 
 
-@pytest.mark.parametrize("count", FEW_AND_MANY)
-async def test_deployment_warns_of_source_ranges(cluster, count):
-    services = [service(f"web{number}") for number in range(count)]
-    put(cluster, *({"vip": VIP, "port": 1000 + it, "serviceName": f"web{it}"} for it in range(1, count)))
-    for each in services:
-        cluster.put(SERVICES, each)
-    async with follow(cluster) as running:
-        await sleep(20)
-        desired = running.now
-        services[1]["spec"]["loadBalancerSourceRanges"] = ["0.0.0.0/0"]
-        services[2]["metadata"]["annotations"][SOURCES_ANNOTATION] = "10.0.0.0/8"
-        for each in (services[0], *services[3:]):  # the first is another load balancer's
-            each["spec"]["loadBalancerSourceRanges"] = ["10.0.0.0/8"]
-        for each in services:
-            cluster.put(SERVICES, each)
-        await sleep(20 + count)
-        assert running.now == desired
-    assert sorted(list_warned(cluster, "Ignored")) == sorted(f"web{it}" for it in range(2, count))
-
-
 @pytest.mark.parametrize(
     ("name", "meant"),
     [
@@ -183,17 +162,4 @@ async def test_missing_endpoints_are_logged_once_without_events(cluster, caplog)
         elect(running, "n1")
         await sleep(60)
     assert caplog.text.count("Service shop/mail") == 1
-    assert not cluster.list(EVENTS)
-
-
-async def test_source_ranges_are_logged_once_without_events(cluster, caplog):
-    web = service()
-    web["spec"]["loadBalancerSourceRanges"] = ["10.0.0.0/8"]
-    cluster.put(SERVICES, web)
-    async with follow(cluster, events=False):
-        put(cluster, WEB)
-        await sleep(30)
-        cluster.put(SERVICES, web)
-        await sleep(30)
-    assert caplog.text.count("loadBalancerSourceRanges") == 1
     assert not cluster.list(EVENTS)

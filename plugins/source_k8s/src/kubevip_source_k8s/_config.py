@@ -325,11 +325,12 @@ class K8sSourceConfig(ApiOptions):
     their usual source address. If this list is empty and the Nodes have no `podCIDRs`, kubevip assumes 10.0.0.0/16.
     This key applies only with `egress: true`.
     """
-    only_service_ports: bool = False
-    """If true, the holder drops traffic to a Service's address, except traffic to the ports of that Service and to UDP
-    port 68, where a DHCP server answers a renewal. If several Services share the address, the ports of all these
-    Services stay open. A Service can opt out with the annotation `kube-vip.io/ignore-service-security: "true"`, which
-    turns the filter off for the whole address. This key needs `mode: services`.
+    only_service_ports: bool = True
+    """If true, a Service's address leads only to the ports of that Service, and not to the node's own servers, such as
+    sshd. Pings, the port of the announcer `probe`, and UDP port 68, where a DHCP server answers a renewal, stay open.
+    If several Services share the address, the ports of all these Services stay open. A Service can opt out with the
+    annotation `kube-vip.io/ignore-service-security: "true"`, which turns the filter off for the whole address. The
+    source uses the agent `port-filter` for this. A node that cannot run it keeps serving, and reports a problem.
     """
     reset_unknown: bool | None = None
     """If true, a new holder resets the TCP connections that clients had open through the previous holder, so that the
@@ -355,8 +356,8 @@ class K8sSourceConfig(ApiOptions):
             raise ValueError("formerLease: also set election or group, which hold the addresses now; or set lease")
         if self.lease_per_service and (self.election is None or self.former_lease is not None):
             raise ValueError("leasePerService: also set election, to one with `scope: named`, and no formerLease")
-        if self.mode is Mode.CONFIG_MAP and (self.lease_per_service or self.egress or self.only_service_ports):
-            raise ValueError("leasePerService, egress and onlyServicePorts: use them with mode services")
+        if self.mode is Mode.CONFIG_MAP and (self.lease_per_service or self.egress):
+            raise ValueError("leasePerService and egress: use them with mode services")
         if self.spread and (self.election is None or self.group is not None or self.lease_per_service):
             raise ValueError("spread: also set election, to a raft, and neither group nor leasePerService")
         if self.former_local_leases and self.former_lease is None:
@@ -391,6 +392,11 @@ class K8sSourceConfig(ApiOptions):
     def balances(self) -> bool:
         """Whether kubevip runs the load balancers, instead of kube-proxy."""
         return self.mode is Mode.CONFIG_MAP or self.balance is Balance.KUBEVIP
+
+    @property
+    def knows_clients(self) -> bool:
+        """Whether kubevip balances with a proxy that supports source ranges and sticky sessions."""
+        return self.balances and self.proxy in ("", "tcp", "nft")
 
     @property
     def resets_unknown(self) -> bool:

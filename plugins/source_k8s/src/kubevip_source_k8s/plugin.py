@@ -44,9 +44,10 @@ async def open_k8s(config: K8sSourceConfig, host: Host) -> AsyncGenerator[Config
                 machine=host.machine,
                 why_nobody_leads=host.why_nobody_leads,
                 view=host.shared("kubernetes"),
+                shared=host.shared,
             )
         else:
-            yield ConfigMapSource(api, config, node=host.node_name, rng=host.rng)
+            yield ConfigMapSource(api, config, node=host.node_name, rng=host.rng, shared=host.shared)
 
 
 def describe_k8s(config: K8sSourceConfig, outlook: Outlook) -> Description:

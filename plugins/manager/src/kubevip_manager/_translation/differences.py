@@ -21,6 +21,8 @@ def find_differences(settings: Settings) -> Iterator[str]:
     yield "a host name, or an address that is only in a Service's status, is not served; ask for the address"
     yield "a new Service gets one address of each family, and needs a sharing key to share it across namespaces"
     yield "kubevip does not write kube-vip.io/active-endpoint, and makes no interface for kube-vip.io/serviceVLAN"
+    if "enable_service_security" not in settings.given:
+        yield "a Service's address leads only to that Service's ports; enable_service_security=false opens the others"
     if settings.is_on("svc_election"):
         maximum = 100 * settings.lease_timing()[2]
         yield f"a node holds at most {maximum} Leases, and fewer with a slow API; a longer vip_retryperiod allows more"

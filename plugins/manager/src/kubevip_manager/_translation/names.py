@@ -51,7 +51,7 @@ USED = {
     "lb_class_legacy_handling": Setting("--lbClassNameLegacyHandling", True),
     "disable_service_updates": Setting("--disableServiceUpdates", False),
     "enable_endpoints": Setting("--enableEndpoints", False),
-    "enable_service_security": Setting("--onlyAllowTrafficServicePorts", False),
+    "enable_service_security": Setting("--onlyAllowTrafficServicePorts", True),
     "enable_node_labeling": Setting("--enableNodeLabeling", False),
     "egress_podcidr": Setting("", ""),
     "egress_servicecidr": Setting("", ""),

@@ -29,15 +29,15 @@ from kubevip_k8s import (
 )
 from kubevip_k8s.fields import text
 from kubevip_k8s.pools import allocated_addresses, find_request, ingress_addresses
+from kubevip_source_k8s._cluster.firewall_agents import FirewallAgents
 from kubevip_source_k8s._cluster.publication import CONTROLLER, Publication
 from kubevip_source_k8s._cluster.status_writer import StatusClient, StatusWriter
 from kubevip_source_k8s._objects.entries import Entries, read_entries, with_names
 from kubevip_source_k8s._objects.kept import ENDPOINTS_BY, EndpointIndex, kept_config_map, kept_service
-from kubevip_source_k8s._objects.service import warn_of_source_ranges
+from kubevip_source_k8s._objects.service import OWNER, Rules, with_access_rules
 from kubevip_source_k8s._objects.settings import make_settings
 from kubevip_source_k8s._objects.status import was_written, writer_of
 from kubevip_source_k8s._objects.translation.translator import Translator
-from kubevip_source_k8s._reports.advice import Advice
 
 if TYPE_CHECKING:
     from collections.abc import Hashable, Iterator, Mapping, Sequence
@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from kubevip import Feed, IPAddress, Problem
     from kubevip_k8s import Api, Change, JsonObject
     from kubevip_k8s.fields import Key
+    from kubevip_source_k8s._cluster.firewall_agents import SharedValues
     from kubevip_source_k8s._config import K8sSourceConfig
     from kubevip_source_k8s._objects.kept import EndpointList
     from kubevip_source_k8s._objects.request import AddressRequest
@@ -54,7 +55,9 @@ if TYPE_CHECKING:
 class ConfigMapSource:
     """Watches a ConfigMap, the Services of its namespace, and their endpoints."""
 
-    def __init__(self, api: Api, config: K8sSourceConfig, *, node: str, rng: Random) -> None:
+    def __init__(
+        self, api: Api, config: K8sSourceConfig, *, node: str, rng: Random, shared: SharedValues | None = None
+    ) -> None:
         self._api = api
         self._config = config
         self._key = config.namespace, config.config_map
@@ -70,15 +73,23 @@ class ConfigMapSource:
         settings = make_settings(config, node)
         self._translator = Translator(settings)
         self._event_writer = EventWriter(api, controller=CONTROLLER, node=node, is_on=config.events)
-        self._advice = Advice(self._event_writer)
+        self._rules = Rules(knows_clients=config.knows_clients)
+        self._firewall = FirewallAgents(
+            config,
+            self._translator,
+            lambda: self._publication.touch(),
+            shared=shared,
+            find_shown=lambda request: ingress_addresses(self._services.objects.get(request.service, {})),
+        )
         self._owner = f"{CONFIG_MAPS.kind} {namespace}/{config.config_map}"
-        self._publication = Publication(
+        self._publication: Publication = Publication(
             self._translator,
             self._event_writer,
             node=node,
             about=self._about,
             owner=lambda key: self._owner,
             assigned=self._on_assigned,
+            complete=self._firewall.complete,
         )
         self._writer = StatusWriter(
             _EntryStatusClient(api, ip_mode="Proxy", source=self._owner, may_patch=config.may_patch),
@@ -94,6 +105,8 @@ class ConfigMapSource:
         )
         self._requests: dict[str, AddressRequest] = {}  # the valid entries, by uid
         self._keys_by_service: dict[Key, list[str]] = {}  # the keys of `_requests`
+        # The Services of the entries. A deleted Service keeps its source ranges, because its endpoints may outlast it.
+        self._known_services: dict[Key, JsonObject] = {}
         self._assigned: PersistentMap[Key, tuple[IPAddress, ...]] = PersistentMap()
         self._has_new_entries = False  # whether `_assigned` is out of date
         self._is_refused = False  # whether the current version of the ConfigMap is invalid as a whole
@@ -109,7 +122,7 @@ class ConfigMapSource:
             tg.start_soon(self._publication.run, feed, self._is_ready)
             tg.start_soon(self._publication.follow, feed.status)
             tg.start_soon(self._event_writer.run)
-            tg.start_soon(self._advice.run)
+            tg.start_soon(self._firewall.run, feed.status)
             if self._config.write_status:
                 tg.start_soon(self._writer.follow, feed.status)
                 tg.start_soon(self._writer.run)
@@ -118,6 +131,8 @@ class ConfigMapSource:
         """Return the source's fields for `kubevip status`."""
         reflectors = (self._config_map, self._services, self._endpoints)
         api = next((it.problem for it in reflectors if it.problem), "")
+        refusal = self._services.refusal.value
+        unread = [f"source ranges may not be enforced, because Services cannot be read: {refusal}"] if refusal else []
         return {
             "mode": self._config.mode.value,
             "config_map": "/".join(self._key),
@@ -125,24 +140,27 @@ class ConfigMapSource:
             "snapshots": self._publication.snapshots,
             "requests": sum(it.requests for it in reflectors) + self._writer.client.requests,
             "answers": dict(self._api.answers) if isinstance(self._api, CountsAnswers) else {},
-            "problems": [*self._publication.problems(api), *self._writer.retries.problems],
+            "problems": [*unread, *self._publication.problems(api), *self._writer.retries.problems],
             # A paused writer is not among the problems: addresses work without a status, and older Roles forbid one.
             "api": api or self._writer.problem,
             "events_dropped": self._event_writer.dropped,
         }
 
     def _about(self, owner: str) -> tuple[JsonObject, str] | None:
-        """Return the object and the kind for an Event about `owner`, or None if `owner` is not this ConfigMap."""
+        """Return the object and the kind for an Event about `owner`, or None if there is no such object."""
+        if owner.startswith(OWNER):
+            service = self._services.objects.get((self._config.namespace, owner.partition("/")[2]))
+            return (service, SERVICES.kind) if service is not None else None
         config_map = self._config_map.objects.get(self._key) if owner == self._owner else None
         return (config_map, CONFIG_MAPS.kind) if config_map is not None else None
 
     def _is_ready(self) -> bool:
         """Return whether each collection has been listed once.
 
-        Traffic needs only the port names of Services. Without permission to read Services, the endpoints are enough.
+        The Services have the source ranges, so only a Role that may not read them serves without them.
         """
-        named = self._services.synced.value or bool(self._services.problem)
-        return self._config_map.synced.value and self._endpoints.synced.value and named
+        has_services = self._services.synced.value or bool(self._services.refusal.value)
+        return self._config_map.synced.value and self._endpoints.synced.value and has_services
 
     def _on_config_map(self, changes: Sequence[Change[JsonObject]]) -> None:
         for change in changes:
@@ -180,28 +198,26 @@ class ConfigMapSource:
         for key, request in self._requests.items():
             self._keys_by_service.setdefault(request.service, []).append(key)
         for service in self._keys_by_service:
-            self._name_ports(service)
-        for service in before.keys() ^ self._keys_by_service.keys():
-            self._advise(service)
+            self._set_requests(service)
+        for service in before.keys() - self._keys_by_service.keys():
+            self._known_services.pop(service, None)
         self._has_new_entries = True
 
-    def _advise(self, key: Key) -> None:
-        """Update the advice for a Service. One without an entry belongs to another load balancer."""
-        service = self._services.objects.get(key, {})
-        advice = tuple(warn_of_source_ranges(service)) if key in self._keys_by_service else ()
-        self._advice.set_advice(key, service, advice)
-
-    def _name_ports(self, service: Key) -> None:
-        """Pass the requests of a Service to the translator, with the names of its ports and with its endpoints."""
+    def _set_requests(self, service: Key) -> None:
+        """Pass the requests of a Service to the translator, with its port names, source ranges and endpoints."""
+        found = self._services.objects.get(service) or self._known_services.get(service)
+        if found is not None:
+            self._known_services[service] = found
         for key in self._keys_by_service[service]:
-            self._translator.set_request(key, with_names(self._requests[key], self._services.objects.get(service)))
+            request = with_names(self._requests[key], found)
+            self._translator.set_request(key, with_access_rules(request, found or {}, self._rules))
         self._translator.set_endpoints(service, self._endpoint_index.endpoints(service))
+        self._firewall.touch()
 
     def _on_services(self, changes: Sequence[Change[JsonObject]]) -> None:
         for change in changes:
             if change.key in self._keys_by_service:
-                self._name_ports(change.key)
-                self._advise(change.key)
+                self._set_requests(change.key)
         self._publication.touch()
         self._writer.touch(change.key for change in changes)
 

@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from kubevip_k8s import Api, Change, JsonObject
     from kubevip_k8s.fields import Key
     from kubevip_source_k8s._cluster.disk_cache import DiskCache
+    from kubevip_source_k8s._cluster.firewall_agents import SharedValues
     from kubevip_source_k8s._config import K8sSourceConfig, Share
     from kubevip_source_k8s._objects.eligibility.subnets import Subnets
     from kubevip_source_k8s._objects.kept import EndpointList
@@ -69,6 +70,7 @@ class ServicesSource:
         machine: Callable[[], Machine] | None = None,
         why_nobody_leads: Callable[[str, str], str] = lambda election, group: "",
         view: Latest[Mapping[str, object]] | None = None,
+        shared: SharedValues | None = None,
     ) -> None:
         """Make the source; it sends no request before `run`.
 
@@ -77,6 +79,7 @@ class ServicesSource:
         :param why_nobody_leads: takes the names of an election and a group of virtual IPs, and returns why the group
             has no holder, or "".
         :param view: gets the field `is_stale`, by which an election learns that this node cannot follow the Services.
+        :param shared: `Host.shared`.
         """
         self._api = api
         self._config = config
@@ -89,7 +92,7 @@ class ServicesSource:
             permitted=config.addresses,
             only_allocated=config.only_allocated,
             balances=config.balances,
-            knows_clients=config.balances and config.proxy in ("", "tcp", "nft"),
+            knows_clients=config.knows_clients,
             hides_clients=config.balances and config.proxy != "nft",
             one_per_family=config.write_status and not config.only_allocated,
             has_leases=config.lease_per_service,
@@ -117,7 +120,9 @@ class ServicesSource:
         self._translator.set_held_elsewhere(frozenset(self._rules.shared))
         self._event_writer = EventWriter(api, controller=CONTROLLER, node=node, is_on=config.events)
         self._nodes = NodeCache(api, config, node, rng, disk_cache)
-        self._firewall = FirewallAgents(config, self._translator, self._nodes, lambda: self._publication.touch())
+        self._firewall = FirewallAgents(
+            config, self._translator, lambda: self._publication.touch(), nodes=self._nodes, shared=shared
+        )
         self._publication: Publication = Publication(
             self._translator,
             self._event_writer,

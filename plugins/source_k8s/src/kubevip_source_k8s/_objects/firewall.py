@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from ipaddress import collapse_addresses, ip_network
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from attrs import evolve
 
@@ -113,7 +113,25 @@ def open_ports(assigned: Iterable[tuple[AddressRequest, Sequence[IPAddress]]]) -
         for address in addresses:
             listed = ports.setdefault(address, [_DHCP_CLIENT])
             listed += (f"{it.protocol.lower()}/{it.number}" for it in request.ports)
+            listed += request.further_ports
     return {str(address): sorted(listed) for address, listed in ports.items() if address not in unfiltered}
+
+
+def merge_filters(sections: Sequence[Mapping[str, Any]]) -> Mapping[str, object]:  # Any: YAML
+    """Return one configuration of `port-filter` that does the work of several. Shared addresses get all their ports."""
+    if len(sections) == 1:
+        return sections[0]
+    ports: dict[str, list[str]] = {}
+    for section in sections:
+        for address, listed in section.get("open", {}).items():
+            ports.setdefault(address, []).extend(listed)
+    return {
+        "open": ports,
+        "allowPing": True,
+        "devices": {address: names for it in sections for address, names in it.get("devices", {}).items()},
+        "beforeNat": [address for it in sections for address in it.get("beforeNat", ())],
+        "resetUnknown": [address for it in sections for address in it.get("resetUnknown", ())],
+    }
 
 
 def with_agent(desired: Desired, name: str, data: Mapping[str, object]) -> Desired:

@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING
 from attrs import frozen
 
 from kubevip_k8s import ENDPOINT_SLICES, ENDPOINTS, ChangeKind
-from kubevip_k8s.fields import inner, key_of, objects, text, texts
+from kubevip_k8s.fields import inner, key_of, number, objects, text, texts
 from kubevip_k8s.pools import ALLOCATED, IN_USE, LEASED, OF_NODES, REQUEST_ANNOTATIONS, condition_of
 from kubevip_source_k8s._config import EndpointsFrom
 from kubevip_source_k8s._objects.endpoints import SERVICE_NAME, all_of, endpoints_of_endpoints, endpoints_of_slice
 from kubevip_source_k8s._objects.entries import SERVICES_KEY
 from kubevip_source_k8s._objects.request import MAX_PORTS
-from kubevip_source_k8s._objects.service import OWN_PREFIX, PREFIX, SOURCES_ANNOTATION
+from kubevip_source_k8s._objects.service import FURTHER_PORTS, OWN_PREFIX, PREFIX, SOURCES_ANNOTATION
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
@@ -62,7 +62,9 @@ def kept_service(value: JsonObject) -> JsonObject:
 
     kept_spec = _picked(spec, _SPEC_FIELDS)
     ports = objects(spec, "ports")
-    if kept_spec.get("type") == "LoadBalancer":
+    if kept_spec.get("type") == "LoadBalancer" and len(ports) > MAX_PORTS:
+        further = (f"{text(it, 'protocol') or 'TCP'}/{number(it, 'port')}" for it in ports[MAX_PORTS:])
+        kept_spec[FURTHER_PORTS] = ",".join(further).lower()
         ports = ports[: MAX_PORTS + 1]  # one more than the limit, so that the excess can be reported
     kept_spec["ports"] = [_picked(port, ("name", "port", "protocol")) for port in ports]
     sources = texts(spec, "loadBalancerSourceRanges")

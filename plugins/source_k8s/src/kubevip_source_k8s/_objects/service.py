@@ -17,7 +17,7 @@ from functools import lru_cache
 from ipaddress import ip_network
 from typing import TYPE_CHECKING
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from kubevip import Severity
 from kubevip_k8s.fields import inner, key_of, number, objects, text, texts
@@ -65,6 +65,8 @@ LEASE = "leaseName"
 UNFILTERED = "ignore-service-security"
 #: Kubernetes' older way to write `spec.loadBalancerSourceRanges`: one text, with commas (k8s.io/cloud-provider).
 SOURCES_ANNOTATION = "service.beta.kubernetes.io/load-balancer-source-ranges"
+#: The field in which a kept Service has its ports after the first `MAX_PORTS`, as "tcp/443,udp/53".
+FURTHER_PORTS = "furtherPorts"
 
 #: The annotations that cause no warning: kubevip supports them, kube-vip wrote them itself, or they ask for no more
 #: than the default behaviour.
@@ -105,10 +107,6 @@ _CLIENT_HIDDEN = (
 _DISTRIBUTION_IGNORED = (
     "spec.trafficDistribution is ignored for this address, because kubevip balances over all ready Pods; use "
     "`balance: kube-proxy`, or `externalTrafficPolicy: Local` for only the holder's Pods"
-)
-_RANGES_IGNORED = (
-    "kubevip does not enforce source ranges for the addresses of a ConfigMap; filter the clients in a firewall, or "
-    "serve this Service with `kubevip manifest daemonset --services`"
 )
 #: Some charts set these source ranges by default.
 _ALL_CLIENTS = {"0.0.0.0/0", "::/0"}
@@ -158,11 +156,18 @@ def names_address(service: JsonObject) -> bool:
     return bool(requested or allocated_addresses(service))
 
 
-def warn_of_source_ranges(service: JsonObject) -> Iterator[tuple[str, str]]:
-    """Yield the advice for a Service with source ranges in `mode: configmap`, which admits all clients."""
-    path, ranges = _find_source_ranges(service)
-    if set(ranges) - _ALL_CLIENTS:
-        yield IGNORED, f"{path[-1]}: {_RANGES_IGNORED}"
+def with_access_rules(request: AddressRequest, service: JsonObject, rules: Rules) -> AddressRequest:
+    """Return the request of a ConfigMap's entry with the source ranges of its Service, and its choice of filter."""
+    reader = _Reader(service, places_of(f"{OWNER}{request.name}"))
+    sources = reader.sources(rules)
+    return evolve(
+        request,
+        ports=() if sources is None else request.ports,  # fail closed: no client is let in
+        sources=sources or (),
+        has_source_ranges=reader.has_source_ranges,
+        is_unfiltered=reader.is_unfiltered,
+        problems=tuple(reader.problems),
+    )
 
 
 def _find_source_ranges(service: JsonObject) -> tuple[tuple[str, ...], list[str]]:
@@ -198,9 +203,11 @@ def request_of(service: JsonObject, rules: Rules) -> AddressRequest | None:
         service=(namespace, name),
         addresses=addresses,
         ports=ports,
+        further_ports=() if rules.balances else tuple(filter(None, text(service, "spec", FURTHER_PORTS).split(","))),
         interface=interface,
         only_local=text(service, "spec", "externalTrafficPolicy") == "Local",
         sources=sources or (),
+        has_source_ranges=reader.has_source_ranges,
         has_affinity=rules.knows_clients and reader.wants_affinity,
         rank=(text(service, "metadata", "creationTimestamp"), namespace, name),
         shown=reader.shown,
@@ -209,7 +216,7 @@ def request_of(service: JsonObject, rules: Rules) -> AddressRequest | None:
         labels=labels_of(service, "metadata", "labels"),
         lease=lease,
         egress=egress,
-        is_unfiltered=text(service, "metadata", "annotations", PREFIX + UNFILTERED).lower() == "true",
+        is_unfiltered=reader.is_unfiltered,
         of_nodes=tuple(filter(None, text(condition_of(service, OF_NODES), "message").split(","))),
         problems=tuple(reader.problems),
     )
@@ -372,6 +379,15 @@ class _Reader:
             message = "only Pods on the holder of the address leave from it; set externalTrafficPolicy to Local"
             self._problem(message, *path, severity=Severity.WARNING)
         return egress
+
+    @property
+    def has_source_ranges(self) -> bool:
+        _, ranges = _find_source_ranges(self._service)
+        return bool(set(ranges) - _ALL_CLIENTS)
+
+    @property
+    def is_unfiltered(self) -> bool:
+        return self._annotation(UNFILTERED).lower() == "true"
 
     @property
     def wants_affinity(self) -> bool:
