@@ -172,10 +172,7 @@ def is_ready(pod):
     return any(it["type"] == "Ready" and it["status"] == "True" for it in pod["status"].get("conditions", ()))
 
 
-#: These tests probe by ping, which the closed ports would drop.
-QUICK_START = documented("how-to/install/kubernetes.md", "kubevip manifest daemonset --services --pool").replace(
-    " --only-service-ports", ""
-)
+QUICK_START = documented("how-to/install/kubernetes.md", "kubevip manifest daemonset --services --pool")
 
 
 def remove_static_pod(cluster):

@@ -52,7 +52,6 @@ ROWS = [
     [({"interface": "eth1.7"}, "--interface eth1.7")],
     [({"lastResort": True}, "--last-resort")],
     [({"spread": True}, "--spread"), ({"spread": False}, "--no-spread")],
-    [({"onlyServicePorts": True}, "--only-service-ports")],
     [
         (
             {"image": {"repository": "registry.example:5000/kubevip", "tag": "1"}},
@@ -199,17 +198,48 @@ def test_required_affinity_stays_within_the_control_plane(chart):
 @pytest.mark.parametrize(
     ("values", "warns"),
     [
-        ("metrics=true", True),
-        ("vip=192.168.0.75,existingPools=true", True),
-        ("vip=192.168.0.75", False),
-        ("onlyServicePorts=true", False),
-        ("config.sources.k8s.onlyServicePorts=true", False),
-        ("metallb=true", False),
+        ("metrics=true", False),
+        ("onlyServicePorts=false", True),
+        ("onlyServicePorts=false,vip=192.168.0.75,existingPools=true", True),
+        ("onlyServicePorts=false,vip=192.168.0.75", False),
+        ("onlyServicePorts=false,config.sources.k8s.onlyServicePorts=true", False),
+        ("onlyServicePorts=false,metallb=true", False),
     ],
 )
 def test_notes_warn_of_open_ports(chart, values, warns):
     command = helm_command(chart.parent, "install", "kubevip", chart, "--dry-run=client", "-o", "json", "--set", values)
     assert ("onlyServicePorts" in json.loads(subprocess.check_output(command))["info"]["notes"]) == warns
+
+
+def configuration_of(chart, values):
+    found = objects_of(template(chart, values).stdout).values()
+    return next(it["data"]["config.yaml"] for it in found if "config.yaml" in it.get("data", ()))
+
+
+@pytest.mark.parametrize(
+    ("values", "is_filtered"),
+    [
+        ({}, True),
+        ({"onlyServicePorts": None}, True),
+        ({"onlyServicePorts": False}, False),
+        ({"onlyServicePorts": False, "vip": "192.168.0.75", "existingPools": True}, False),
+        ({"onlyServicePorts": False, "metallb": True}, True),  # what `--reuse-values` keeps of 0.7.0's chart
+        ({"metallb": True, "config": {"sources": {"k8s": {"onlyServicePorts": False}}}}, False),
+    ],
+)
+def test_chart_filters_ports_unless_it_is_told_not_to(chart, values, is_filtered):
+    assert configuration_of(chart, values)["sources"]["k8s"]["onlyServicePorts"] is is_filtered
+
+
+NUMBERS = {"heartbeat": "200ms", "promise": "2900ms"}
+
+
+@pytest.mark.parametrize(
+    ("timing", "written"), [("quick", "default"), ("default", "default"), ("steady", "steady"), (NUMBERS, NUMBERS)]
+)
+def test_chart_writes_a_timing_that_the_last_release_reads(chart, timing, written):
+    raft = configuration_of(chart, {"config": {"elections": {"raft": {"timing": timing}}}})["elections"]["raft"]
+    assert (raft["timing"], raft["port"]) == (written, 10001)
 
 
 def test_other_values_reach_the_pod_and_its_configuration(chart):

@@ -45,7 +45,7 @@ OPTIONS = {
     "metrics": "--metrics",
     "interface": "--interface marked-device",
     "lastResort": "--last-resort",
-    "onlyServicePorts": "--only-service-ports",
+    "allPorts": "--no-only-service-ports",
     "kubeSystem": "--namespace kube-system",
 }
 #: The switches that are on together; a variant takes one choice of each row.
@@ -53,7 +53,7 @@ CHOICES = (
     ("", "vip", "vip otherInstaller"),
     ("", "pools", "existingPools"),
     ("", "bgp", "bgp bgpSecret", "cloud", "cloud cloudSecret"),
-    *(("", it) for it in ("metallb", "metrics", "interface", "lastResort", "onlyServicePorts", "kubeSystem")),
+    *(("", it) for it in ("metallb", "metrics", "interface", "lastResort", "allPorts", "kubeSystem")),
 )
 #: The expression for each marker.
 MARKERS = {
@@ -70,7 +70,6 @@ MARKERS = {
 REFUSALS = {
     "--last-resort": "lastResort: use it without vip and bgp",
     "--metallb": "metallb: use it without bgp; MetalLB's BGPPeers name the routers",
-    "--only-service-ports": "onlyServicePorts: with vip, use it together with pools, existingPools or metallb",
 }
 #: `spread` and `cloud` are no rows of `CHOICES`, because each row doubles the time that the chart takes to make.
 OTHER_REFUSALS = (
@@ -132,9 +131,12 @@ def _templates() -> dict[str, str]:
 
 def _arguments(on: frozenset[str]) -> list[str]:
     """Return the arguments of `kubevip manifest` for some switches."""
-    words = ["daemonset --image marked/image --namespace marked-namespace", *(OPTIONS[it] for it in sorted(on))]
+    words = ["daemonset --image marked/image --namespace marked-namespace"]
     if "vip" not in on or on & {"pools", "existingPools", "metallb"}:
         words.append("--services")
+    else:
+        on -= {"allPorts"}  # there is nothing to filter
+    words += (OPTIONS[it] for it in sorted(on))
     if "vip" in on and "bgp" not in on:
         words.append("--election k8s")  # raft would need keys on the nodes
     return " ".join(words).split()
@@ -145,7 +147,7 @@ def _template(name: str, options: dict[int, ManifestOptions], valid: Variants, t
     yield from (*_HEAD, f'{{{{- define "kubevip.{name}" }}}}', _SWITCHES)
     yield from templating.mapping({number: _unmark_configuration(it) for number, it in options.items()}, "")
     yield from ("{{- end }}", "", _SWITCHES)
-    merged = f'mergeOverwrite (include "kubevip.{name}" . | fromYaml) (deepCopy (.Values.config | default dict))'
+    merged = f'mergeOverwrite (include "kubevip.{name}" . | fromYaml) (include "kubevip.config" . | fromJson)'
     made = {number: [*map(_unmark_object, objects.daemonset(it))] for number, it in options.items()}
     lines = templating.documents(made, lambda it: (it["kind"], it["metadata"]["name"]))
     yield from templating.only_in(options, valid, [f'{{{{- $config := printf "%s\\n" ({merged} | toYaml) }}}}', *lines])

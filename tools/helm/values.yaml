@@ -23,9 +23,9 @@ existingPools: false
 # Read address pools, advertisements and BGP peers from MetalLB's objects. Set true if the objects are in the namespace
 # metallb-system; otherwise set the name of their namespace. You cannot combine this value with `bgp`.
 metallb: false
-# Accept only a Service's own ports at the Service's address. Without this value, the node's own servers, such as sshd,
-# also answer at that address. With `metallb`, the other ports are always closed.
-onlyServicePorts: false
+# Accept only a Service's own ports at the Service's address. With false, the node's own servers, such as sshd, also
+# answer at that address. With `metallb`, only `config.sources.k8s.onlyServicePorts: false` opens the other ports.
+onlyServicePorts: true
 # If no other node can hold an address, use a node that is labelled as excluded from load balancers. A kubeadm cluster
 # without worker nodes needs this value. You cannot combine this value with `vip` or `bgp`.
 lastResort: false
@@ -80,6 +80,7 @@ podAnnotations: {}
 podSecurityContext: {}
 
 # Further settings, in the format of kubevip's configuration file. The chart merges them into the configuration that it
-# generates. A list in this value replaces the generated list instead of extending it.
+# generates. A list in this value replaces the generated list instead of extending it. The timing of raft is
+# `quick` unless you set another one here.
 #   config: {elections: {raft: {timing: steady}}}
 config: {}

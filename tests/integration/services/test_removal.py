@@ -102,13 +102,14 @@ def test_chart_keeps_the_address_until_it_is_uninstalled(tmp_path):
             (owner,) = eventually(lambda: lease()["metadata"].get("ownerReferences"), "an owner")
             assert owner["uid"] == kubectl.get(SERVICE_ACCOUNTS, "lb", NAME)["metadata"]["uid"]
             first_key = key()
+            eventually(lambda: "port_filter" in lab_hosts.output(daemon.host, "nft", "list", "tables"), "the filter")
 
-            run(helm, "upgrade", "kubevip", chart, pools, "--set=onlyServicePorts=true")
+            run(helm, "upgrade", "kubevip", chart, pools, "--set=onlyServicePorts=false")
             assert key() == first_key
             roll_out()
-            eventually(lambda: "port_filter" in lab_hosts.output(daemon.host, "nft", "list", "tables"), "the filter")
+            assert "onlyServicePorts: false" in installed(kubectl)[0]["data"]["config.yaml"]
             run(helm, "rollback", "kubevip")
-            assert "onlyServicePorts" not in installed(kubectl)[0]["data"]["config.yaml"]
+            assert "onlyServicePorts: true" in installed(kubectl)[0]["data"]["config.yaml"]
             roll_out()
             (tmp_path / "again.yaml").write_text(run(helm, "get", "manifest", "kubevip"))
             run(kubectl_of(tmp_path), "replace", "-f", tmp_path / "again.yaml")

@@ -300,7 +300,8 @@ def test_keys_come_from_the_shared_key_without_ca_key() -> None:
 
 @pytest.mark.parametrize("arguments", [("pod", "--vip", "192.168.0.75"), RAFT, ("daemonset", "--services")], ids=words)
 def test_timing_reaches_the_election(arguments: tuple[str, ...]) -> None:
-    assert "timing" not in text_of(*arguments)
+    assert yaml.safe_load(text_of(*arguments))["elections"]["raft"]["timing"] == "default"
+    assert text_of(*arguments) == text_of(*arguments, "--timing", "quick") == text_of(*arguments, "--timing", "default")
     assert yaml.safe_load(text_of(*arguments, "--timing", "relaxed"))["elections"]["raft"]["timing"] == "relaxed"
     steady = text_of(*arguments, "--timing", "steady")
     assert (

@@ -51,4 +51,6 @@ def test_metallb_closes_ports_and_leaves_kube_vips_class(monkeypatch):
     assert served("--services --metallb --dhcp") == ("kubevip.io/kubevip", True)
     assert served("--services --metallb --load-balancer-class example.com/lan") == ("example.com/lan", True)
     assert served(f"{POOL} --only-service-ports") == ("kube-vip.io/kube-vip-class", True)
-    assert served(POOL) == ("kube-vip.io/kube-vip-class", False)
+    assert served(POOL) == ("kube-vip.io/kube-vip-class", True)
+    assert served(f"{POOL} --no-only-service-ports") == ("kube-vip.io/kube-vip-class", False)
+    assert served("--services --metallb --no-only-service-ports") == ("kubevip.io/kubevip", False)

@@ -2,7 +2,8 @@
 
 `released/` has them by the day in December 2026, and by their options: `--services`, alone and with `--election raft`,
 with `--local-policy --pool default=192.168.0.200/29`, and with `--vip 192.168.0.75 --members n1=192.168.0.70`.
-`last-pool.yaml` is from the last release, with `--services --pool default=192.168.0.200/29`.
+`last-pool.yaml` is from the last release, with
+`--services --pool default=192.168.0.200/29 --only-service-ports --timing default`.
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ metrics: {{ not (empty .Values.metrics) }}
 interface: {{ ne (.Values.interface | default "auto") "auto" }}
 lastResort: {{ not (empty .Values.lastResort) }}
 spread: {{ kindIs "bool" .Values.spread | ternary .Values.spread (and (not (empty .Values.metallb)) (empty .Values.vip) (empty .Values.bgp)) }}
-onlyServicePorts: {{ not (empty .Values.onlyServicePorts) }}
+allPorts: {{ and (eq (toString .Values.onlyServicePorts) "false") (empty .Values.metallb) }}
 kubeSystem: {{ eq .Release.Namespace "kube-system" }}
 {{- end }}
 
@@ -28,6 +28,14 @@ kubeSystem: {{ eq .Release.Namespace "kube-system" }}
 
 {{- define "kubevip.metallb" -}}
 {{ kindIs "string" .Values.metallb | ternary .Values.metallb "metallb-system" }}
+{{- end }}
+
+{{/* The value `config`, as JSON. The timing `quick` gets the name that an image of 0.7.0 knows too. */}}
+{{- define "kubevip.config" -}}
+{{- $config := deepCopy (.Values.config | default dict) }}
+{{- $raft := ($config.elections).raft | default dict }}
+{{- if eq (toString $raft.timing) "quick" }}{{ $_ := set $raft "timing" "default" }}{{ end }}
+{{- toJson $config }}
 {{- end }}
 
 {{/* The section of the announcer, as JSON. */}}

@@ -171,6 +171,7 @@ data:
       raft:
         groupFile: /var/lib/kubevip/group.json
         port: 10001
+        timing: default
     agents:
       k8s-group:
         secret: kube-system/kubevip-services
@@ -183,6 +184,7 @@ data:
         mode: services
         onlyAllocated: true
         pools: {}
+        onlyServicePorts: true
         election: raft
         formerLease: kube-system/plndr-svcs-lock
         drainWhen:
@@ -236,7 +238,7 @@ spec:
         app.kubernetes.io/name: kubevip
         app.kubernetes.io/instance: kubevip-services
       annotations:
-        kubevip.io/config-digest: 01432f83
+        kubevip.io/config-digest: 2bffd328
     spec:
       nodeSelector:
         kubernetes.io/os: linux
@@ -249,7 +251,7 @@ spec:
       terminationGracePeriodSeconds: 20
       containers:
       - name: kubevip
-        image: kubevip.invalid/kubevip:0.2.0
+        image: kubevip.invalid/kubevip:0.7.0
         args:
         - run
         env:

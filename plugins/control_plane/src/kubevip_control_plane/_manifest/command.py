@@ -183,10 +183,11 @@ def _add_cluster(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument(
         "--timing",
+        type=lambda name: "quick" if name == "default" else name,  # its name in a file
         choices=TIMINGS,
         help=(
             "with raft: how quickly an unreachable node loses its addresses; choose steady for three or more "
-            "virtual or overloaded nodes (default: default)"
+            "virtual or overloaded nodes (default: quick)"
         ),
     )
 
@@ -281,10 +282,10 @@ def _add_daemonset(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument(
         "--only-service-ports",
-        action="store_true",
+        action=argparse.BooleanOptionalAction,
         help=(
             "with --services: accept only a Service's own ports at its address, so that the node's servers, such as "
-            "sshd, do not answer there (always on with --metallb)"
+            "sshd, do not answer there (default: on)"
         ),
     )
     parser.add_argument(
@@ -436,7 +437,7 @@ def read_options(args: argparse.Namespace) -> ManifestOptions:
         is_local_policy=getattr(args, "local_policy", False),
         is_last_resort=getattr(args, "last_resort", False),
         spread=getattr(args, "spread", None),
-        only_service_ports=getattr(args, "only_service_ports", False),
+        only_service_ports=getattr(args, "only_service_ports", None),
         load_balancer_class=getattr(args, "load_balancer_class", None),
         metrics=metrics,
         routing=routing,

@@ -61,9 +61,9 @@ def configuration(options: ManifestOptions) -> Json:
 
 def write_comment(options: ManifestOptions) -> str:
     """Return the lines that precede the configuration, if any."""
-    if options.timing != "steady":
-        return ""
-    return "# The timing is `steady`: it tolerates pauses of 2 s, and fails over 3 s after a power cut.\n"
+    if options.timing == "steady":
+        return "# The timing is `steady`: it tolerates pauses of 2 s, and fails over 3 s after a power cut.\n"
+    return ""
 
 
 def cloud_provider_configuration(options: ManifestOptions) -> Json:
@@ -139,7 +139,9 @@ def _announce(options: ManifestOptions) -> Json:
 def _timing(options: ManifestOptions) -> Json:
     if options.timing == "steady":  # as numbers, because an image of 0.5.0 would refuse the name
         return {"timing": {"heartbeat": "200ms", "promise": "2900ms"}}
-    return {} if options.timing is None else {"timing": options.timing}
+    if options.timing in (None, "quick"):  # by the name that an image of 0.7.0 knows too
+        return {"timing": "default"}
+    return {"timing": options.timing}
 
 
 def _add_agents(config: Json, options: ManifestOptions) -> None:
@@ -198,8 +200,7 @@ def _services(options: ManifestOptions) -> Json:
         source |= {"balance": "kubevip", "proxy": "nft"}
     elif options.is_static:  # in other Pods it is the default
         source["resetUnknown"] = True
-    if options.only_service_ports or options.metallb is not None:  # MetalLB assigns no address to an interface
-        source["onlyServicePorts"] = True
+    source["onlyServicePorts"] = options.only_service_ports is not False
     if options.addresses:
         source["addresses"] = [str(it) for it in options.addresses]
     if options.shared:

@@ -27,7 +27,7 @@ DEFAULT_IMAGE = f"{IMAGE_REGISTRY or 'kubevip.invalid'}/kubevip:{__version__}"
 BALANCES = ("kube-proxy", "kubevip")
 
 #: The profiles of raft's `timing`.
-TIMINGS = ("default", "fast", "relaxed", "steady")
+TIMINGS = ("fast", "quick", "relaxed", "steady")
 
 #: The default metrics endpoints. They listen on all addresses, because Prometheus runs on another node. The ports
 #: differ because a control-plane node runs both Pods, and 2113 belongs to the status page.
@@ -98,8 +98,8 @@ class ManifestOptions:
     """Excluded nodes hold the addresses that no other node can hold."""
     spread: bool | None = None
     """Whether the addresses of Services are spread over the nodes; None: see `spreads`."""
-    only_service_ports: bool = False
-    """The node's own servers do not answer at a Service's address."""
+    only_service_ports: bool | None = None
+    """False lets the node's own servers answer at a Service's address; None means true."""
     load_balancer_class: str | None = None
     """The class of Services to serve beside those without a class; None: the usual one."""
     metrics: str | None = None
@@ -170,7 +170,7 @@ class ManifestOptions:
 
         :raises ValueError: naming the option and the remedy.
         """
-        if self.only_service_ports and not self.is_services:
+        if self.only_service_ports is not None and not self.is_services:
             raise ValueError("--only-service-ports: use it together with --services")
         name = self.load_balancer_class
         if name is not None and not self.is_services:
