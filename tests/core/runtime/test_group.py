@@ -101,6 +101,16 @@ async def test_election_learns_how_soon_others_may_take_over(rig: Rig) -> None:
         assert candidacy.soonest_takeover() == 0
 
 
+async def test_election_with_probes_may_learn_a_shorter_time(rig: Rig) -> None:
+    async with rig.running():
+        candidacy = rig.election.candidacies["api"]
+        announcer = Slow(rig.record)
+        rig.announcer.put(announcer)
+        assert candidacy.soonest_probed_takeover() == 0.5
+        announcer.soonest_probed_takeover_seconds = 0.1
+        assert (candidacy.soonest_takeover(), candidacy.soonest_probed_takeover()) == (0.5, 0.1)
+
+
 async def test_election_learns_of_an_announcer_that_an_edit_adds(rig: Rig) -> None:
     async with rig.running():
         candidacy = rig.election.candidacies["api"]

@@ -132,6 +132,13 @@ def test_resolver_looks_up_and_structures_what_is_named() -> None:
     assert [it.name for it in found.agents] == ["dns"]
 
 
+def test_resolver_leaves_out_a_missing_optional_announcer() -> None:
+    wanted = vip(announcers=("address", "arp", "absent"), optional_announcers=("arp", "absent"))
+    found = resolved(Desired(instances=(RAFT,), vips=(wanted,)))
+    assert told(found) == []
+    assert [it.announcers for it in found.vips] == [("address", "arp")]
+
+
 def test_group_uses_the_only_election_when_it_names_none() -> None:
     found = resolved(Desired(instances=(RAFT,), vips=(vip(group="web"),)))
     assert [(group.name, group.election) for group in found.groups] == [("web", "raft")]

@@ -178,6 +178,12 @@ class VirtualIP:
     """
     announcers: tuple[str, ...] = DEFAULT_ANNOUNCERS
     """The names of the configured announcers that make the address reachable, in the order in which they start."""
+    optional_announcers: tuple[str, ...] = ()
+    """Those of `announcers` without which the address is held all the same.
+
+    The core leaves such an announcer out if no loaded plugin provides it. The announcer itself should skip the address
+    where it cannot work, instead of refusing it.
+    """
     moves_group: bool = True
     """Whether a failure of this address alone is a reason to move its group to another node.
 

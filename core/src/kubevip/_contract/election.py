@@ -133,6 +133,11 @@ class Candidacy:
     The result of `soonest_takeover()` may change during the candidacy. It is 0 if the addresses have a fence, because
     no further wait is needed then.
     """
+    soonest_probed_takeover: Callable[[], float] = lambda: 0.0
+    """The same as `soonest_takeover`, for an election that sets `Leading.needs_probes`.
+
+    This time leaves out the wait for an address to expire, because the next holder's probes find that address.
+    """
     shares_lease: bool = False
     """Whether the core reads `Leading.lease`. If not, the election has to renew each group with a call of `report`."""
     vips: Callable[[], Collection[VirtualIP]] = tuple

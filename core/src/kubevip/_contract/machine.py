@@ -28,6 +28,8 @@ class Interface:
     temporary: tuple[IPAddress, ...] = ()
     """The interface's addresses that have no subnet and expire unless they are renewed, like kubevip's virtual IPs."""
     other_names: tuple[str, ...] = ()
+    unfit_for_arp: str = ""
+    """Why neither ARP nor NDP can announce an address on the interface, as on a tunnel; "" when they can."""
 
 
 @frozen(kw_only=True)

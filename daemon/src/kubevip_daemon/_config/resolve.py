@@ -284,7 +284,7 @@ class _Resolver:
         address_users = {
             _address_key(member.address): f"member {member.name!r} has it" for member in self.shared.members
         }
-        for vip in self.desired.vips:
+        for vip in map(self._without_missing_announcers, self.desired.vips):
             is_incomplete = self._is_incomplete("virtual IP", vip.name)
             why = address_users.get(_address_key(vip.address, vip.interface))
             if why is not None and not is_incomplete:
@@ -299,6 +299,12 @@ class _Resolver:
                 for name in vip.announcers:
                     self.use(Kind.ANNOUNCER, name)
                 yield announced
+
+    def _without_missing_announcers(self, vip: VirtualIP) -> VirtualIP:
+        """Return `vip` without those of its optional announcers that no loaded plugin provides."""
+        registry = self.shared.instances.registry
+        missing = [name for name in vip.optional_announcers if registry.provider(Kind.ANNOUNCER, name) is None]
+        return evolve(vip, announcers=tuple(it for it in vip.announcers if it not in missing)) if missing else vip
 
     def _resolve_announcers(self, vip: VirtualIP) -> VirtualIP | None:
         """Look up the announcers of `vip` and structure its options."""

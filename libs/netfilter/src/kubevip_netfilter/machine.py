@@ -42,6 +42,7 @@ def make_machine(devices: Collection[Device], addresses: Iterable[AddressEvent],
                 is_up=device.is_up,
                 temporary=tuple(temporary),
                 other_names=device.other_names,
+                unfit_for_arp=device.unfit_for_arp,
             )
         )
     # A route into a tunnel often covers whole ranges, and says nothing about where an address's clients are.

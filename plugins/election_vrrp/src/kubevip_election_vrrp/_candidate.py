@@ -129,8 +129,8 @@ class Candidate:
 
     @property
     def is_too_quick(self) -> bool:
-        """Whether a backup may take over before this node's addresses expire, which matters without nftables."""
-        return self._candidacy.soonest_takeover() > 3 * self.config.interval_seconds
+        """Whether a backup may take over before this node has withdrawn, which matters without nftables."""
+        return self._candidacy.soonest_probed_takeover() > 3 * self.config.interval_seconds
 
     def is_listening(self, now: float) -> bool:
         """Return whether the node waits for its `startupDelay`, after its start or after a link has returned."""

@@ -242,6 +242,7 @@ class GroupTask:
             placement=self._group.placement,
             grace_seconds=GRACE_SECONDS,
             soonest_takeover=self._min_failover_seconds,
+            soonest_probed_takeover=self._min_probed_failover_seconds,
             vips=self._vips,
             is_drained=fitness.is_drained,
             is_second_choice=fitness.is_second_choice,
@@ -289,6 +290,12 @@ class GroupTask:
         """Return the seconds that the group's slowest announcer needs to stop answering; see `SupportsTakeover`."""
         services: list[object] = [announcer.content.value for announcer in self._announcers]
         return max([getattr(it, "soonest_takeover_seconds", 0.0) for it in services], default=0.0)
+
+    def _min_probed_failover_seconds(self) -> float:
+        """Return `_min_failover_seconds` for a next holder that probes. An announcer may need less time then."""
+        services: list[object] = [announcer.content.value for announcer in self._announcers]
+        usual = [(it, getattr(it, "soonest_takeover_seconds", 0.0)) for it in services]
+        return max([getattr(it, "soonest_probed_takeover_seconds", seconds) for it, seconds in usual], default=0.0)
 
     async def _step_down_when_unfit(self, candidacy: CancelScope, hold_seconds: float) -> None:
         """End the candidacy of a leader that has been unfit for `hold_seconds` without a break."""
