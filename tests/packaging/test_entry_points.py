@@ -10,6 +10,7 @@ import pytest
 from tests.support.checkout import PARTS, ROOT
 
 from kubevip._plugins.plugin import installed, load_plugin
+from kubevip._plugins.registry import PluginRegistry
 
 if TYPE_CHECKING:
     from kubevip._plugins.plugin import Origin
@@ -53,12 +54,19 @@ def test_each_plugin_loads_and_provides_something(origin: Origin) -> None:
     assert plugin.names
 
 
+@pytest.mark.parametrize("selected", [None, ["k8s"], ["firewall"], ["k8s", "firewall"]])
+def test_k8s_brings_the_port_filter_once(selected: list[str] | None) -> None:
+    registry = PluginRegistry.load(selected)
+    assert [name for it in registry.plugins for name in it.names].count(("agent", "port-filter")) == 1
+    assert not registry.broken
+
+
 def test_root_names_the_extra_of_every_provider() -> None:
     """Messages advise an extra by this table, and `--plugins` by the same name."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     provided = {
         f"{kind}.{name}": origin.name
-        for origin in installed()
+        for origin in reversed(installed())  # a plugin with two names goes by the first
         if ours(origin.distribution) and origin.name != "file"
         for kind, name in load_plugin(origin).names
     }

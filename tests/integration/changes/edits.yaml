@@ -601,7 +601,7 @@ others:
     rules.0.denied: [198.51.100.128/25]
     rules.0.internal: true
     cluster: [10.244.0.0/16]
-- {of: agent port-filter, at: agents.port-filter, start: {open: {192.0.2.7: [tcp/80]}}, edits: {open: {192.0.2.7: [tcp/80, tcp/443]}, beforeNat: [192.0.2.7], devices: {192.0.2.7: [e0]}, resetUnknown: [192.0.2.7]}}
+- {of: agent port-filter, at: agents.port-filter, start: {open: {192.0.2.7: [tcp/80]}}, edits: {open: {192.0.2.7: [tcp/80, tcp/443]}, allowPing: true, beforeNat: [192.0.2.7], devices: {192.0.2.7: [e0]}, resetUnknown: [192.0.2.7]}}
 - {of: source file, at: sources.more, start: {type: file, path: $more}, edits: {path: $more2}}
 - of: source dhcp
   at: sources.dhcp
@@ -683,7 +683,7 @@ kubernetes:  # the API server is away: these edits show that the file's own addr
     writeStatus: false
     mayPatch: false
     events: false
-    onlyServicePorts: true
+    onlyServicePorts: false
     egress: true
     clusterNetworks: [10.244.0.0/16]
     election & group: [single, null]

@@ -33,6 +33,14 @@ async def ask(*arguments):
     return await read_status(await send(*arguments))
 
 
+async def test_probe_asks_the_port_filter_to_spare_its_port(tmp_path):
+    port = free_port()
+    host = make_host(tmp_path)
+    async with PROBE.open(PROBE.config(port=port), host):
+        assert list(host.shared("probed ports").value) == [f"tcp/{port}"]
+    assert not host.shared("probed ports").value
+
+
 @pytest.mark.process
 async def test_probe_keeps_the_duties_of_an_announcer(tmp_path):
     port = free_port()

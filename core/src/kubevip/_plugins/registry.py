@@ -80,14 +80,17 @@ class PluginRegistry:
         broken: list[PluginError] = []
         for origin in (built_in(), *taken):
             try:
-                plugins.append(load_plugin(origin))
+                plugin = load_plugin(origin)
             except PluginError as error:
                 if names is not None:
                     raise
                 broken.append(error)
             else:
+                if any(_is_same(plugin, it) for it in plugins):
+                    continue
+                plugins.append(plugin)
                 if trace:
-                    _trace(plugins[-1])
+                    _trace(plugin)
         registry = cls(plugins, broken, [origin for origin in available if origin not in taken])
         if origins is None:
             registry._installed = {origin.name for origin in available}
@@ -196,6 +199,12 @@ def installable() -> frozenset[str]:
     except metadata.PackageNotFoundError:
         return frozenset()
     return frozenset(extras or ())
+
+
+def _is_same(plugin: Plugin, other: Plugin) -> bool:
+    """Return whether a distribution offers one plugin under two names, so that either name selects the plugin."""
+    has_same_content = (plugin.providers, plugin.commands) == (other.providers, other.commands)
+    return plugin.origin.distribution == other.origin.distribution and bool(plugin.names) and has_same_content
 
 
 def _conflicts(plugins: Sequence[Plugin]) -> Iterable[tuple[tuple[str, str], PluginError]]:

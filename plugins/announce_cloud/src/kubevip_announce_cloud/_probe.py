@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import socket
 from collections import Counter
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, contextmanager
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
@@ -18,7 +18,7 @@ from kubevip.status import items, number
 from kubevip_observing.server import Answer, open_listener, serve
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Sequence
+    from collections.abc import AsyncGenerator, Callable, Collection, Generator, Iterable, Sequence
 
     from kubevip import Health, Host, IPAddress, Tenure, VirtualIP
     from kubevip_announce_cloud._config import ProbeConfig
@@ -45,11 +45,22 @@ async def open_probe(config: ProbeConfig, host: Host) -> AsyncGenerator[ProbeAnn
     for unused in inherited:
         unused.close()
     announcer = ProbeAnnouncer(listener)
-    with listener:
+    with listener, _keep_port_open(host, f"tcp/{config.port}"):
         async with create_task_group() as tasks:
             tasks.start_soon(announcer.run, [ip_address(str(address)) for address in items(before.state, "held")])
             yield announcer
             tasks.cancel_scope.cancel()
+
+
+@contextmanager
+def _keep_port_open(host: Host, port: str) -> Generator[None]:
+    """Tell the source `k8s` to leave `port` open at the addresses of Services, where Google sends its probes."""
+    ports = host.shared("probed ports")
+    ports.set({**ports.value, port: True})
+    try:
+        yield
+    finally:
+        ports.set({it: True for it in ports.value if it != port})
 
 
 class ProbeAnnouncer:
