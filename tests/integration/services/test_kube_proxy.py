@@ -59,7 +59,8 @@ def test_starboard_leads_past_kube_proxy(tmp_path: Path) -> None:
 
             def used() -> list[str]:
                 """Return the backends of starboard on both nodes."""
-                return [it["detail"].get("backend") for node in lab.nodes for it in status(subject, node)["agents"]]
+                agents = (it for node in lab.nodes for it in status(subject, node)["agents"])
+                return [it["detail"].get("backend") for it in agents if it["name"] == "starboard"]
 
             def configure(text: str, backends: list[str]) -> None:
                 config.write_text(text)
