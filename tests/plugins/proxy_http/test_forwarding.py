@@ -5,6 +5,8 @@ import pytest
 from kubevip_dataplane.worker import SourceRanges
 from kubevip_proxy_http._message.fields import FieldEdits, read_fields
 from kubevip_proxy_http._message.forwarding import Forwarding
+from kubevip_proxy_http._message.heads import RequestReader
+from kubevip_proxy_http._message.short_path import read_usual_request
 
 OWN = {"For": "10.0.0.1", "Host": "inner", "Proto": "http"}
 AS_HTTPS = OWN | {"Proto": "https", "Forwarded": 'for=10.0.0.1;host="inner";proto=https'}
@@ -63,3 +65,25 @@ def test_forwarded_does_not_decide_the_clients_address():
     forwarding = Forwarding("10.0.0.1", b"http", trusts=lambda it: it == "10.0.0.1")
     forwarding.set_fields(read_fields(f"\r\nForwarded: {STATED}".encode()), b"inner")
     assert forwarding.source == "10.0.0.1"
+
+
+CLAIMS = ["X-Real-IP", "x_real-ip", "X-Forwarded-Ssl", "X-FORWARDED_SCHEME", "X-Forwarded-Protocol", "Front-End-Https"]
+OTHERS = ["X-Real-IPs", "X-Client-IP", "X-Forwarded-Prefix", "X-Forwarded-Ssl-Cipher", "My-X-Real-IP"]
+
+
+@pytest.mark.parametrize("read", [read_usual_request, lambda data, _: RequestReader().read_strictly(data)])
+@pytest.mark.parametrize(("is_trusted", "expected"), [(False, OTHERS), (True, CLAIMS * 2 + OTHERS)])
+def test_only_a_trusted_proxy_states_address_and_scheme(read, is_trusted, expected):
+    lines = "".join(f"{name}: claim\r\n" for name in CLAIMS * 2 + OTHERS)
+    request = read(f"GET / HTTP/1.1\r\n{lines}Host: inner\r\n\r\n".encode(), 1000)
+    forwarding = Forwarding("10.0.0.1", b"http", trusts=lambda _: is_trusted)
+    forwarding.set_fields(request.fields, b"inner")
+    passed = forwarding.pass_on(b"GET", b"/", b"").decode().splitlines()
+    assert [it.removesuffix(": claim") for it in passed if it.endswith("claim")] == expected
+
+
+def test_configured_header_replaces_a_clients_claim():
+    forwarding = Forwarding("10.0.0.1", b"http")
+    forwarding.set_fields(read_fields(b"\r\nHost: inner\r\nX-Real-IP: 192.0.2.7"), b"inner")
+    passed = forwarding.pass_on(b"GET", b"/", b"", FieldEdits({}, (), of_client=["X-Real-IP"])).splitlines()
+    assert [it for it in passed if b"Real" in it] == [b"X-Real-IP: 10.0.0.1"]

@@ -20,6 +20,7 @@ from kubevip_proxy_tcp.plugin import TCP
 _needs_envoy = pytest.mark.skipif(find_spec("envoy") is None, reason="there is no Envoy for this machine")
 _OWN, _ENVOY = [pytest.param(it, id=it.name) for it in (TCP, HTTP)], pytest.param(ENVOY, id="envoy", marks=_needs_envoy)
 every_proxy = pytest.mark.parametrize("provider", [*_OWN, _ENVOY])
+every_http_proxy = pytest.mark.parametrize("provider", [pytest.param(HTTP, id="http"), _ENVOY])
 
 #: Each backend is asked once, so a result that is forgotten cannot come back unnoticed.
 ONCE = BackendCheck(type="http", path="/primary", interval=3600, timeout=20)

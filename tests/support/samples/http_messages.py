@@ -39,6 +39,8 @@ UNUSUAL = [
     b"Authorization: NTLM a",
     b"Proxy-Authorization: Negotiate a",
     b"X_Forwarded_For: 192.0.2.9",
+    b"X-Real-IP: 192.0.2.9",
+    b"X_Forwarded-Ssl:on",
     b"Content-Length: " + b"1" * 19,
     b"Transfer-Encoding: chunked, gzip",
 ]

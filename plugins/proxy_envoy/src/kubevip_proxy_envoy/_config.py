@@ -92,7 +92,8 @@ class EnvoyOptions:
     trusted_proxies: tuple[IPv4Network | IPv6Network, ...] = ()
     """The networks of trusted proxies in front of kubevip. If a request comes from one of these networks, Envoy keeps
     its `X-Forwarded-*` and `Forwarded` headers and appends to them. Envoy replaces these headers in all other requests,
-    and in every request that arrives by HTTP/3.
+    and in every request that arrives by HTTP/3. It also removes `X-Real-IP`, `X-Forwarded-Protocol`,
+    `X-Forwarded-Scheme`, `X-Forwarded-Ssl` and `Front-End-Https` from those requests.
     """
     tls: FrontTls | None = None
     """Makes the load balancer terminate TLS, so that clients use HTTPS. By default clients use plain HTTP."""

@@ -206,8 +206,10 @@ class HttpOptions(RelayOptions):
     trusted_proxies: tuple[IPv4Network | IPv6Network, ...] = ()
     """The networks of trusted proxies in front of kubevip. If a request comes from one of these networks, kubevip keeps
     its forwarding headers and appends to them. In all other requests, kubevip replaces these headers. The forwarding
-    headers are `Forwarded`, `X-Forwarded-For`, `X-Forwarded-Host`, `X-Forwarded-Port` and `X-Forwarded-Proto`. As the
-    client's address, kubevip uses the last address in `X-Forwarded-For` that is not a trusted proxy.
+    headers are `Forwarded`, `X-Forwarded-For`, `X-Forwarded-Host`, `X-Forwarded-Port` and `X-Forwarded-Proto`. It also
+    removes `X-Real-IP`, `X-Forwarded-Protocol`, `X-Forwarded-Scheme`, `X-Forwarded-Ssl` and `Front-End-Https` from
+    these other requests. As the client's address, kubevip uses the last address in `X-Forwarded-For` that is not a
+    trusted proxy.
     """
     request_id: bool = False
     """If true, each request gets a header `X-Request-Id`. The same ID goes to the backend, to the client and into the

@@ -7,6 +7,7 @@ balancer match the header.
 
 from __future__ import annotations
 
+from itertools import product
 from typing import TYPE_CHECKING
 
 from kubevip_proxy_envoy._resources.names import Resource, extension, span, typed
@@ -37,12 +38,6 @@ _FORWARDED_HEADERS = {
     "x-forwarded-for": "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%",
     "x-forwarded-host": "%REQ(:AUTHORITY)%",
 }
-#: The headers that are removed unless the client is a trusted proxy, because the client could forge them.
-_UNTRUSTED_HEADERS = [
-    "forwarded",
-    "x-forwarded-port",
-    *(f"x_forwarded_{name}" for name in ("for", "host", "port", "proto")),
-]
 
 #: Envoy sets a missing X-Forwarded-Proto from its own connection, which would contradict a trusted proxy that states
 #: the scheme in one of these headers. Each has a pattern, in which {} stands for the words for that scheme.
@@ -51,6 +46,22 @@ _SCHEME_HEADERS = {
     **dict.fromkeys(("x-forwarded-protocol", "x-forwarded-scheme", "x-forwarded-ssl", "front-end-https"), "^({})$"),
 }
 _SCHEME_WORDS = {"https": "https|ssl|on", "http": "http|off"}
+
+
+def _spell(name: str) -> list[str]:
+    """Return `name` with every mix of "-" and "_", which CGI and WSGI read as one header."""
+    return ["".join(it) for it in product(*("-_" if char == "-" else char for char in name))]
+
+
+#: The headers that are removed unless the client is a trusted proxy, because the client could forge them. Envoy
+#: overwrites the usual spelling of those in `_REPLACED`.
+_REPLACED = (*_FORWARDED_HEADERS, "x-forwarded-proto")
+_UNTRUSTED_HEADERS = [
+    spelling
+    for name in (*_REPLACED, *_SCHEME_HEADERS, "x-forwarded-port", "x-real-ip")
+    for spelling in _spell(name)
+    if spelling not in _REPLACED
+]
 
 #: Credentials that authenticate a whole connection: NTLM and Negotiate (RFC 4559 6).
 _CONNECTION_AUTH = {"name": "authorization", "string_match": {"safe_regex": {"regex": "(?i)(ntlm|nego|kerberos).*"}}}

@@ -20,6 +20,17 @@ MAX_HEADERS = 128
 
 _is_well_formed = re.compile(FIELDS).fullmatch
 
+#: Further headers by which a proxy states the client's address or scheme. Only a trusted proxy's are forwarded.
+_CLAIM_NAMES = (
+    b"x-real[-_]ip",
+    b"x_real[-_]ip",
+    b"x-forwarded[-_](?:protocol|scheme|ssl)",
+    b"x_forwarded[-_](?:protocol|scheme|ssl)",
+    b"front[-_]end[-_]https",
+)
+CLAIM_LINE = rb"\r\n(?i:%b):" % b"|".join(_CLAIM_NAMES)
+_claims = re.compile(CLAIM_LINE + rb"[^\r]*")
+
 #: The headers that matter to a proxy: hop-by-hop headers (RFC 9110 7.6.1), body framing, and the request's origin. CGI
 #: and WSGI treat "_" as "-", so both spellings are matched.
 _PROXY_NAMES = (
@@ -34,6 +45,7 @@ _PROXY_NAMES = (
     b"forwarded",
     b"x-forwarded[-_](?:for|host|port|proto)",
     b"x_forwarded[-_](?:for|host|port|proto)",
+    *_CLAIM_NAMES,
     rb"authorization(?=:[ \t]*(?:ntlm|nego|kerberos))",
     rb"proxy-authorization(?=:[ \t]*(?:ntlm|nego|kerberos))",
 )
@@ -91,6 +103,7 @@ class Fields:
         "forwarded_host",
         "forwarded_port",
         "forwarded_proto",
+        "has_claims",
         "has_connection_auth",
         "host",
         "is_chunked",
@@ -117,6 +130,8 @@ class Fields:
         self.upgrade = b""
         """The protocols that `Upgrade` names; empty unless `Connection` lists "upgrade"."""
         self.takes_trailers = False
+        self.has_claims = False
+        """Whether `text` has a header such as `X-Real-IP`, which only a trusted proxy may send."""
         self.has_connection_auth = False
         """Whether the message has credentials that authenticate the whole connection: NTLM or Negotiate (RFC 4559
         6)."""
@@ -161,6 +176,8 @@ def read_fields(lines: bytes, max_headers: int = MAX_HEADERS) -> Fields:
             fields.is_chunked = True
         elif name in (b"authorization", b"proxy-authorization"):
             fields.has_connection_auth = True
+        elif _claims.match(lines, found.start()):
+            fields.has_claims = True
         else:
             cuts.append(found.span())
             if name == b"connection":
@@ -193,6 +210,11 @@ def find_scheme(lines: bytes) -> bytes:
     if found is None:
         return b""
     return b"https" if found[1] else b"http"
+
+
+def without_claims(lines: bytes) -> bytes:
+    """Return the header lines without `X-Real-IP`, and without the headers such as `X-Forwarded-Ssl`."""
+    return _claims.sub(b"", lines)
 
 
 def _append_value(before: bytes, value: bytes) -> bytes:

@@ -11,7 +11,7 @@ import re
 from http import HTTPStatus
 from typing import TYPE_CHECKING
 
-from kubevip_proxy_http._message.fields import Fields, find_scheme
+from kubevip_proxy_http._message.fields import Fields, find_scheme, without_claims
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -44,8 +44,8 @@ _PHRASES = {
 class Forwarding:
     """Adds the headers that tell backends the client's address, host and scheme.
 
-    Such headers in the request are kept only if it comes from a trusted proxy. Otherwise they are replaced, because any
-    client can forge them.
+    Such headers in the request are kept only if it comes from a trusted proxy. Otherwise they are replaced or removed,
+    because any client can forge them.
 
     :param host: the client's address.
     :param trusts: returns whether an address is that of a trusted proxy; None: no proxy is trusted.
@@ -102,6 +102,8 @@ class Forwarding:
         fields = self._fields
         host = self.host
         lines = _request_id.sub(b"", fields.text) if self._has_ids else fields.text
+        if fields.has_claims and not self._is_trusted:
+            lines = without_claims(lines)
         if fields.host is None:  # HTTP/1.0 needs no Host, but the request is forwarded as HTTP/1.1
             lines = b"\r\nHost: " + host + lines
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import re
 
-from kubevip_proxy_http._message.fields import MAX_HEADERS, PROXY_HEADERS, Fields
+from kubevip_proxy_http._message.fields import CLAIM_LINE, MAX_HEADERS, PROXY_HEADERS, Fields
 from kubevip_proxy_http._message.grammar import TOKEN
 from kubevip_proxy_http._message.messages import Request, Response
 
@@ -32,6 +32,8 @@ _LENGTH_AT = len(b"\r\nContent-Length: ")
 def _compile_head(first_line: bytes, *known_lines: bytes) -> re.Pattern[bytes]:
     """Return the pattern of a head. Its groups are those of `first_line`, all header lines, and each known line.
 
+    A last, empty group matches if any header is a claim such as `X-Real-IP`.
+
     No part gives back what it has matched, so the time is linear. Each line is an atomic group for another reason too:
     without that, Python before 3.11.5 can continue in the middle of a line that has failed.
     """
@@ -41,6 +43,7 @@ def _compile_head(first_line: bytes, *known_lines: bytes) -> re.Pattern[bytes]:
         # This fails if the group has matched before. The test has to come first, because a possessive repeat in Python
         # 3.11 does not restore a group that it has entered again.
         choices.append(rb"(?(%d)(?!)|(\r\n%b))" % (group, line))
+    choices.append(CLAIM_LINE + _VALUE + b"()")
     return re.compile(rb"%b((?>%b){0,%d}+)\r\n\r\n" % (first_line, b"|".join(choices), MAX_HEADERS))
 
 
@@ -92,6 +95,7 @@ def read_usual_request(data: bytes, max_bytes: int) -> Request | None:
         next_for,
         upgrade,
         chunked,
+        claim,
     ) = found.groups()
     is_1_0 = minor == b"0"
     if host is None or (chunked and (length or is_1_0)):
@@ -103,6 +107,8 @@ def read_usual_request(data: bytes, max_bytes: int) -> Request | None:
         fields.length = int(length[_LENGTH_AT:])
     if chunked:
         fields.is_chunked = True
+    if claim is not None:
+        fields.has_claims = True
     if keep_alive:
         fields.ends_1_0 = False
         fields.text = lines.replace(keep_alive, b"", 1)
@@ -131,7 +137,7 @@ def read_usual_response(data: bytes, max_bytes: int) -> Response | None:
     found = _match_response(data, 0, max_bytes)
     if found is None:
         return None
-    minor, status_digits, _, length_line, keep_alive, chunked, keep_alive_limits, close = found.groups()
+    minor, status_digits, _, length_line, keep_alive, chunked, keep_alive_limits, close, _ = found.groups()
     status = int(status_digits)
     length = int(length_line[_LENGTH_AT:]) if length_line else None
     is_1_0 = minor == b"0"
