@@ -217,8 +217,9 @@ def _transport(
         key = files[tls.key_file or tls.cert_file]
         common["tls_certificates"] = [tls_certificate(files[tls.cert_file], key)]
     sni = {"sni": name} if name and not _is_address(name) else {}
-    # Envoy would resume the session of one site for another, and the backend would then present no certificate.
-    sessions = {"max_session_keys": 0} if tls.server_name_from_host else {}
+    # A resumed handshake carries no certificates. Envoy would resume the session of one site for another without
+    # verifying that site, and the backend's rules would miss the client certificate.
+    sessions = {"max_session_keys": 0} if tls.server_name_from_host or tls.cert_file is not None else {}
     kind = "transport_sockets.tls.v3.UpstreamTlsContext"
     return extension("tls", kind, common_tls_context=common, **sni, **sessions)
 

@@ -251,8 +251,11 @@ class Server(Wire):
         except OSError as error:
             self.on_no_encryption(f"backendTls: its files cannot be used ({error.strerror or error})")
             return
-        name = self.site or str(backend_tls.settings_of(self.target)["serverName"] or self.target.name)
+        settings = backend_tls.settings_of(self.target)
+        name = self.site or str(settings["serverName"] or self.target.name)
         self.encrypt(context, name)
+        if settings["certificate"]:
+            return  # a resumed handshake carries no certificate, and the backend's rules may ask for it
         assert self.tls is not None
         self._resumption = backend_tls.resumption_of(self.target, name, context, self._listener.now)
         if self._resumption.session is not None and not self._resumption.has_failed:
