@@ -7,7 +7,7 @@ processes that relay the traffic.
 
 from __future__ import annotations
 
-from ipaddress import IPv4Network, IPv6Network, ip_network
+from ipaddress import IPv4Network, IPv6Network, collapse_addresses, ip_network
 from pathlib import Path
 from typing import TYPE_CHECKING, ClassVar, Literal
 
@@ -209,7 +209,8 @@ class HttpOptions(RelayOptions):
     headers are `Forwarded`, `X-Forwarded-For`, `X-Forwarded-Host`, `X-Forwarded-Port` and `X-Forwarded-Proto`. It also
     removes `X-Real-IP`, `X-Forwarded-Protocol`, `X-Forwarded-Scheme`, `X-Forwarded-Ssl` and `Front-End-Https` from
     these other requests. As the client's address, kubevip uses the last address in `X-Forwarded-For` that is not a
-    trusted proxy.
+    trusted proxy. Networks that contain every address, such as `0.0.0.0/0`, cannot be combined with `sourceRanges` or
+    with a condition on the source, because any client could then choose its address.
     """
     request_id: bool = False
     """If true, each request gets a header `X-Request-Id`. The same ID goes to the backend, to the client and into the
@@ -252,6 +253,24 @@ class HttpOptions(RelayOptions):
             problems.append("errorPages: two have the same status; keep one")
         return problems
 
+    def why_source_is_forgeable(self) -> str:
+        """Return a message if rules test the client's address although any client can choose it; otherwise "".
+
+        This is not among `find_problems`, because a node with such a file has to start and serve its other requests.
+        """
+        if not self.source_ranges and not any(it.source_ranges or it.tests_source for it in self.routes):
+            return ""
+        of_ipv4 = collapse_addresses(it for it in self.trusted_proxies if isinstance(it, IPv4Network))
+        of_ipv6 = collapse_addresses(it for it in self.trusted_proxies if isinstance(it, IPv6Network))
+        everybody = [str(it) for it in (*of_ipv4, *of_ipv6) if not it.prefixlen]
+        if not everybody:
+            return ""
+        return (
+            f"trustedProxies covers {' and '.join(everybody)}, so any client could forge its address, and kubevip "
+            "refuses all requests that sourceRanges or a condition on the source guard: list only the networks of "
+            "your proxies, or remove trustedProxies"
+        )
+
     def find_files(self) -> Iterator[tuple[tuple[str | int, ...], PemFiles]]:
         """Yield the files that the workers need, each with its path in the configuration."""
         from kubevip_dataplane.pem import PLAIN
@@ -274,7 +293,10 @@ def wire_options(options: HttpOptions, workers: int, challenge_file: str = "") -
         _wire_route(name, route, options) | {"reroutes": rerouting.applies_to(route)}
         for name, route in zip(names, options.routes, strict=True)
     ]
+    forgeable = options.why_source_is_forgeable()
     return options.wire(workers) | {
+        "warning": forgeable,
+        "isSourceForgeable": bool(forgeable),
         "headerSeconds": options.header_timeout,
         "requestSeconds": options.request_timeout,
         "responseSeconds": options.response_timeout,

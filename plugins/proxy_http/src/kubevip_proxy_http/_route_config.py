@@ -334,6 +334,11 @@ class Route:
         timeouts = (self.connect_timeout, self.response_timeout, self.idle_timeout)
         return bool(self.backends or self.rewrite_path) or any(it is not None for it in (*keys, *choice, *timeouts))
 
+    @property
+    def tests_source(self) -> bool:
+        """Whether a condition tests the client's address."""
+        return any(it.of == "source" for it in self.when)
+
     def why_misread(self) -> str:
         """Return why the route probably does not match what its author intended; "" if it looks right."""
         if re.search(r"[*?#^\s]|\$$|/\.\.?(/|$)|//", self.path):

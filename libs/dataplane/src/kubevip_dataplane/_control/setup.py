@@ -113,7 +113,9 @@ class Setup:
         return self._pool.files.find_unusable(_files_of(self.options)) or self.watch.find_outage()
 
     def find_warning(self) -> str:
-        """Return a problem that does not affect clients yet: an invalid file, or a name that no longer exists."""
+        """Return a problem that must not lower the fitness: the option `warning`, an invalid file, or a lost name."""
+        if self.options.get("warning"):
+            return str(self.options["warning"])
         files = self._pool.files
         named = _files_of(self.options)
         return "" if files.find_unusable(named) else files.find_problem(named) or self.watch.find_warning()

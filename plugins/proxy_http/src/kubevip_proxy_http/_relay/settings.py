@@ -186,6 +186,21 @@ def _make_address_test(networks: Sequence[str]) -> Callable[[str], bool] | None:
     return SourceRanges(networks).has if networks else None
 
 
+def _make_admission(networks: Sequence[str], wire: Message) -> Callable[[str], bool] | None:
+    """Return the test for `sourceRanges`. It admits nobody if any client can claim an address in `networks`."""
+    if networks and wire["isSourceForgeable"]:
+        return lambda address: False
+    return _make_address_test(networks)
+
+
+def _without_source_test(route: Message) -> Message:
+    """Return a route that refuses the requests for which a condition on the source would decide."""
+    others = [it for it in route["when"] if it["part"] != "source"]
+    if len(others) == len(route["when"]):
+        return route
+    return route | {"when": others, "answer": {"status": 403}}
+
+
 def _read_edits(wire: Message, then: FieldEdits | None = None) -> FieldEdits | None:
     """Return the header changes in `wire`, followed by those of `then`; None if there are no changes."""
     if not any(wire.values()):
@@ -199,13 +214,16 @@ def _read_condition(wire: Message) -> Condition:
 
 def _read_routes(wire: Message, default: Service) -> Iterator[tuple[Route, Service]]:
     cookies: dict[frozenset[str], AffinityCookie] = {}
-    for own in wire["routes"]:
+    routes: Sequence[Message] = wire["routes"]
+    if wire["isSourceForgeable"]:
+        routes = [_without_source_test(it) for it in routes]
+    for own in routes:
         route = Route(
             Matcher(own["host"], own["path"], [_read_condition(it) for it in own["when"]]),
             own["backends"],
             prefix=own["replacePrefix"],
             rewrites=[Rewrite(*it) for it in own["rewritePath"]],
-            admits=_make_address_test(own["sourceRanges"]),
+            admits=_make_admission(own["sourceRanges"], wire),
             redirects=own["redirectToHttps"],
             answer=None if own["answer"] is None else StaticResponse(**own["answer"]),
             is_guard=own["isGuard"] and wire["isInWrittenOrder"],
@@ -222,7 +240,7 @@ def _read_routes(wire: Message, default: Service) -> Iterator[tuple[Route, Servi
 
 def _make_routes(wire: Message, routes: Sequence[Route]) -> Routes | None:
     """Return the router of a listener; None if every request may simply go to any backend."""
-    admits = _make_address_test(wire["requestSourceRanges"])
+    admits = _make_admission(wire["requestSourceRanges"], wire)
     redirects = wire["redirectToHttps"]
     challenge_file = wire["challengeFile"]
     if not routes and admits is None and not redirects and not challenge_file:
