@@ -91,6 +91,8 @@ def test_import_reads_a_file_however_it_was_saved(tmp_path, save) -> None:
         ("state MASTER", {"priority": 255}, "0s"),
         ("preempt_delay 300", {}, "300s"),
         ("advert_int 0.3", {"interval": "1s"}, "0s"),
+        ("version 3\nadvert_int 0.1", {"version": 3, "interval": "100ms"}, "0s"),
+        ("version 3", {"version": 3, "interval": "1s"}, "0s"),
         ("version 3\nadvert_int 0.25", {"version": 3, "interval": "250ms"}, "0s"),
         ("authentication {\nauth_type PASS\nauth_pass 1e3\n}", {"password": "1e3"}, "0s"),
         ("authentication {\nauth_type PASS\nauth_pass 123456789\n}", {"password": "12345678"}, "0s"),

@@ -52,10 +52,10 @@ def run_import(arguments: Sequence[str]) -> int:
         return int(bool(remarks))
 
     draft = convert(files)
-    text = write_draft(draft)
-    sys.stdout.write(text)
+    sys.stdout.write(write_draft(draft))
     has_plugins = _are_plugins_installed(draft)
-    errors, local = _check(text) if has_plugins else ([], [])
+    unmarked = write_draft(evolve(draft, lost_restrictions=[]))
+    errors, local = _check(unmarked) if has_plugins else ([], [])
     lines = [*summarize(draft), *(f"`kubevip check` refuses {error}" for error in errors)]
     lines += [f"on this machine only; see to it on each node: {it}" for it in local]
     if not has_plugins:

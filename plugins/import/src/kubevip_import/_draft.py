@@ -52,6 +52,8 @@ class Remark:
     file: str
     line: int
     text: str
+    opens_access: bool | None = None
+    """Whether the loss lets clients in that were refused; None if the words of the line decide that."""
 
 
 @frozen(kw_only=True)
@@ -68,25 +70,31 @@ class Draft:
     """A native configuration under construction.
 
     `sections[TOP-LEVEL KEY][NAME]` holds each item, even for keys that are lists in YAML. `formats` names the formats
-    of all `files`. `advice` holds sentences for the comment at the top of the output.
+    of all `files`. `advice` holds sentences for the comment at the top of the output. `lost_restrictions` has the
+    remarks on the lost lines that kept clients out.
     """
 
     formats: frozenset[str] = frozenset()
     files: tuple[str, ...] = ()
     sections: defaultdict[str, dict[str, Section]] = field(factory=lambda: defaultdict(dict))
     remarks: list[Remark] = field(factory=list[Remark])
+    lost_restrictions: list[Remark] = field(factory=list[Remark])
     advice: list[str] = field(factory=list[str])
     # The addresses that load balancers listen on, by (is UDP, port).
     _ports: dict[tuple[bool, int], set[str]] = field(factory=dict[tuple[bool, int], set[str]])
 
-    def remark(self, kind: RemarkKind, statement: Statement, reason: str) -> None:
+    def remark(self, kind: RemarkKind, statement: Statement, reason: str, *, opens_access: bool | None = None) -> None:
         """Record why one line is not kept as it is."""
         statement.is_handled = True
         text = " ".join(
             json.dumps(it) if " " in it or not it.isprintable() else it for it in statement.written or statement.words
         )
         text = _SECRET.sub(r"\1 ...", text[:_MAX_SHOWN_LENGTH])
-        self.remarks.append(Remark(kind=kind, reason=reason, file=statement.file, line=statement.line, text=text))
+        self.remarks.append(
+            Remark(
+                kind=kind, reason=reason, file=statement.file, line=statement.line, text=text, opens_access=opens_access
+            )
+        )
 
     def remark_block(self, kind: RemarkKind, block: Statement, reason: str) -> None:
         """Call `remark` for a line and for every line of its block."""
@@ -141,13 +149,14 @@ class Draft:
         has_wildcard = bool({"0.0.0.0", "::"} & {one, other})
         return one == other or "all" in (one, other) or (len(versions) == 1 and has_wildcard)
 
-    def add_balancer(self, name: str, balancer: Section, origin: Statement) -> None:
-        """Add a load balancer, unless an earlier one listens there."""
+    def add_balancer(self, name: str, balancer: Section, origin: Statement, *, is_restricted: bool = False) -> None:
+        """Add a load balancer, unless an earlier one listens there. `is_restricted`: it keeps some clients out."""
         bind_to = balancer["bindTo"]
         wanted = {bind_to} if isinstance(bind_to, str) else set[str](bind_to)
         taken = self._ports.setdefault((balancer["type"] == "udp", balancer["port"]), set())
         if any(self._overlap(one, other) for one in wanted for other in taken):
-            self.remark(RemarkKind.LOST, origin, f"another load balancer has port {balancer['port']} there")
+            reason = f"another load balancer has port {balancer['port']} there"
+            self.remark(RemarkKind.LOST, origin, reason, opens_access=is_restricted)
             return
         taken |= wanted
         self.sections["loadBalancers"][make_name(name, self.sections["loadBalancers"])] = balancer

@@ -25,6 +25,12 @@ if TYPE_CHECKING:
     from kubevip_import._draft import Draft, Remark
 
 _WIDTH = 120
+#: kubevip has no such key, so every version refuses the file until the user has removed it.
+_MARKER = "lostAccessRules"
+_MARKER_ADVICE = (
+    f"kubevip refuses this configuration while it has the key {_MARKER}, which lists the lost lines that kept clients "
+    "out. Restrict access in another way, and then remove that key."
+)
 _KEYS = ("elections", "groups", "virtualIPs", "loadBalancers", "observers")
 # The sections that are YAML lists, each with the noun for one item.
 _LISTS = {"virtualIPs": "virtual IP", "loadBalancers": "load balancer"}
@@ -57,7 +63,16 @@ def write_draft(draft: Draft) -> str:
     above = [line for sentence in top for line in textwrap.wrap(sentence, _WIDTH - 2)]
     above += _list_remarks(draft, RemarkKind.LOST)
     below = [*_list_remarks(draft, RemarkKind.CHANGED), *_list_remarks(draft, RemarkKind.LEFT_OUT)]
-    return _comment(above) + body + _comment(below)
+    return _comment(above) + _write_marker(draft) + body + _comment(below)
+
+
+def _write_marker(draft: Draft) -> str:
+    """Return the key that keeps kubevip from serving the clients that a lost line has kept out; "" if there is none."""
+    if not draft.lost_restrictions:
+        return ""
+    lines = [printable(f"{it.file}:{it.line}: {it.text}") for it in draft.lost_restrictions]
+    advice = _comment(["", *textwrap.wrap(_MARKER_ADVICE, _WIDTH - 2)])
+    return advice + yaml.dump({_MARKER: lines}, Dumper=Dumper, width=_WIDTH)
 
 
 def summarize(draft: Draft) -> list[str]:
@@ -73,6 +88,8 @@ def summarize(draft: Draft) -> list[str]:
     reasons = list(_by_reason(draft, RemarkKind.LOST).items())
     for reason, (first, *_) in reasons[:_MAX_SUMMARY_REASONS]:
         lines.append(f"lost: {first.file}:{first.line}: {first.text}: {reason}")
+    if draft.lost_restrictions:
+        lines.append(_MARKER_ADVICE)
     return [printable(line) for line in (*lines, *draft.advice)]
 
 

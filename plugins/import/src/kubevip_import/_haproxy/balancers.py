@@ -247,7 +247,7 @@ class Balancer:
         """Return `trustedProxies`. HAProxy forwards any client's X-Forwarded headers, but never acts on them."""
         has_backends = len(proxies) > 1  # the first is the frontend
         if has_backends and (uses_client_address or self._needs_client_headers):
-            reason = "kubevip replaces the Forwarded and X-Forwarded headers of clients not in `trustedProxies`"
+            reason = "kubevip drops the Forwarded, X-Forwarded and X-Real-IP headers of clients not in `trustedProxies`"
             self._draft.remark(RemarkKind.CHANGED, self._bind.line, reason)
             return []
         return ["0.0.0.0/0", "::/0"] if has_backends else []

@@ -11,6 +11,7 @@ import re
 from typing import TYPE_CHECKING
 
 from kubevip_import._draft import MISSING_FEATURE, Format, RemarkKind, find_typo
+from kubevip_import._haproxy.access import Restrictions, has_restriction
 from kubevip_import._haproxy.balancers import Balancer
 from kubevip_import._haproxy.binds import read_binds
 from kubevip_import._haproxy.directives import GLOBAL_LEFT_OUT, LEFT_OUT
@@ -57,10 +58,12 @@ def convert(files: Sequence[File], draft: Draft) -> None:
         binds = read_binds(frontend, settings, draft, is_http=is_http)
         unused.setdefault(frontend, "it binds no port that is kept")
         used.update([frontend, *targets.values()] if binds else ())
+        has_rules = any(map(has_restriction, (frontend, *targets.values())))
         for bind in binds:
             balancer = Balancer(frontend, bind, settings, draft, is_http=is_http).write(targets)
             if balancer:
-                draft.add_balancer(frontend.name + (f"-{bind.port}" if len(binds) > 1 else ""), balancer, bind.line)
+                name = frontend.name + (f"-{bind.port}" if len(binds) > 1 else "")
+                draft.add_balancer(name, balancer, bind.line, is_restricted=has_rules or "clientCaFile" in bind.tls)
 
     # Report everything that was not converted.
     for proxy in (it for it in unused if it not in used):
@@ -74,6 +77,7 @@ def convert(files: Sequence[File], draft: Draft) -> None:
             draft.remark(RemarkKind.LOST, line, "kubevip reads no variables of the environment; write the value")
     draft.remark_unhandled(settings, GLOBAL_LEFT_OUT, _explain_loss)
     draft.remark_unhandled(root, LEFT_OUT, _explain_loss)
+    draft.lost_restrictions += Restrictions(root, backends).select_lost(draft.remarks)
 
 
 def _explain_loss(line: Statement) -> str:

@@ -22,6 +22,7 @@ from ipaddress import (
 )
 from typing import TYPE_CHECKING
 
+from kubevip_import._draft import RemarkKind
 from kubevip_import._haproxy.conditions import ALWAYS, all_of, list_server_names, merge, opposite, split_rule
 from kubevip_import._haproxy.syntax import UnsupportedError
 
@@ -74,7 +75,8 @@ def _read_stage(lines: list[Statement], conditions: Conditions, draft: Draft, *,
                 is_by_protocol = "WAIT_END" in line.words or any(it.reads_hello for tests in condition for it in tests)
                 if is_by_protocol:
                     raise UnsupportedError("it would also reject the clients of an earlier `accept`, which is lost")
-                draft.remark_lost(line, "it now also rejects the clients of an earlier `accept`, which is lost")
+                reason = "it now also rejects the clients of an earlier `accept`, which is lost"
+                draft.remark(RemarkKind.LOST, line, reason, opens_access=False)
             rejected += condition
         except UnsupportedError as error:
             draft.remark_lost(line, str(error))

@@ -61,7 +61,7 @@ def write_tcp_keys(
     # Two servers that are active at once do more harm than clients that the server has to reject.
     if key and [*pools] == [_find_default(routes)] and any("backends" in it for it in written):
         reason = f"no client is rejected for its TLS hello, because kubevip lacks `{key}` on a port with routes"
-        draft.remark(RemarkKind.LOST, bind.line, reason)
+        draft.remark(RemarkKind.LOST, bind.line, reason, opens_access=True)
         written.clear()
     return {"routes": written, "healthCheck": pool.keys.get("healthCheck")}
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from types import MappingProxyType
-from typing import Literal
+from typing import ClassVar, Literal
 
 from attrs import field, frozen
 from attrs.validators import optional
@@ -312,6 +312,13 @@ class NativeFile:
     or to use a provider twice, write the provider's name in the entry's key `type`, as in
     `elections: {rack1: {type: raft, ...}}`. An announcer or a proxy that uses only its defaults needs no entry.
     """
+
+    advice_for_unknown_keys: ClassVar[dict[str, str]] = {
+        "lostAccessRules": (
+            "`kubevip import` could not convert these lines, which kept clients out: "
+            "restrict access in another way, and then remove this key"
+        )
+    }
 
     api_version: Literal["kubevip/v1"]
     """Marks the file as one of the native format. kubevip reads a file without this key in the original format of
