@@ -13,6 +13,7 @@ from anyio import Event, current_time
 from attrs import evolve
 
 from kubevip import Backend, BackendCheck, Duration, ListenerHealth
+from kubevip_dataplane.paths import Flow
 from kubevip_dataplane.pem import AUTOMATIC, key_of
 from kubevip_dataplane.pool import BackendWatch, HealthReporter
 from kubevip_proxy_envoy._automatic import AutomaticCertificates
@@ -29,6 +30,9 @@ if TYPE_CHECKING:
 
 #: The check for a load balancer without `healthCheck`. As in `proxy: http`, a backend must accept connections.
 DEFAULT_CHECK = BackendCheck(type="tcp", timeout=Duration(1.8), rise=1, fall=1)
+
+#: Envoy has no routes, so all requests go to all backends.
+_FLOWS = (Flow(),)
 
 _POSTPONED = "the automatic certificates have changed very often: Envoy gets the last change later, to save memory"
 
@@ -77,7 +81,7 @@ class Balancer:
 
     def enter(self) -> None:
         """Start to watch the backends' host names and the certificate files for changes."""
-        self._watch.exclude_loops(self._listener)
+        self._watch.exclude_loops(self._listener, flows=_FLOWS)
         self._watch.enter()
         self._apply_wanted()
 
@@ -114,7 +118,7 @@ class Balancer:
             self._listener = listener
             self._options = options
             self._health.name = listener.name
-            self._watch.exclude_loops(listener)
+            self._watch.exclude_loops(listener, flows=_FLOWS)
             self._watch.set_backends(listener.backends)
             self._update()
 

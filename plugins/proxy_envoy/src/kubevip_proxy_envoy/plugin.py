@@ -40,6 +40,7 @@ async def open_envoy(config: EnvoyConfig, host: Host) -> AsyncGenerator[Proxy]:
                 host.rng,
                 state_dir=host.state_dir,
                 drained=host.drained_backends,
+                shared=host.shared,
             ) as pool,
         ):
             yield EnvoyProxy(pool, engine)

@@ -28,7 +28,7 @@ from kubevip_dataplane.options import (
     wire_check,
 )
 from kubevip_dataplane.options import WorkerTls as FrontTls
-from kubevip_proxy_http._rerouting import Rerouting
+from kubevip_proxy_http._rerouting import Rerouting, list_flows
 from kubevip_proxy_http._route_config import Headers, RequestHeaders, Route, check_content, find_bad_cookie
 
 if TYPE_CHECKING:
@@ -308,6 +308,7 @@ def wire_options(options: HttpOptions, workers: int, challenge_file: str = "") -
         "cookieAffinity": options.cookie_affinity,
         "routes": routes,
         "reroutes": rerouting.applies_to_default(),
+        "flows": list_flows(options),
         "isInWrittenOrder": options.route_order == "written",
         "usesDrained": any(it.cookie_affinity for it in options.routes) or bool(options.cookie_affinity),
         "errorPages": [

@@ -38,6 +38,7 @@ async def open_http(config: HttpConfig, host: Host) -> AsyncGenerator[Proxy]:
         host.handed_over,
         state_dir=host.state_dir,
         drained=host.drained_backends,
+        shared=host.shared,
     ) as pool:
         encode = partial(wire_options, challenge_file=str(host.state_dir / CHALLENGE_FILE))
         yield WorkerProxy(pool, HttpOptions(), encode, takes_edits=True)

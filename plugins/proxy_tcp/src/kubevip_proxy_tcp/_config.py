@@ -26,6 +26,7 @@ from kubevip_dataplane.options import (
     find_pem_files,
     wire_check,
 )
+from kubevip_dataplane.paths import Flow
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -153,6 +154,8 @@ def wire_options(options: TcpOptions, workers: int) -> Message:
     return options.wire(workers) | {
         "proxyProtocol": options.proxy_protocol,
         "routes": [_wire_route(route) for route in options.routes],
+        # Another load balancer may change the server name, so a connection that comes back can take any route.
+        "flows": (Flow(repeats=not options.routes),),
         "sourceRanges": [str(it) for it in options.source_ranges],
         "tls": None if options.tls is None else options.tls.wire(),
         "pemFiles": [files for _, files in options.find_files()],

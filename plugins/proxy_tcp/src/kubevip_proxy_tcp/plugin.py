@@ -36,6 +36,7 @@ async def open_tcp(config: TcpConfig, host: Host) -> AsyncGenerator[Proxy]:
         host.handed_over,
         state_dir=host.state_dir,
         drained=host.drained_backends,
+        shared=host.shared,
     ) as pool:
         yield WorkerProxy(pool, TcpOptions(), wire_options, takes_edits=True)
 

@@ -45,6 +45,7 @@ class RouteWatches:
     Each entry of the option `routes` has `name` and `backends`, and may have `healthCheck`, `backendTls`,
     `needsBackends` and `reroutes`. Routes that share a backend must have the same check, so only the first of them
     watches it. With `reroutes`, a route may call its own listener; the option of that name is for the default route.
+    The option `flows` describes the routes for the test for loops through other load balancers.
     """
 
     def __init__(self, pool: WorkerPool, changed: Callable[[], None]) -> None:
@@ -93,7 +94,7 @@ class RouteWatches:
             self._watches[index] = watch
             watch.uses_drained = bool(options.get("usesDrained"))
             watch.set_wired_check(checks[index] if can_check else None)
-            watch.exclude_loops(listener, may_loop)
+            watch.exclude_loops(listener, may_loop, options.get("flows", ()))
             watch.set_backends(backends)
         for watch in before.values():
             watch.leave()

@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from kubevip_dataplane._control.names import Resolved
     from kubevip_dataplane._control.workers.pool import WorkerPool
     from kubevip_dataplane._messages import Message
+    from kubevip_dataplane.paths import Flow
     from kubevip_dataplane.pem import PemFiles
 
 #: The options that control how client traffic reaches a backend. Health checks use them too.
@@ -67,7 +68,6 @@ class BackendWatch:
         self._changed = changed
         self._configured = tuple(backends)
         self._resolved = pool.names.resolve(backends)
-        self._may_loop: frozenset[str] = frozenset()  # the configured backends that may be the listener itself
         self._check = None if check is None else wire_check(check)
         self._fingerprint = _fingerprint_of(self._check)  # results stay valid while this hash stays the same
         self._running: Message | None = None  # the check that the worker has, with the content of its files
@@ -103,13 +103,13 @@ class BackendWatch:
         self._pool.files.forget(self)
         self._stop_checks()
 
-    def exclude_loops(self, listener: Listener, may_loop: Collection[str] = ()) -> None:
-        """Count the backends that are `listener` itself as down. Applies from the next `set_backends`.
+    def exclude_loops(self, listener: Listener, may_loop: Collection[str] = (), flows: Sequence[Flow] = ()) -> None:
+        """Count the backends that lead to `listener` itself as down. Applies from the next `set_backends`.
 
         :param may_loop: the configured backends, as "HOST:PORT", whose requests take another route the second time.
+        :param flows: the routes of `listener`, for finding the loops through other load balancers.
         """
-        self._may_loop = frozenset(may_loop)
-        self._pool.loops.follow(self, listener, self.names_changed)
+        self._pool.loops.follow(self, listener, self.names_changed, frozenset(may_loop), flows)
 
     def set_backends(self, backends: Sequence[Backend]) -> None:
         """Watch `backends` from now on; backends that stay keep their state."""
@@ -280,11 +280,8 @@ class BackendWatch:
 
     def _find_addresses(self) -> Resolved:
         resolved = self._pool.names.resolve(self._configured)
-        known = resolved.backends
-        if resolved.unknown:
-            known = tuple(it for it in known if str(it) not in resolved.unknown)
-        loops = self._pool.loops.find(self, known)
-        return mark_loops(resolved, self._configured, loops, self._may_loop) if loops else resolved
+        loops = self._pool.loops.find(self, resolved, self._configured)
+        return mark_loops(resolved, self._configured, loops) if loops else resolved
 
     def _update_checked(self) -> None:
         """Forget the results of backends that are no longer checked, and inherit those of the previous version."""

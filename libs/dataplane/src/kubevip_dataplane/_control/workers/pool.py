@@ -21,7 +21,7 @@ from kubevip import Backoff, DrainedBackends, Handover, Latest
 from kubevip.errors import ProxyError
 from kubevip_dataplane._backends.active import ActiveRecords
 from kubevip_dataplane._control.files import Files
-from kubevip_dataplane._control.loops import Loops
+from kubevip_dataplane._control.loops import SHARED_LISTENERS, Loops
 from kubevip_dataplane._control.names import Names
 from kubevip_dataplane._control.problem_log import ProblemLog
 from kubevip_dataplane._control.reserved_ports import ReservedPorts
@@ -37,7 +37,7 @@ from kubevip_dataplane._control.workers.spawn import (
 
 if TYPE_CHECKING:
     import socket
-    from collections.abc import AsyncGenerator, Callable, Sequence
+    from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
     from pathlib import Path
     from random import Random
 
@@ -231,6 +231,7 @@ class WorkerPool:
     :param before: the state that the previous version of kubevip passed on in an upgrade.
     :param state_dir: keeps the addresses of names for the next process, and has the automatic certificates.
     :param drained: the backends that an operator has drained.
+    :param shared: `Host.shared`.
     """
 
     def __init__(
@@ -242,12 +243,13 @@ class WorkerPool:
         *,
         state_dir: Path | None = None,
         drained: DrainedBackends | None = None,
+        shared: Callable[[str], Latest[Mapping[str, object]]] | None = None,
     ) -> None:
         self.command = tuple(command)
         self.rng = rng
         self.predecessors = Predecessors(before)
         self.names = Names(state_dir, drained)
-        self.loops = Loops()
+        self.loops = Loops(None if shared is None else shared(SHARED_LISTENERS))
         self.active_records = ActiveRecords(drained or DrainedBackends())
         self.problem_log = ProblemLog()
         inherited: Message = {} if before is None else dict(before.state)
@@ -347,6 +349,7 @@ async def open_pool(
     *,
     state_dir: Path | None = None,
     drained: DrainedBackends | None = None,
+    shared: Callable[[str], Latest[Mapping[str, object]]] | None = None,
 ) -> AsyncGenerator[WorkerPool]:
     """Keep `count` workers running inside the block; on leaving, wait until they have ended.
 
@@ -357,9 +360,10 @@ async def open_pool(
     :param before: `Host.handed_over`, of a proxy that hands its workers over.
     :param state_dir: `Host.state_dir`, where resolved addresses are saved for the next process.
     :param drained: `Host.drained_backends`.
+    :param shared: `Host.shared`, for finding the loops through the load balancers of other proxies.
     :raises ProxyError: after an upgrade, when the new workers do not start.
     """
-    pool = WorkerPool(("-P", "-m", module), count, rng, before, state_dir=state_dir, drained=drained)
+    pool = WorkerPool(("-P", "-m", module), count, rng, before, state_dir=state_dir, drained=drained, shared=shared)
     async with create_task_group() as tg:
         for worker in pool.workers:
             await tg.start(worker.run)
