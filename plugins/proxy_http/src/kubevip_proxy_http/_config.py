@@ -262,7 +262,8 @@ class HttpOptions(RelayOptions):
             return ""
         of_ipv4 = collapse_addresses(it for it in self.trusted_proxies if isinstance(it, IPv4Network))
         of_ipv6 = collapse_addresses(it for it in self.trusted_proxies if isinstance(it, IPv6Network))
-        everybody = [str(it) for it in (*of_ipv4, *of_ipv6) if not it.prefixlen]
+        trusted: list[IPv4Network | IPv6Network] = [*of_ipv4, *of_ipv6]
+        everybody = [str(it) for it in trusted if not it.prefixlen]
         if not everybody:
             return ""
         return (
