@@ -84,6 +84,21 @@ def test_status_counts_clients_that_wait(transcript) -> None:
     transcript(render(status))
 
 
+@pytest.mark.parametrize(
+    ("checked", "expected"),
+    [((True, True), "2/2"), ((True, False), "1/1, 1 unchecked"), ((False, False), "2 unchecked")],
+)
+def test_status_does_not_show_an_unchecked_backend_as_up(checked, expected) -> None:
+    status = healthy()
+    listener = status["listeners"][0]
+    for backend, is_checked in zip(listener["backends"], checked, strict=True):
+        backend["is_checked"] = is_checked
+    names = [it["name"] for it in listener["backends"]]
+    listener["routes"] = [{"name": "shop", "backends": 2, "backends_up": 2, "backend_names": names}]
+    assert sum(line.endswith(f"  {expected}") for line in render(status).splitlines()) == 2
+    assert degraded(status) == []
+
+
 def test_status_is_not_degraded_when_all_is_well() -> None:
     assert degraded(healthy()) == []
 

@@ -167,3 +167,15 @@ def test_each_backend_is_under_its_route_with_its_name() -> None:
     order = ["route shop", "192.0.2.22:80", "shop.internal (192.0.2.21:80)", "route blog", "192.0.2.23:80"]
     cell = text[text.index("route shop") :]
     assert sorted(order, key=cell.index) == order
+
+
+@pytest.mark.parametrize(("is_checked", "total"), [(False, "2 unchecked"), (True, "1 of 1 up, 1 unchecked")])
+def test_page_does_not_show_an_unchecked_backend_as_up(is_checked, total) -> None:
+    backends = [
+        backend() | {"name": "a:53", "is_checked": is_checked},
+        backend() | {"name": "b:53", "is_checked": False},
+    ]
+    lines = Text(shown(status(listeners=[listener(0, backends)]))).text.splitlines()
+    assert {total, "b:53 unchecked"} <= {*lines}
+    assert lines.count("up: ") == is_checked
+    assert any("backends up" in it for it in lines) is is_checked

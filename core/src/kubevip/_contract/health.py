@@ -96,6 +96,8 @@ class BackendHealth:
     """The bytes that the backend's connections have carried, in both directions together."""
     requests: RequestCounts | None = None
     """The HTTP requests that the backend has answered."""
+    is_checked: bool = True
+    """Whether a health check tests the backend. If false, `is_up` only means that no failure is known."""
 
 
 @frozen(kw_only=True)

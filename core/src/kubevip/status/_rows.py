@@ -175,6 +175,7 @@ class BackendRow(NamedTuple):
     accepted: int | None = None
     transferred_bytes: int | None = None
     requests: RequestsRow | None = None
+    is_checked: bool = True  #: whether a health check tests the backend; if not, `is_up` means that no failure is known
 
 
 class RouteRow(NamedTuple):
@@ -217,6 +218,10 @@ class ListenerRow(NamedTuple):
         unused = {(host, port, not is_ipv6) for host, port, is_ipv6 in working} - working
         used = [row.is_up for key, row in zip(keys, rows, strict=True) if key not in unused]
         return sum(used), max(min(self.expect_healthy or len(used), len(used)), sum(used))
+
+    def list_unchecked(self) -> set[str]:
+        """Return the names of the backends that `count_backends` counts as up, although nothing checks them."""
+        return {row.name for row in self.backends if row.is_up and row.weight != 0 and not row.is_checked}
 
 
 class PeerRow(NamedTuple):

@@ -89,16 +89,25 @@ def _listeners(status: Status) -> Iterator[list[str]]:
     yield ["LOAD BALANCER", "ON", "PROXY", "CONNS", "BACKENDS"]
     for it in status.listeners:
         connections = f"{it.connections}" + (f" ({it.waiting} waiting)" if it.waiting else "")
-        count = "{}/{}".format(*it.count_backends()) if it.backends else "-"
+        unchecked = it.list_unchecked()
+        count = _count_backends(*it.count_backends(), len(unchecked)) if it.backends else "-"
         down = list(describe_down_backends(it, status.time).values())
         drained = list(_drained_backends(it))
         notes = "; ".join(list_some(named, MAX_BACKENDS, separator="; ") for named in (down, drained) if named)
         backends = f"{count}  {notes}".rstrip()
         yield _cells(it.name, it.on, it.proxy, connections if it.is_listening else "closed", backends)
         for route in it.routes:
-            yield _cells(
-                f"  {route.name}", "", "", "", f"{route.backends_up}/{route.backends}" if route.backends else "-"
-            )
+            count = _count_backends(route.backends_up, route.backends, len(unchecked.intersection(route.backend_names)))
+            yield _cells(f"  {route.name}", "", "", "", count if route.backends else "-")
+
+
+def _count_backends(up: int, expected: int, unchecked: int) -> str:
+    """Return "1/2", "2 unchecked" or "1/2, 1 unchecked". Both `up` and `expected` include the unchecked backends."""
+    if not unchecked:
+        return f"{up}/{expected}"
+    if unchecked == expected:
+        return f"{unchecked} unchecked"
+    return f"{up - unchecked}/{expected - unchecked}, {unchecked} unchecked"
 
 
 def _agents(status: Status) -> Iterator[list[str]]:

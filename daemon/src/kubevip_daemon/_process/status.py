@@ -203,6 +203,7 @@ def _backend(health: BackendHealth) -> rows.BackendRow:
         accepted=health.accepted,
         transferred_bytes=health.transferred_bytes,
         requests=_requests(health.requests),
+        is_checked=health.is_checked,
     )
 
 

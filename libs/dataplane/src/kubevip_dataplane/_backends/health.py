@@ -84,6 +84,7 @@ class HealthReporter:
         self._backends: dict[str, Backend] = {}  # all these mappings are by `str(backend)`
         self._used: set[str] = set()  # the backends with a weight
         self._down: dict[str, str] = {}
+        self._without_check: frozenset[str] = frozenset()
         self._traffic: dict[str, Traffic] = {}
         self._requests: dict[str, RequestCounts] | None = None
         self._all_requests: RequestCounts | None = None
@@ -108,6 +109,7 @@ class HealthReporter:
         warning: str = "",
         routes: Mapping[str, Collection[str]] | None = None,
         route_requests: Mapping[str, RequestCounts] | None = None,
+        without_check: Collection[str] = (),
     ) -> ListenerHealth | None:
         """Report on `backends`; return the report, or None if nothing changed.
 
@@ -122,8 +124,10 @@ class HealthReporter:
         :param is_broken: as in `kubevip.ListenerHealth`; so are `is_unusable` and `shortfall`.
         :param warning: a fault that no client notices yet.
         :param routes: the backends of each route, by its name; `route_requests` has its requests, if they are counted.
+        :param without_check: the backends for which no health check runs. Those with `check: false` need not be listed.
         """
         changed = self._set_backends(backends) | self._set_down(down) | self._set_counts(traffic, requests)
+        changed |= self._set_without_check(without_check)
         self._update_rows(changed, default_traffic)
 
         used = self._used
@@ -173,7 +177,7 @@ class HealthReporter:
         if self._reported is not None:
             self._report(self._reported)
 
-    # Each of the next three methods returns the keys of the backends whose rows are out of date.
+    # Each of the next four methods returns the keys of the backends whose rows are out of date.
 
     def _set_backends(self, backends: Sequence[Backend]) -> set[str]:
         listed = tuple(backends)
@@ -193,6 +197,11 @@ class HealthReporter:
         for key in down.keys() - self._used:
             del self._down[key]
         return find_changed(before, self._down)
+
+    def _set_without_check(self, keys: Collection[str]) -> frozenset[str]:
+        before = self._without_check
+        self._without_check = frozenset(keys)
+        return frozenset() if self._without_check is before else before ^ self._without_check
 
     def _set_counts(self, traffic: Mapping[str, Traffic], requests: Mapping[str, RequestCounts] | None) -> set[str]:
         changed = find_changed(self._traffic, traffic)
@@ -222,6 +231,7 @@ class HealthReporter:
                 accepted=None if counted is None else counted.accepted,
                 transferred_bytes=None if counted is None else counted.transferred_bytes,
                 requests=None if self._requests is None else self._requests.get(key, _NO_REQUESTS),
+                is_checked=self._backends[key].is_checked and key not in self._without_check,
             )
             if is_up != before.is_up and row.backend.weight:
                 if is_up:

@@ -37,6 +37,8 @@ class _Layout(NamedTuple):
     """The keys of each route's backends, by the route's name."""
     exempt: frozenset[str]
     """The keys of the backends that have `check: false`."""
+    without_check: frozenset[str]
+    """The keys of the backends for which neither their route nor the listener has a health check."""
 
 
 class RouteWatches:
@@ -117,6 +119,10 @@ class RouteWatches:
         """Return the keys of the backends that have `check: false`."""
         return self._layout().exempt
 
+    def without_check(self) -> frozenset[str]:
+        """Return the keys of the backends for which neither their route nor the listener has a health check."""
+        return self._layout().without_check
+
     def wire_backends(self) -> dict[str, Message]:
         """Encode the backends for a listener in a worker, by key and in that order."""
         wired: dict[str, Message] = {}
@@ -179,7 +185,9 @@ class RouteWatches:
             backends = tuple(by_key.values())
             used = sum(1 for it in backends if it.weight)
             exempt = frozenset(key for key, it in by_key.items() if not it.is_checked)
-            known = self._known_layout = _Layout(sources, by_key, backends, used, dict(self._find_routes()), exempt)
+            without_check = frozenset(key for watch in self._watches.values() for key in watch.without_check())
+            known = _Layout(sources, by_key, backends, used, dict(self._find_routes()), exempt, without_check)
+            self._known_layout = known
         return known
 
     def _position_of(self, backend: Backend) -> int:

@@ -249,6 +249,7 @@ class ServedListener:
             connect_errors=sum(report.connect_errors for report in reports),
             traffic=self._traffic.add_up([it.traffic for it in reports] + [it.traffic for it in inherited]),
             default_traffic=_UNUSED,
+            without_check=setup.watch.without_check(),
         )
 
         if health is not None and not any(report.has_ended for report in reports):

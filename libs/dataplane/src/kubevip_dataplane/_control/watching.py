@@ -181,6 +181,10 @@ class BackendWatch:
         """Return the backends whose first check or first lookup is under way, as `str(backend)`. They get no client."""
         return self._resolved.pending | (self._checked - self._answered - self._unhealthy.keys())
 
+    def without_check(self) -> Collection[str]:
+        """Return all backends if there is no health check, as `str(backend)`; otherwise none."""
+        return self._by_key.keys() if self._check is None else ()
+
     def is_still_named(self, backend: Backend) -> bool:
         """Return whether DNS no longer returns the address of `backend`, although its name is still configured.
 

@@ -79,6 +79,7 @@ class Overview:
     balancers: Table[Balancer]
     backends: int
     backends_up: int
+    backends_unchecked: int  # `backends` and `backends_up` leave these out
     connections: tuple[int, ...]
     connections_since: float
     failovers: tuple[Failover, ...]
@@ -113,14 +114,14 @@ def overview(
         for report in reports
         for index, it in enumerate(report.listeners)
     ]
-    counts: dict[
-        str, tuple[int, int]
-    ] = {}  # (up, expected) per load balancer, from the node with the most backends down
+    # (up, expected, unchecked) per load balancer, from the node with the most backends down
+    counts: dict[str, tuple[int, int, int]] = {}
     for _, listener, _ in listening:
         up, expected = listener.count_backends()
-        known_up, known_expected = counts.setdefault(listener.name, (up, expected))
+        count = up, expected, len(listener.list_unchecked())
+        known_up, known_expected, _ = counts.setdefault(listener.name, count)
         if expected - up > known_expected - known_up:
-            counts[listener.name] = up, expected
+            counts[listener.name] = count
 
     shared = {it.name for it in status.groups if it.has_many_holders}
     reporting_nodes = {it.node for it in reports}
@@ -151,8 +152,9 @@ def overview(
             _is_listener_troubled,
             lambda it, count: _balancer(it, row_filter, count),
         ),
-        backends=sum(expected for _, expected in counts.values()),
-        backends_up=sum(up for up, _ in counts.values()),
+        backends=sum(expected - unchecked for _, expected, unchecked in counts.values()),
+        backends_up=sum(up - unchecked for up, _, unchecked in counts.values()),
+        backends_unchecked=sum(unchecked for _, _, unchecked in counts.values()),
         connections=(
             *_add_series([it.connections for it in reports]),
             sum(it.connections for _, it, _ in listening),

@@ -140,10 +140,12 @@ def _header(view: Overview) -> Markup:
 def _summary(view: Overview, summary: str, state: str) -> Markup:
     """Return the coloured banner at the top, with the overall state and the main counts."""
     heard = sum(it.is_heard for it in view.members)
+    unchecked = view.backends_unchecked
     facts = [
         ("addresses held", "#addresses", f"{view.held:,} of {view.addresses.all:,}"),
         ("members reachable", "#members", f"{heard} of {len(view.members)}") if view.members else None,
         ("backends up", "#balancers", f"{view.backends_up:,} of {view.backends:,}") if view.backends else None,
+        ("unchecked backend" + "s" * (unchecked != 1), "#balancers", f"{unchecked:,}") if unchecked else None,
         ("connection" + "s" * (view.connections[-1] != 1), "#graphs", f"{view.connections[-1]:,}")
         if view.balancers.all
         else None,

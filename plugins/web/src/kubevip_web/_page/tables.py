@@ -13,7 +13,7 @@ from kubevip_web._page.graphs import line, phases
 from kubevip_web._page.markup import Content, Markup, element, join
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Mapping, Sequence
+    from collections.abc import Collection, Iterable, Mapping, Sequence, Set
 
     from kubevip.status import BackendRow, ListenerRow, MemberRow, PeerRow, RequestsRow, RouteRow, ServiceRow
     from kubevip_web._facts.history import Failover
@@ -134,11 +134,12 @@ def _backends(balancer: Balancer, routes: Sequence[RouteRow], now: float) -> Mar
     """Return the backends of a load balancer: first those of no shown route, then each route with its own."""
     if not balancer.servers and not routes:
         return None
-    kind = "bad" if not balancer.up else "good" if balancer.up == balancer.count else "warn"
-    total = badge(f"{balancer.up:,} of {balancer.count:,} up", kind) if balancer.servers else None
+    has_enough = 0 < balancer.up == balancer.count
+    unchecked = balancer.listener.list_unchecked()
+    total = _count_backends(balancer.up, balancer.count, len(unchecked)) if balancer.servers else None
 
     def list_servers(names: Collection[str]) -> Markup | None:
-        shown = [_server(row, now, is_expected=kind == "good") for row in balancer.servers if row.name in names]
+        shown = [_server(row, now, is_expected=has_enough) for row in balancer.servers if row.name in names]
         more = len(names) - len(shown)
         rest = element("li", f"and {more:,} more", class_="more") if more else None
         return element("ul", *shown, rest, class_="servers") if shown else None
@@ -148,17 +149,26 @@ def _backends(balancer: Balancer, routes: Sequence[RouteRow], now: float) -> Mar
     return join(
         total,
         list_servers(unrouted),
-        *(_route(route, balancer.listener, list_servers({*route.backend_names})) for route in routes),
+        *(_route(route, balancer.listener, unchecked, list_servers({*route.backend_names})) for route in routes),
     )
 
 
-def _route(route: RouteRow, listener: ListenerRow, servers: Markup | None) -> Markup:
-    kind = "good" if route.backends_up == route.backends else "warn" if route.backends_up else "bad"
-    action = "rejected" if listener.requests is None else "answered"  # only HTTP has requests
-    state = f"{route.backends_up:,} of {route.backends:,} up" if route.backends else f"{action} by kubevip"
-    return element(
-        "div", join(badge(state, kind), f" route {route.name}", _requests(route.requests)), servers, class_="route"
-    )
+def _count_backends(up: int, expected: int, unchecked: int) -> Markup:
+    """Return the badge of some backends. Both `up` and `expected` include the unchecked backends."""
+    if unchecked and unchecked == expected:
+        return badge(f"{unchecked:,} unchecked", "quiet")
+    kind = "bad" if not up else "good" if up == expected else "warn"
+    rest = f", {unchecked:,} unchecked" if unchecked else ""
+    return badge(f"{up - unchecked:,} of {expected - unchecked:,} up{rest}", kind)
+
+
+def _route(route: RouteRow, listener: ListenerRow, unchecked: Set[str], servers: Markup | None) -> Markup:
+    if route.backends:
+        state = _count_backends(route.backends_up, route.backends, len(unchecked & {*route.backend_names}))
+    else:
+        action = "rejected" if listener.requests is None else "answered"  # only HTTP has requests
+        state = badge(f"{action} by kubevip", "good")
+    return element("div", join(state, f" route {route.name}", _requests(route.requests)), servers, class_="route")
 
 
 def _requests(requests: RequestsRow | None) -> Markup | None:
@@ -179,6 +189,8 @@ def _server(backend: BackendRow, now: float, *, is_expected: bool) -> Markup:
     reason = backend.reason
     if backend.weight == 0:
         return element("li", f"{name} drained", requests, class_="quiet")
+    if backend.is_up and not backend.is_checked:
+        return element("li", f"{name} unchecked", requests, class_="quiet")
     if backend.is_up:
         return element("li", element("span", "up: ", class_="hidden"), name, requests, class_="good")
     if is_expected:
