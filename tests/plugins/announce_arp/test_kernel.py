@@ -61,6 +61,25 @@ def test_kernel_takes_an_address_off_once_for_two_tenures(slow: Slow, tmp_path: 
     assert kernel.carry_out(Work(remove=(place, place))).still_up == {}
 
 
+def test_unfenced_address_ends_soon_after_an_unrenewed_lease(slow: Slow, tmp_path: Path) -> None:
+    """The holder is cut off, and may hang at any moment of its last lease."""
+    kernel, place = make(slow, tmp_path), PLACES[0]
+    kernel.carry_out(Work(until={"api": 103.3}, put=(place,)))
+    for _ in range(6):
+        slow.now += 0.5
+        kernel.carry_out(Work(until={"api": 103.3}, refresh=(place,)))
+    assert kernel.lives_until(place) == 103.5
+
+
+def test_unfenced_address_is_renewed_with_a_short_lease(slow: Slow, tmp_path: Path) -> None:
+    kernel, place = make(slow, tmp_path), PLACES[0]
+    kernel.carry_out(Work(until={"api": 100.3}, put=(place,)))
+    for _ in range(6):
+        slow.now += 0.5
+        kernel.carry_out(Work(until={"api": slow.now + 0.3}, refresh=(place,)))
+        assert kernel.lives_until(place) == slow.now + 2
+
+
 def test_address_lives_for_its_lifetime_after_a_renewal(slow: Slow, tmp_path: Path) -> None:
     kernel, place = make(slow, tmp_path), PLACES[0]
     assert kernel.lives_until(place) == float("-inf")

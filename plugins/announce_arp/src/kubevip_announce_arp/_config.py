@@ -16,9 +16,11 @@ from kubevip import Duration, IPAddress
 #: Without a fence: how long an address lives when nothing renews it, and how often it is renewed.
 UNFENCED_LIFETIME_SECONDS = 2
 UNFENCED_RENEW_SECONDS = 0.5
-#: Without a fence: how long another node waits before it takes over. A process that is only late removes its addresses
-#: within this time. A hung process keeps them until they expire, and the kernel may expire them late.
-UNFENCED_FAILOVER_SECONDS = 0.5
+#: Without a fence: how long another node waits before it takes over. The addresses of a hung process have expired by
+#: then, although it may renew them after its last heartbeat, and although the kernel may remove them a second late.
+UNFENCED_FAILOVER_SECONDS = 4.0
+#: Without a fence: the time within which a process that is only late removes its addresses itself.
+UNFENCED_WITHDRAWAL_SECONDS = 0.5
 
 #: In `alsoOn` this stands for every interface that leads to a network outside the machine.
 EVERY_DEVICE = "*"
@@ -51,8 +53,8 @@ class AddressConfig:
     """Whether to use the fence, which blocks the virtual IP in the kernel when the holder's lease expires. `auto` uses
     the fence if the kernel has nf_tables. With `required`, a node without nf_tables holds no addresses. With `off`, the
     node has no fence. If kubevip hangs on a node without the fence, the address stays until the kernel removes it, 2
-    seconds or more later. To give a slow holder time to remove the address itself, a failover without the fence waits
-    until 500 ms after the holder last renewed its lease.
+    to 3 seconds later. With `raft`, a failover from such a node therefore waits until 4 seconds after the holder last
+    renewed its lease. With `vrrp`, the next holder waits for as long as its `probes` are answered.
     """
     lifetime: Duration = field(default=Duration(10.0))
     """How long the kernel keeps an address that kubevip has stopped renewing, in whole seconds and at least `2s`.

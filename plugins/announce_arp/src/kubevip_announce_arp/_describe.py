@@ -56,7 +56,7 @@ def describe_address(config: AddressConfig, outlook: Outlook) -> Description:
     fence = "fenced"
     if config.fence is FencePolicy.OFF:
         lifetime = UNFENCED_LIFETIME_SECONDS
-        fence = f"not fenced: no failover within {UNFENCED_FAILOVER_SECONDS * 1000:.0f} ms"
+        fence = f"not fenced: raft waits {UNFENCED_FAILOVER_SECONDS:g} s before a failover"
     parts = [f"{device} += {' '.join(addresses)}" for device, addresses in by_device.items()]
     lines = (f"{', '.join(parts)} (lifetime {lifetime} s, {fence})",) if parts else ()
     interfaces_up = {interface.name for interface in outlook.machine.interfaces if interface.is_up}

@@ -31,10 +31,12 @@ from kubevip_announce_arp._address.local_conflicts import LocalConflicts
 from kubevip_announce_arp._address.lost import LostAddresses
 from kubevip_announce_arp._address.order import AddressOrder
 from kubevip_announce_arp._address.parked import IPVS_DEVICE, ParkedAddresses
+from kubevip_announce_arp._address.second_holders import SecondHolders
 from kubevip_announce_arp._address.standby import StandbyWatch
-from kubevip_announce_arp._config import UNFENCED_FAILOVER_SECONDS
+from kubevip_announce_arp._config import UNFENCED_FAILOVER_SECONDS, UNFENCED_WITHDRAWAL_SECONDS
 from kubevip_announce_arp._netlink.devices import placed
 from kubevip_announce_arp._sizes import BATCH, FEW
+from kubevip_netfilter.frames import show
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Collection, Mapping, Sequence
@@ -132,6 +134,11 @@ class AddressAnnouncer:
     def soonest_takeover_seconds(self) -> float:
         """How long after the last renewal no other node may take over; see `kubevip.abc.SupportsTakeover`."""
         return UNFENCED_FAILOVER_SECONDS if self._reconciler.fence.unfenced else 0.0
+
+    @property
+    def soonest_probed_takeover_seconds(self) -> float:
+        """The same if the next holder probes first; see `kubevip.Candidacy.soonest_probed_takeover`."""
+        return UNFENCED_WITHDRAWAL_SECONDS if self._reconciler.fence.unfenced else 0.0
 
     @property
     def max_start_seconds(self) -> float:

@@ -142,6 +142,7 @@ class Kernel:
         self._state_dir = state_dir
         self._known: dict[tuple[str, int], Placement] = {}  # as this process assigned them, oldest first
         self._lives_until: dict[tuple[str, int], float] = {}  # when each of them expires, by time.monotonic()
+        self._refreshed_for: dict[str, float] = {}  # by group: the end of its lease at the last renewal of lifetimes
         self._always_fenced: set[FenceMember] = set()  # these stay fenced while they are not assigned
         self._parked: set[bytes] = set()  # other programs keep these here; they stay fenced for that long
         self._next_check = 0.0  # of the fence, by time.monotonic()
@@ -390,10 +391,22 @@ class Kernel:
 
     def _refresh(self, work: Work) -> dict[IPAddress, Failure]:
         """Renew the lifetimes of the addresses in `work.refresh`; return the failures."""
-        errors = list(self._renew(list(work.refresh), work.until, None, {}))  # an ended tenure is no failure here
+        places = list(work.refresh)
+        if self._fence is None and places:
+            places = [place for place in places if not self._outlives_lease(place, work.until)]
+            self._refreshed_for = dict(work.until)
+        errors = list(self._renew(places, work.until, None, {}))  # an ended tenure is no failure here
         return {
             place.address: Failure(f"its lifetime cannot be renewed: {os.strerror(error)}") for place, error in errors
         }
+
+    def _outlives_lease(self, place: Placement, until: Mapping[str, float]) -> bool:
+        """Return whether an address already lasts to the end of a lease that is not being renewed.
+
+        A longer lifetime would keep the address beside the next holder, if this process hung right afterwards.
+        """
+        end = until.get(place.group, -math.inf)
+        return end == self._refreshed_for.get(place.group) and self.lives_until(place) >= end
 
     @property
     def _renewed_seconds(self) -> int:
