@@ -290,6 +290,15 @@ async def test_announcer_refuses_a_device_without_neighbours(
                 raise AssertionError("entered")
 
 
+@pytest.mark.parametrize(("arp", "frames"), [("on", ["request", "reply"]), ("off", [])])
+async def test_optional_announcer_works_where_it_can(wire, shell, tmp_path, arp, frames):
+    shell(f"ip link set e0 arp {arp}; ip address add 10.9.0.100/32 dev e0")
+    vip = attrs.evolve(VIP4, interface="e0", optional_announcers=("arp",))
+    async with ARP.open(ArpConfig(), make_host(tmp_path)) as announcer, announcer.prepare(vip):
+        async with announcer.announce(vip, make_tenure(group="api"), lambda health: None):
+            assert taken(wire) == frames
+
+
 async def test_announcer_paces_many_addresses(wire: Wire, tmp_path: Path) -> None:
     vips = [VirtualIP(name=f"v{n}", address=ip_address(f"10.9.0.{n}"), group="api") for n in range(10, 160)]
     async with ARP.open(ArpConfig(count=1, rate=256), make_host(tmp_path)) as announcer:

@@ -84,6 +84,35 @@ def test_check_warns_when_answers_leave_elsewhere(written: str, default: str, wa
     assert all(warning in problem.message for problem in found.problems)
 
 
+def describe_on_tunnel(asker, **fields):
+    tunnel = Interface(name="wg0", addresses=(ip_interface("10.7.0.1/24"),), unfit_for_arp="wg0 has no ARP")
+    vip = attrs.evolve(VIPS[0], **fields)
+    facts = attrs.evolve(outlook(vip, api4="wg0"), machine=Machine(interfaces=(tunnel,)), asker=asker)
+    return describe_arp(ArpConfig(), facts)
+
+
+@pytest.mark.parametrize(
+    ("asker", "fields", "severity"),
+    [
+        ("daemon", {"interface": "wg0"}, Severity.ERROR),
+        ("daemon", {}, Severity.ERROR),
+        ("node", {"interface": "wg0"}, Severity.ERROR),
+        ("node", {"address": ip_address("10.7.0.75")}, Severity.ERROR),
+        ("node", {}, Severity.WARNING),  # a laptop whose default route leads into a VPN
+        ("elsewhere", {"interface": "wg0"}, Severity.WARNING),
+    ],
+)
+def test_check_refuses_an_interface_without_arp(asker, fields, severity):
+    found = describe_on_tunnel(asker, **fields)
+    assert [(it.severity, "wg0 has no ARP" in it.message) for it in found.problems] == [(severity, True)]
+    assert found.cannot_hold == ("api4",)
+
+
+def test_check_accepts_such_an_interface_if_arp_is_optional():
+    found = describe_on_tunnel("daemon", interface="wg0", optional_announcers=("arp",))
+    assert (found.lines, found.problems, found.cannot_hold) == ((), (), ())
+
+
 def test_plan_names_the_times_of_announcements() -> None:
     assert describe_arp(ArpConfig(), outlook(*VIPS)).lines == ("GARP+NA at once, +1.1 s, +2.2 s, every 60 s",)
     quick = ArpConfig(count=2, interval=Duration(0.5), refresh=Duration(0))

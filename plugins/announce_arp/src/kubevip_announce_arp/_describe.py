@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from kubevip import Description, Severity
-from kubevip_announce_arp._arp.misplaced import misplaced
+from kubevip_announce_arp._arp.misplaced import explain_unfit, misplaced
 from kubevip_announce_arp._config import (
     UNFENCED_FAILOVER_SECONDS,
     UNFENCED_LIFETIME_SECONDS,
@@ -21,7 +21,7 @@ from kubevip_announce_arp._config import (
 )
 
 if TYPE_CHECKING:
-    from kubevip import Outlook, Problem
+    from kubevip import Outlook, Problem, VirtualIP
 
 
 def describe_address(config: AddressConfig, outlook: Outlook) -> Description:
@@ -66,23 +66,42 @@ def describe_address(config: AddressConfig, outlook: Outlook) -> Description:
 
 def describe_arp(config: ArpConfig, outlook: Outlook) -> Description:
     """Say how the addresses are announced: "GARP+NA at once, +1.1 s, +2.2 s, every 60 s"."""
-    versions = {vip.address.version for vip in outlook.vips}
-    if not versions:
-        return Description()
+    unfit = {vip.name: why for vip in outlook.vips if (why := _find_unfitness(vip, outlook))}
+    refused = [vip for vip in outlook.vips if vip.name in unfit and "arp" not in vip.optional_announcers]
+    announced = [vip for vip in outlook.vips if vip.name not in unfit]
     problems = [
-        vip.places.problem(why, "address", severity=Severity.WARNING)
-        for vip in outlook.vips
-        if (device := outlook.devices.get(vip.name)) and (why := misplaced(outlook.machine, vip, device))
+        vip.places.problem(explain_unfit(vip, unfit[vip.name]), "interface", severity=_rate_unfitness(vip, outlook))
+        for vip in refused
     ]
+    problems += (
+        vip.places.problem(why, "address", severity=Severity.WARNING)
+        for vip in announced
+        if (device := outlook.devices.get(vip.name)) and (why := misplaced(outlook.machine, vip, device))
+    )
     needless = "ARP cannot move this address, because another announcer routes it: remove `arp` from this list"
     problems += (
         vip.places.problem(needless, "announce", severity=Severity.WARNING) for vip in outlook.vips if vip.is_routed
     )
+    versions = {vip.address.version for vip in announced}
     what = "+".join(name for version, name in ((4, "GARP"), (6, "NA")) if version in versions)
     times = ["at once", *(f"+{number * config.interval:.4g} s" for number in range(1, config.count))]
     if config.refresh:
         times.append(f"every {config.refresh:g} s")
-    return Description(lines=(f"{what} {', '.join(times)}",), problems=tuple(problems))
+    lines = (f"{what} {', '.join(times)}",) if announced else ()
+    return Description(lines=lines, problems=tuple(problems), cannot_hold=tuple(vip.name for vip in refused))
+
+
+def _find_unfitness(vip: VirtualIP, outlook: Outlook) -> str:
+    """Return why the interface of a virtual IP has no ARP or NDP; "" if it has them, or does not exist."""
+    interface = outlook.machine.interface(outlook.devices.get(vip.name, ""))
+    return "" if interface is None else interface.unfit_for_arp
+
+
+def _rate_unfitness(vip: VirtualIP, outlook: Outlook) -> Severity:
+    """Return how severe an interface without ARP is. A machine that may be no node only warns of its own interfaces."""
+    is_by_route = vip.interface == "auto" and not outlook.machine.has_subnet_for(vip.address, outlook.devices[vip.name])
+    may_be_elsewhere = outlook.asker == "elsewhere" or (outlook.asker == "node" and is_by_route)
+    return Severity.WARNING if may_be_elsewhere else Severity.ERROR
 
 
 def describe_virtual_routes(config: VirtualRoutesConfig, outlook: Outlook) -> Description:

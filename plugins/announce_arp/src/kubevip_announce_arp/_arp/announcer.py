@@ -27,7 +27,7 @@ from kubevip.status import HistoryRow
 from kubevip_announce_arp._arp.announced import Announced
 from kubevip_announce_arp._arp.bursts import PAUSE_SECONDS, Announcement, Bursts
 from kubevip_announce_arp._arp.marks import HERE, Marks, Sender
-from kubevip_announce_arp._arp.misplaced import misplaced
+from kubevip_announce_arp._arp.misplaced import explain_unfit, misplaced
 from kubevip_announce_arp._arp.other_devices import OtherDevices
 from kubevip_announce_arp._arp.pauses import PauseWatch, UnconfirmedTenures
 from kubevip_announce_arp._arp.schedule import AnnouncementSchedule, ConflictPolicy, Timetable
@@ -162,6 +162,9 @@ class ArpAnnouncer:
 
         :raises AnnounceError: when its interface cannot be used for that.
         """
+        if await self._is_skipped(vip):
+            yield
+            return
         device, vip = await self._placed(vip)
         if not self._devices.machine().has_subnet_for(vip.address, device.name) and not _also_on(vip):
             self._advice[vip.address] = misplaced(await self._devices.machine_with_routes(), vip, device.name)
@@ -218,6 +221,9 @@ class ArpAnnouncer:
 
         :raises AnnounceError: when its interface cannot be used for that.
         """
+        if await self._is_skipped(vip):
+            yield
+            return
         device, vip = await self._placed(vip)
         segment = self._segments.get(device.ifindex)
         if segment is not None:
@@ -265,12 +271,15 @@ class ArpAnnouncer:
             self._make_other_interfaces_due(announced)
         return not vip.address.is_link_local  # a link-local address is stored with its scope, so the lookup misses it
 
+    async def _is_skipped(self, vip: VirtualIP) -> bool:
+        """Return whether a virtual IP wants announcements only where they are possible, and its interface has none."""
+        return "arp" in vip.optional_announcers and bool((await self._devices.find(vip)).unfit_for_arp)
+
     async def _placed(self, vip: VirtualIP) -> tuple[Device, VirtualIP]:
         """Return the interface of a virtual IP, and the virtual IP with the scope that its address has there."""
         device = await self._devices.find(vip)
-        problem = device.unfit_for_arp
-        if problem:
-            raise AnnounceError(f"virtual IP {vip.name}: {problem}; set its `interface`, or do not announce it by arp")
+        if device.unfit_for_arp:
+            raise AnnounceError(explain_unfit(vip, device.unfit_for_arp))
         return device, placed(vip, device)
 
     @property

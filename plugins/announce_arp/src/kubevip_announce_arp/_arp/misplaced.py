@@ -12,6 +12,11 @@ if TYPE_CHECKING:
     from kubevip import Machine, VirtualIP
 
 
+def explain_unfit(vip: VirtualIP, why: str) -> str:
+    """Return the error for a virtual IP whose interface has no ARP or NDP, for the reason `why`."""
+    return f"virtual IP {vip.name}: {why}; set its `interface`, or do not announce it by arp"
+
+
 def misplaced(machine: Machine, vip: VirtualIP, device: str) -> str:
     """Describe the problem of an address on the interface named `device`; return "" if there is none.
 
