@@ -16,6 +16,7 @@ vip: 192.168.0.75
 gratuitousARP: true
 singleNode: false
 startAsLeader: false
+# timing: quick   # fails over sooner than the default, steady; for physical machines on a quiet wired network
 interface: ens192
 addPeersAsBackends: true
 loadBalancers:

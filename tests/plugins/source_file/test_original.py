@@ -157,7 +157,27 @@ def test_reader_understands_the_sample_of_the_first_versions() -> None:
     assert desired.node_name == "server1"
 
 
-def test_file_without_gratuitous_arp_gets_a_warning() -> None:
+@pytest.mark.parametrize(("written", "optional"), [(..., ("arp",)), (None, ("arp",)), (True, ())])
+def test_file_announces_by_arp_unless_it_says_false(written: object, optional: tuple[str, ...]) -> None:
+    desired, warnings = read(variant(gratuitousARP=written))
+    assert (desired.vips[0].announcers, desired.vips[0].optional_announcers) == (("address", "arp"), optional)
+    assert warnings == ()
+
+
+@pytest.mark.parametrize("timing", ["default", {"heartbeat": "100ms", "promise": "1s"}], ids=["name", "times"])
+def test_reader_passes_the_timing_on_to_raft(timing: object) -> None:
+    section = election(read(variant(Timing=timing))[0]).section
+    assert section.data["timing"] == timing
+    assert section.places.at("timing").path == ("Timing",)
+
+
+def test_timing_without_raft_gets_a_warning() -> None:
+    desired, (warning,) = read(variant(timing="steady", singleNode=True))
+    assert election(desired).section.data == {}
+    assert warning.place.path == ("timing",)
+
+
+def test_file_that_turns_gratuitous_arp_off_gets_a_warning() -> None:
     desired, (warning,) = read(variant(gratuitousARP=False))
     assert desired.vips[0].announcers == ("address",)
     assert "neighbours are not told when the address moves" in warning.message

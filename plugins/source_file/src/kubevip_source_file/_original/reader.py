@@ -94,13 +94,13 @@ class _Reader:
         vips: tuple[VirtualIP, ...] = ()
         groups: tuple[Group, ...] = ()
         if file.vip is not None:
-            announcers = ("address", "arp") if file.gratuitous_arp else ("address",)
-            if not file.gratuitous_arp and not file.single_node:
+            announcers = ("address",) if file.gratuitous_arp is False else ("address", "arp")
+            if file.gratuitous_arp is False and not file.single_node:
                 message = (
                     "neighbours are not told when the address moves, and send to the old machine until they ask again, "
-                    "which may take minutes: add gratuitousARP: true"
+                    "which may take minutes: set it to true"
                 )
-                self._problem(message, "vip", severity=Severity.WARNING)
+                self._problem(message, "gratuitousARP", severity=Severity.WARNING)
             vips = (
                 VirtualIP(
                     name=VIP,
@@ -109,6 +109,7 @@ class _Reader:
                     group=VIP,
                     interface=file.interface,
                     announcers=announcers,
+                    optional_announcers=("arp",) if file.gratuitous_arp is None else (),
                     places=self._places_of_vip(),
                 ),
             )
@@ -189,6 +190,9 @@ class _Reader:
         if file.single_node and file.enable_leader_election:
             self._problem("excludes enableLeaderElection; leave one of them out", "singleNode")
         members = tuple(Member(name=peer.id, address=peer.address) for peer, _ in peers)
+        if file.timing is not None and (file.enable_leader_election or file.single_node):
+            message = "has no effect: it applies to raft, which singleNode and enableLeaderElection turn off"
+            self._problem(message, "timing", severity=Severity.WARNING)
         if file.enable_leader_election:
             return _instance("k8s", {}, self.places.below("enableLeaderElection")), members
         if file.single_node:
@@ -206,6 +210,8 @@ class _Reader:
             data["standFirst"] = True
         if file.pki is not None:
             data["pki"] = file.pki
+        if file.timing is not None:
+            data["timing"] = file.timing
         raft = _instance("raft", data, self._places_of_raft(peers))
         checked, problems = members_of(raft)
         self.problems += problems
@@ -230,6 +236,9 @@ class _Reader:
             ("members",): self.places.at("remotePeers"),
             ("standFirst",): self.places.at("startAsLeader"),
             ("pki",): self.places.at("pki"),
+            ("timing",): self.places.at("timing"),
+            ("timing", "heartbeat"): self.places.at("timing", "heartbeat"),
+            ("timing", "promise"): self.places.at("timing", "promise"),
         }
         for index, (_, places) in enumerate(peers):
             inner["members", index] = places.root

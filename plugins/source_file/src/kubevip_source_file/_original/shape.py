@@ -106,10 +106,10 @@ class OriginalFile:
     """The network interface that gets the virtual IP. `auto` chooses the interface whose subnet contains the address,
     or else the interface of the default route.
     """
-    gratuitous_arp: bool = field(default=False, metadata={"key": "gratuitousARP"})
+    gratuitous_arp: bool | None = field(default=None, metadata={"key": "gratuitousARP"})
     """If true, a new holder announces the virtual IP by gratuitous ARP, or by neighbour advertisements for IPv6. If
     false, the holder only assigns the address. Clients may then keep sending to the old machine for minutes after a
-    failover.
+    failover. Without this key, the holder announces the address unless its interface has no ARP, like a tunnel.
     """
     local_peer: Mapping[str, object] | None = None
     """This machine as a member of the raft cluster, with the keys `id`, `address` and `port`."""
@@ -144,6 +144,10 @@ class OriginalFile:
     """The directory with this machine's raft certificates. The default is `/etc/kubevip/pki`. kube-vip does not know
     this key.
     """
+    timing: object = None
+    """How quickly raft replaces a holder that stops responding. The values and the default are those of the key
+    `timing` of the election `raft`, such as `steady` or `quick`. kube-vip does not know this key.
+    """
 
 
 #: The canonical spelling of the keys of each mapping, by the mapping's path. "*" means any list index.
@@ -164,7 +168,9 @@ KEYS: Mapping[Path, tuple[str, ...]] = {
         "packetProject",
         "loadBalancers",
         "pki",
+        "timing",
     ),
+    ("timing",): ("heartbeat", "promise"),
     ("localPeer",): ("id", "address", "port"),
     ("remotePeers", "*"): ("id", "address", "port"),
     ("loadBalancers", "*"): ("name", "type", "port", "bindToVip", "backendPort", "backends", "http"),
