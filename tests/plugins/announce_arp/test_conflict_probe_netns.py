@@ -6,6 +6,7 @@ import logging
 import socket
 import time
 from contextlib import AsyncExitStack
+from functools import partial
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
 
@@ -14,16 +15,17 @@ import pytest
 from anyio import create_task_group, current_time, fail_after, move_on_after, sleep
 from anyio.to_thread import run_sync
 from attrs import evolve
+from tests.plugins.announce_arp.arp_rig import RIVAL
 from tests.support.waiting import until
 
 from kubevip import Duration, Health, Latest, VirtualIP
 from kubevip.errors import AnnounceError
 from kubevip.testing import make_host, make_tenure
 from kubevip_announce_arp._address.assigning.records import read_announced
-from kubevip_announce_arp._arp.marks import HELLO
+from kubevip_announce_arp._arp.marks import HELLO, HOLDING
 from kubevip_announce_arp._config import AddressConfig
 from kubevip_announce_arp.plugin import ADDRESS
-from kubevip_netfilter.frames import announcement, mark_of
+from kubevip_netfilter.frames import announcement, mark_of, probe
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -77,9 +79,9 @@ def probes(wire: Wire, vip: VirtualIP) -> int:
     )
 
 
-async def squat(wire: Wire, vip: VirtualIP, *marks: bytes) -> None:
+async def squat(wire: Wire, vip: VirtualIP, *marks: bytes, mac: bytes | None = None) -> None:
     """Be a neighbour that has the address, and says so whenever it is asked for."""
-    frames = announcement(vip.address, wire.peer_mac, is_router=False, marks=marks)
+    frames = announcement(vip.address, mac or wire.peer_mac, is_router=False, marks=marks)
     while True:
         if await wire.hears(vip.address.packed, 5):
             wire.send(frames[-1])
@@ -183,6 +185,42 @@ async def test_node_waits_for_a_neighbour_when_probes_are_needed(wire: Wire, tmp
                     squatting.cancel_scope.cancel()
         assert is_held.value
         assert not health.value.is_in_use
+
+
+@BOTH
+async def test_latecomer_yields_when_the_first_holder_is_back(wire, shell, tmp_path, vip):
+    """The neighbour is a kubevip in another election, and a network fault hides it for a while."""
+    marks = (mark_of("test", "api"), mark_of("test", "api", "m1"))
+    first_holder = partial(squat, wire, vip, *marks, mac=RIVAL)
+    tenure = make_tenure(group="api")
+
+    async def hold(tasks):
+        async with announcer.prepare(vip), announcer.announce(vip, tenure, tell):
+            tasks.start_soon(first_holder)
+            await sleep(20)
+
+    async with ADDRESS.open(SHORT, host_of(tmp_path, "n1", "n2")) as announcer:
+        async with create_task_group() as tg:
+            tg.start_soon(first_holder)
+            with pytest.raises(AnnounceError, match="free it there"):
+                await claim(announcer, vip)
+            tg.cancel_scope.cancel()
+        async with create_task_group() as tg:
+            with pytest.raises(AnnounceError, match="by 02:00:00:00:bb:01, a kubevip in another election"):
+                await hold(tg)
+            assert str(vip.address) not in await run_sync(shell, "ip address show dev e0")
+            with pytest.raises(AnnounceError, match="free it there"):
+                await claim(announcer, vip, 2)
+            tg.cancel_scope.cancel()
+
+
+@BOTH
+async def test_holder_probes_when_another_machine_wants_its_address(wire, tmp_path, vip):
+    """That machine may run an earlier release, which takes the address in a network fault and never yields."""
+    async with ADDRESS.open(SHORT, make_host(tmp_path)) as announcer, announcer.prepare(vip):
+        async with announcer.announce(vip, make_tenure(group="api"), tell):
+            wire.send(probe(vip.address, RIVAL))
+            assert await wire.hears(HOLDING, 10)
 
 
 def host_of(directory: Path, *marks: str) -> Host:

@@ -70,7 +70,8 @@ class AddressConfig:
     """How many times the node asks the network whether another machine already uses an address, before it assigns the
     address. The range is 0 to 10, and 0 turns this duplicate address detection off. The node skips the probes if a node
     of the same group has already announced the address. If another machine answers, kubevip refuses only that virtual
-    IP, and probes for it again later. 0 also turns `linkCheck` off.
+    IP, and probes for it again later. If a kubevip in another election holds the address too, as after a network fault,
+    one of the two holders gives the address up. 0 turns that off too, and also `linkCheck`.
     """
     probe_interval: Duration = field(default=Duration(0.2))
     """How long the node waits for an answer to each of the `probes`, from `20ms` to `2s`."""

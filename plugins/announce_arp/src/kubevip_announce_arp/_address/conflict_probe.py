@@ -18,7 +18,7 @@ that member has released it, and no probe is sent.
 
 When a node goes on standby for an address, it sends one probe with its mark. A holder that runs kubevip answers by
 announcing the address again. The election's leader and term prove nothing, because the previous leader may have found
-the address in use.
+the address in use. After the claim, `second_holders.py` takes over.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from kubevip import in_turns
 from kubevip_announce_arp._address.in_use import AddressesInUse
 from kubevip_announce_arp._address.known import KnownAddresses
 from kubevip_announce_arp._address.probes import Probe, ask
-from kubevip_announce_arp._arp.marks import Marks, Sender
+from kubevip_announce_arp._arp.marks import HOLDING, Marks, Sender
 from kubevip_announce_arp._arp.segment import Segment, Segments
 from kubevip_announce_arp._sizes import ASKED_AT_ONCE, BATCH, CHUNK_SIZE
 from kubevip_netfilter.frames import probe
@@ -90,12 +90,17 @@ class ConflictProbe:
         self._to_ask: dict[IPAddress, tuple[str, Device]] = {}  # queued standby probes: group and interface
         self._asked: dict[IPAddress, Probe] = {}  # the probes that `ask` is running now
         self._announced_by: dict[IPAddress, bytes] = {}  # the MAC address of the other member that announced it last
+        self._listening: dict[IPAddress, Segment] = {}  # the segment on which each followed address is watched
         self._has_probes = Event()
         self._sending = Lock(fast_acquire=True)
         self.on_announcement: Callable[[IPAddress, bytes], None] = lambda address, hardware_address: None
         """Called when another member announces an address that this node stands by for."""
         self.on_other_announcement: Callable[[IPAddress, bytes], None] = lambda address, hardware_address: None
         """Called when kubevip announces such an address for another cluster, or under another name of the group."""
+        self.on_outside_claim: Callable[[Claim], None] = lambda claim: None
+        """Called when a machine that is not known to be a member claims a followed address, or wants it."""
+        self.on_in_use: Callable[[IPAddress], None] = lambda address: None
+        """Called when a machine answers a probe of `ask`."""
         self.in_use = AddressesInUse(self.ask)
         tasks.start_soon(self.in_use.run)
 
@@ -109,6 +114,15 @@ class ConflictProbe:
         self._announced_by.pop(address, None)
         if address not in self._certain:
             self._record_address(address, is_certain=True)
+
+    def record_loss(self, address: IPAddress) -> None:
+        """Note that a machine outside the election has an address, so that the next claim begins with probes."""
+        self._announced_by.pop(address, None)
+        self._certain.discard(address)
+
+    def find_segment(self, address: IPAddress) -> Segment | None:
+        """Return the segment of a followed address; None if the address cannot be probed for."""
+        return self._listening.get(address)
 
     @contextmanager
     def following(self, vip: VirtualIP, device: Device) -> Generator[None]:
@@ -136,14 +150,24 @@ class ConflictProbe:
             if not +groups:  # no group follows the address any more
                 self._followed.pop(vip.address, None)
                 self._announced_by.pop(vip.address, None)
+                self._stop_listening(vip.address)
 
     def listen_on(self, vip: VirtualIP, device: Device) -> None:
         """Listen for the announcements of a followed address on its interface, also when that was created again."""
+        self._stop_listening(vip.address)
         try:
-            self._segments.opened(device)
+            segment = self._segments.opened(device)
+            segment.watch(vip.address)
         except OSError as error:  # `ask` reports the error if a probe is needed
             _logger.debug("device=%s: no raw socket: %s", device.name, error)
+        else:
+            self._listening[vip.address] = segment
         self._standing_by.setdefault(vip.group, {})[vip.address] = device
+
+    def _stop_listening(self, address: IPAddress) -> None:
+        segment = self._listening.pop(address, None)
+        if segment is not None:
+            segment.unwatch(address)
 
     def unheard(self) -> tuple[str, ...]:
         """Return the addresses that no member has announced, although a member holds other addresses of their group.
@@ -228,7 +252,9 @@ class ConflictProbe:
 
     def _on_claim(self, claim: Claim) -> None:
         """Handle another machine's announcement or probe: fail a running probe, and learn who holds the address."""
-        if claim.is_probe and claim.marks:  # from a standby node
+        if claim.is_probe and claim.marks:  # from a standby node, or from another holder
+            if HOLDING in claim.marks:
+                self.on_outside_claim(claim)
             return
         groups = self._followed.get(claim.address, ()) if claim.marks else ()
         senders = {group: self._marks.sender(group, claim.marks) for group in groups}
@@ -237,10 +263,12 @@ class ConflictProbe:
             self.on_announcement(claim.address, claim.hardware_address)
         elif senders:
             self.on_other_announcement(claim.address, claim.hardware_address)
-        asked = self._asked.get(claim.address)
-        # This node holds the group, so no other member has the address. A member's claim must be a delayed frame.
-        if asked is not None and Sender.MEMBER not in senders.values():
-            asked.answer(claim)
+        # If this node holds the group, no other member has the address. A member's claim must be a delayed frame.
+        if Sender.MEMBER not in senders.values():
+            self.on_outside_claim(claim)
+            if claim.address in self._asked:
+                self._asked[claim.address].answer(claim)
+                self.on_in_use(claim.address)
         if claim.is_probe or not senders:
             return
         if Sender.MEMBER in senders.values():

@@ -75,6 +75,12 @@ class _Wanted:
     scope: CancelScope
     refusal: AnnounceError | None = None
 
+    def refuse(self, error: AnnounceError) -> None:
+        """Cancel the body of `cancel_on_conflict`, which then raises the first such error."""
+        if self.refusal is None:
+            self.refusal = error
+            self.scope.cancel()
+
 
 class LocalConflicts:
     """Refuses virtual IPs that another owner on this machine has or gets. In the event-loop thread only.
@@ -156,6 +162,11 @@ class LocalConflicts:
         if wanted.scope.cancelled_caught and wanted.refusal is not None:
             raise wanted.refusal
 
+    def refuse(self, address: IPAddress, error: AnnounceError) -> None:
+        """End `cancel_on_conflict` for an address, because it has an owner on another machine."""
+        for wanted in self._wanted.get(address, ()):
+            wanted.refuse(error)
+
     def on_event(self, event: AddressEvent | Device | None) -> None:
         """Check for conflicts after a netlink event. None means that any address may have changed."""
         if event is None:
@@ -169,6 +180,4 @@ class LocalConflicts:
             try:
                 self.refuse_if_on_interface(wanted.vip)
             except AnnounceError as error:
-                if wanted.refusal is None:
-                    wanted.refusal = error
-                    wanted.scope.cancel()
+                wanted.refuse(error)

@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 #: They name no cluster, because the reply of any such node proves that the link works.
 HELLO = mark_of("", "hello")
 HERE = mark_of("", "here")
+#: The mark of a probe whose sender holds the address itself, and looks for a second holder.
+HOLDING = mark_of("", "holding")
 
 
 class Sender(enum.Enum):

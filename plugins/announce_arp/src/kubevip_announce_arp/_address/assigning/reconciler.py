@@ -174,6 +174,10 @@ class AddressReconciler:
         held = self._held.get(address)
         return held is not None and held.state is State.UP and held.tenure.remaining_seconds > 0
 
+    def find_held(self, address: IPAddress) -> Held | None:
+        """Return the address if it is ADDING, UP or MISSING."""
+        return self._held.get(address)
+
     def list_held(self, tenures: Container[Tenure] | None = None) -> list[IPAddress]:
         """Return the addresses that are ADDING, UP or MISSING; in some tenures, or in any."""
         return [address for address, held in self._held.items() if tenures is None or held.tenure in tenures]
