@@ -299,6 +299,13 @@ async def test_optional_announcer_works_where_it_can(wire, shell, tmp_path, arp,
             assert taken(wire) == frames
 
 
+@pytest.mark.parametrize("optional", [(), ("arp",)], ids=["required", "optional"])
+async def test_only_a_required_announcer_hands_over(wire, tmp_path, optional):
+    vip = attrs.evolve(VIP4, optional_announcers=optional)
+    async with ARP.open(ArpConfig(), make_host(tmp_path)) as announcer, announcer.prepare(vip):
+        assert announcer.skips_handover == bool(optional)
+
+
 async def test_announcer_paces_many_addresses(wire: Wire, tmp_path: Path) -> None:
     vips = [VirtualIP(name=f"v{n}", address=ip_address(f"10.9.0.{n}"), group="api") for n in range(10, 160)]
     async with ARP.open(ArpConfig(count=1, rate=256), make_host(tmp_path)) as announcer:

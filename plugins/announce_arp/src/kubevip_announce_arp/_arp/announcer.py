@@ -90,6 +90,7 @@ class ArpAnnouncer:
         # The tenure and the time of each address that `raise_all` has announced, until its task enters `announce`.
         self._announced_in_batch: dict[IPAddress, tuple[Tenure, float]] = {}
         self._prepared: dict[IPAddress, int] = {}  # the index of the interface that each is to be announced on
+        self._required: set[IPAddress] = set()  # the prepared addresses for which this announcer is not optional
         self._timetable: Timetable[Announced] = Timetable()
         self._changed = Event()
         self._segments = Segments(
@@ -125,6 +126,11 @@ class ArpAnnouncer:
     def status(self) -> Mapping[str, object]:
         """Return how often another machine claimed an address that is held here."""
         return {"conflicts": self._conflict_count}
+
+    @property
+    def skips_handover(self) -> bool:
+        """Whether no address requires this announcer. The next version may then not open it, and must not await it."""
+        return not self._required
 
     @asynccontextmanager
     async def hand_over(self, seconds: float) -> AsyncGenerator[Callable[[], Handover]]:
@@ -172,11 +178,14 @@ class ArpAnnouncer:
         try:
             self._frames_of(vip, segment)
             self._prepared[vip.address] = device.ifindex
+            if "arp" not in vip.optional_announcers:
+                self._required.add(vip.address)
             yield
         finally:
             self._advice.pop(vip.address, None)
             segment.unwatch(vip.address)
             self._prepared.pop(vip.address, None)
+            self._required.discard(vip.address)
             self._announced_in_batch.pop(vip.address, None)
 
     async def raise_all(self, led: Sequence[tuple[VirtualIP, Tenure]]) -> Collection[str]:
