@@ -28,7 +28,7 @@ from kubevip_election_raft._consensus.values.entries import MemberRecord
 from kubevip_election_raft._consensus.values.initial_cluster import InitialCluster
 from kubevip_election_raft._consensus.values.messages import Goodbye, Message, Offer, Process
 from kubevip_election_raft._consensus.values.ready import Outgoing, Ready
-from kubevip_election_raft._consensus.values.timing import DEFAULT
+from kubevip_election_raft._consensus.values.timing import QUICK
 from kubevip_election_raft._disk.storage import Storage
 from kubevip_election_raft._wire.codec import VERSIONS, Decoder
 from kubevip_election_raft._wire.identity import Identity
@@ -51,7 +51,7 @@ class Member:
         own = Endpoint(address=ip_address("127.0.0.1"), port=Port(1))
         initial = InitialCluster(voters=tuple(MemberRecord(name=voter) for voter in NAMES))
         self.node = Node(
-            process=self.process, initial=initial, timing=DEFAULT, saved=saved, rng=Random(name), now=cluster.now
+            process=self.process, initial=initial, timing=QUICK, saved=saved, rng=Random(name), now=cluster.now
         )
         self.identity = Identity(process=self.process, cluster="c", own=own, software="")
         self.offers = tuple(Offer(group=f"vip{number}") for number in range(cluster.groups))

@@ -23,7 +23,7 @@ from kubevip_election_raft._consensus.values.entries import (
 from kubevip_election_raft._consensus.values.initial_cluster import InitialCluster
 from kubevip_election_raft._consensus.values.messages import Introduction, Message, Offer
 from kubevip_election_raft._consensus.values.ready import Outgoing, Ready, SoftState
-from kubevip_election_raft._consensus.values.timing import DEFAULT, Timing
+from kubevip_election_raft._consensus.values.timing import QUICK, Timing
 from kubevip_election_raft._wire.codec import Decoder, Frame, GreetingEnvelope
 
 
@@ -69,7 +69,7 @@ class Group:
         self,
         size: int = 3,
         *,
-        timing: Timing = DEFAULT,
+        timing: Timing = QUICK,
         told: Callable[[str, str], None] = lambda name, line: None,
         disks: dict[str, Saved] | None = None,
         stands_first: str | None = None,

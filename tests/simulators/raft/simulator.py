@@ -43,9 +43,9 @@ from tests.simulators.raft.faults import World
 from tests.simulators.raft.scenarios import Scenario
 
 from kubevip_election_raft._consensus.node import Node
-from kubevip_election_raft._consensus.values.timing import DEFAULT, RELAXED, STEADY, Timing
+from kubevip_election_raft._consensus.values.timing import QUICK, RELAXED, STEADY, Timing
 
-TIMINGS = {"steady": (STEADY,), "mixed": (STEADY, STEADY, RELAXED, DEFAULT)}
+TIMINGS = {"steady": (STEADY,), "mixed": (STEADY, STEADY, RELAXED, QUICK)}
 
 
 def failures(

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from attrs import evolve, field, frozen
 
 from kubevip import CertificateSource, Duration, IPAddress, MemberName, Port
-from kubevip_election_raft._consensus.values.timing import DEFAULT, FAST, RELAXED, STEADY, Timing
+from kubevip_election_raft._consensus.values.timing import FAST, QUICK, RELAXED, STEADY, Timing
 
 if TYPE_CHECKING:
     from kubevip_election_raft._consensus.values.entries import MemberRecord
@@ -66,10 +66,11 @@ class MemberConfig:
 class Profile(enum.Enum):
     """A tested pair of heartbeat and promise."""
 
-    DEFAULT = "default"
-    FAST = "fast"
-    RELAXED = "relaxed"
     STEADY = "steady"
+    RELAXED = "relaxed"
+    QUICK = "quick"
+    FAST = "fast"
+    DEFAULT = "default"  # another name of `quick`, and the only one that 0.7.0 reads
 
 
 @frozen(kw_only=True)
@@ -96,7 +97,7 @@ class TimingConfig:
         return Timing(heartbeat_seconds=self.heartbeat, promise_seconds=self.promise)
 
 
-_TIMINGS = {Profile.DEFAULT: DEFAULT, Profile.FAST: FAST, Profile.RELAXED: RELAXED, Profile.STEADY: STEADY}
+_TIMINGS = {Profile.QUICK: QUICK, Profile.FAST: FAST, Profile.RELAXED: RELAXED, Profile.STEADY: STEADY}
 
 
 @frozen(kw_only=True)
@@ -163,12 +164,13 @@ class RaftConfig:
     """
     port: Port = DEFAULT_PORT
     """The TCP port on which the members listen, unless a member has its own `port`."""
-    timing: Profile | TimingConfig = Profile.DEFAULT
+    timing: Profile | TimingConfig | None = None
     """How quickly a holder that stops responding is replaced. `steady` sends a heartbeat every 200 ms and replaces a
     holder after 2,900 ms, which suits virtual machines, small boards and busy networks. `relaxed` uses 250 ms and 1,200
-    ms. `default` uses 50 ms and 180 ms, for physical machines on a quiet wired network. `fast` uses 10 ms and 45 ms,
-    and is refused unless kubevip may use real-time scheduling and the kernel tick is 4 ms or less. You can also give
-    both times yourself. `kubevip init` writes `{heartbeat: 200ms, promise: 2900ms}`, which is the same as `steady`.
+    ms. `quick` uses 50 ms and 180 ms, for physical machines on a quiet wired network; `default` is another name for
+    it. `fast` uses 10 ms and 45 ms, and is refused unless kubevip may use real-time scheduling and the kernel tick is 4
+    ms or less. You can also give both times yourself: `{heartbeat: 200ms, promise: 2900ms}` is the same as `steady`.
+    Without this key, the timing is `steady`, or `quick` if you set `groupFile` or `manifest`.
     """
     pki: Path | None = field(default=None, validator=_check_path)
     """The absolute path of the directory with this machine's `ca.crt`, `tls.crt` and `tls.key`. The default is
@@ -283,9 +285,18 @@ class RaftConfig:
         return self.pki or DEFAULT_PKI
 
     @property
+    def chosen_timing(self) -> Profile | TimingConfig:
+        """The timing that applies, whether `timing` names it or not. It is never `Profile.DEFAULT`."""
+        if self.timing is None:
+            # With `steady`, a Kubernetes cluster of two nodes would need much longer to recover from a crash.
+            return Profile.QUICK if self.group_file or self.manifest else Profile.STEADY
+        return Profile.QUICK if self.timing is Profile.DEFAULT else self.timing
+
+    @property
     def time_spans(self) -> Timing:
         """The timing values that `timing` stands for."""
-        return _TIMINGS[self.timing] if isinstance(self.timing, Profile) else self.timing.timing
+        chosen = self.chosen_timing
+        return _TIMINGS[chosen] if isinstance(chosen, Profile) else chosen.timing
 
 
 def is_live_change(old: RaftConfig, new: RaftConfig, node_name: str) -> bool:

@@ -364,7 +364,7 @@ class _Member:
                     self._node.roster.introductions.listed = applied.records
                     self.transport.set_listed(endpoints_of(applied.records))
                     self._listen(tg, stack)
-                if applied.timing != before.timing:
+                if applied.chosen_timing != before.chosen_timing:
                     await scheduling.aclose()
                     self._reporter.calibration = await scheduling.enter_async_context(
                         calibrate(applied, self._start.host, self._storage)

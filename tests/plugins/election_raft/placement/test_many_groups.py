@@ -16,7 +16,7 @@ from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.state.overload import CALM_SECONDS, LATE_TICKS, Overload
 from kubevip_election_raft._consensus.values.entries import MemberRecord
 from kubevip_election_raft._consensus.values.sizes import BATCH_SECONDS, NEW_GROUPS_PER_BATCH
-from kubevip_election_raft._consensus.values.timing import DEFAULT
+from kubevip_election_raft._consensus.values.timing import QUICK
 from kubevip_election_raft._report.notices import Notices
 
 CALM = Scenario(loss=0.0, duplication=0.0, slow=0.0, skew=0.0, groups=1000, disk=(0.001,))
@@ -103,19 +103,19 @@ def test_member_forgets_the_lateness_of_its_start() -> None:
         group["n2"]._note_lateness(0.1, group.now + late)
     assert group["n2"].roster.offers.is_overloaded
     group.offer("n2")
-    assert (group["n2"].roster.offers.is_overloaded, group["n2"].timing) == (False, DEFAULT)
+    assert (group["n2"].roster.offers.is_overloaded, group["n2"].timing) == (False, QUICK)
 
 
 def test_member_asks_for_usual_promises_when_it_keeps_up_again() -> None:
-    overload = Overload(DEFAULT)
+    overload = Overload(QUICK)
     assert not any(overload.record_delay(0.1, now) for now in range(LATE_TICKS - 1))
     assert not overload.record_delay(0.15, LATE_TICKS - 1.9)  # the same pause
     assert overload.record_delay(0.1, LATE_TICKS)
-    assert overload.timing == DEFAULT.for_lateness(0.1)
+    assert overload.timing == QUICK.for_lateness(0.1)
     assert overload.timing.slack_seconds >= 0.1
     assert not overload.record_delay(0.0, LATE_TICKS + CALM_SECONDS)
     assert overload.record_delay(0.0, LATE_TICKS + CALM_SECONDS + 0.1)
-    assert overload.timing is DEFAULT
+    assert overload.timing is QUICK
 
 
 def test_groups_keep_one_lease_while_a_voter_restarts() -> None:

@@ -9,7 +9,7 @@ from kubevip_election_raft._consensus.values.entries import HardState, MemberRec
 from kubevip_election_raft._consensus.values.initial_cluster import InitialCluster
 from kubevip_election_raft._consensus.values.messages import Offer, VoteRequest, VoteResponse
 from kubevip_election_raft._consensus.values.ready import Ready
-from kubevip_election_raft._consensus.values.timing import DEFAULT
+from kubevip_election_raft._consensus.values.timing import QUICK
 
 DISK_IDS = {"n1": 11, "n2": 12, "n3": 13, "n4": 14}
 
@@ -30,7 +30,7 @@ def newcomer(name: str = "n1", records: tuple[MemberRecord, ...] = THREE, saved:
     node = Node(
         process=process(name),
         initial=InitialCluster(voters=records, asks=True),
-        timing=DEFAULT,
+        timing=QUICK,
         saved=saved or Saved(hard_state=HardState(disk_id=DISK_IDS[name])),
         rng=NoChance(),
         now=0.0,

@@ -38,7 +38,7 @@ from kubevip_election_raft._consensus.values.entries import (
 from kubevip_election_raft._consensus.values.epoch import EPOCH_STEP, count_of, joining, members_of, recovered
 from kubevip_election_raft._consensus.values.messages import Introduction
 from kubevip_election_raft._consensus.values.ready import Ready
-from kubevip_election_raft._consensus.values.timing import ALONE_PROMISE_SECONDS, DEFAULT
+from kubevip_election_raft._consensus.values.timing import ALONE_PROMISE_SECONDS, QUICK
 from kubevip_election_raft._disk.storage import Storage, StorageError
 from kubevip_election_raft._election import RaftElection
 from kubevip_election_raft._group_file.link import GroupFileChangedError, open_link
@@ -183,7 +183,7 @@ def test_single_member_keeps_its_groups_when_another_is_added(*, answers: bool) 
     assert group["n1"].roster.quorum == 2
     group.advance(0.1, delivers=False)
     assert group["n1"].state.holdings["g"].tenure == before.tenure
-    assert group["n1"].state.holdings["g"].until <= group.now - 0.1 + DEFAULT.for_only_member().lease_seconds
+    assert group["n1"].state.holdings["g"].until <= group.now - 0.1 + QUICK.for_only_member().lease_seconds
     group.advance(ALONE_PROMISE_SECONDS, delivers=answers)
     assert group.holders == (["n1"] if answers else [])
     if answers:

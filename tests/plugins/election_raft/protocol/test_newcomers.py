@@ -47,13 +47,13 @@ from kubevip_election_raft._consensus.values.messages import (
     VoteResponse,
 )
 from kubevip_election_raft._consensus.values.ready import Ready, Role
-from kubevip_election_raft._consensus.values.timing import DEFAULT
+from kubevip_election_raft._consensus.values.timing import QUICK
 from kubevip_election_raft._report import status
 from kubevip_election_raft._report.notices import Notices, describe_others, describe_wait
 from kubevip_election_raft._report.status import count_voters_heard
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
 
-P = DEFAULT.promise_seconds
+P = QUICK.promise_seconds
 
 
 def born(*names: str, **disk_ids: int) -> tuple[MemberRecord, ...]:
@@ -80,7 +80,7 @@ def test_new_member_does_not_vote_before_it_met_a_peer() -> None:
     node.tick(100.0)
     assert node.state.role is Role.FOLLOWER
     answer = ask_for_vote(node, "n2", 1, 100.0)
-    assert (answer.is_granted, answer.wait_seconds) == (False, DEFAULT.heartbeat_seconds)
+    assert (answer.is_granted, answer.wait_seconds) == (False, QUICK.heartbeat_seconds)
     assert node.raft.term == 0  # who has no vote raises no term either
 
 
@@ -327,7 +327,7 @@ def test_copy_counts_only_when_the_log_names_its_disk() -> None:
     assert not is_committed_with("n3")
     assert is_committed_with("n2")
     for _ in range(2):  # the first heartbeat says where the group goes
-        now += DEFAULT.heartbeat_seconds
+        now += QUICK.heartbeat_seconds
         save(node, node.tick(now), now)
     assert node.records == born("n1", "n2", "n3")
     assert is_committed_with("n3")

@@ -13,9 +13,9 @@ from kubevip_election_raft._candidates import _cause_of
 from kubevip_election_raft._consensus.values.entries import Entry, HardState, MemberRecord, NoOp, Saved, SetMembers
 from kubevip_election_raft._consensus.values.messages import Offer, VoteRequest, VoteResponse
 from kubevip_election_raft._consensus.values.ready import Ready, Role
-from kubevip_election_raft._consensus.values.timing import DEFAULT, FAST, RELAXED, Timing
+from kubevip_election_raft._consensus.values.timing import FAST, QUICK, RELAXED, Timing
 
-P = DEFAULT.promise_seconds
+P = QUICK.promise_seconds
 
 
 def no_op(term: int) -> Entry:
@@ -24,7 +24,7 @@ def no_op(term: int) -> Entry:
 
 
 @pytest.mark.parametrize("size", [3, 5, 7])
-@pytest.mark.parametrize("timing", [DEFAULT, FAST, RELAXED])
+@pytest.mark.parametrize("timing", [QUICK, FAST, RELAXED])
 def test_first_start_has_one_leader_within_two_promises(size: int, timing: Timing) -> None:
     for seed in range(10):
         group = Group(size, timing=timing, rng=lambda name, seed=seed: Random(f"{seed}{name}"))
@@ -53,7 +53,7 @@ def test_killed_leader_is_succeeded_after_one_promise(knows: bool) -> None:
         if knows:
             for name in ("n2", "n3"):
                 group.do(name, lambda node, now: node.disconnected("n1", now))
-        group.advance(P + DEFAULT.jitter_seconds)
+        group.advance(P + QUICK.jitter_seconds)
         assert group.leaders == group.holders == ["n2"]
         assert group["n2"].raft.term == 2
         failover = group["n2"].state.holdings["g"].failover

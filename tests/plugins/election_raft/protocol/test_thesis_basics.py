@@ -32,7 +32,7 @@ from kubevip_election_raft._consensus.values.messages import (
     VoteResponse,
 )
 from kubevip_election_raft._consensus.values.ready import Ready, Role
-from kubevip_election_raft._consensus.values.timing import DEFAULT, FAST, RELAXED, Timing
+from kubevip_election_raft._consensus.values.timing import FAST, QUICK, RELAXED, Timing
 
 # 3.3 Terms
 
@@ -196,7 +196,7 @@ def test_3_4_candidates_retry_a_split_vote_at_random_times() -> None:
         assert group["n1"].state.role is Role.FOLLOWER
         waits.add(group["n1"].deadline - group.now)
     assert len(waits) == 20
-    assert min(waits) >= DEFAULT.rank_seconds
+    assert min(waits) >= QUICK.rank_seconds
     assert max(waits) <= P
 
 
@@ -402,9 +402,7 @@ def test_3_8_new_disk_id_is_saved_before_anything_is_sent() -> None:
         process = Process(name="n1", incarnation=1, disk_id=7)
         members = ("n1", "n2", "n3")
         disk = Saved(hard_state=saved)
-        node = Node(
-            process=process, initial=initial_cluster(members), timing=DEFAULT, saved=disk, rng=Random(1), now=0.0
-        )
+        node = Node(process=process, initial=initial_cluster(members), timing=QUICK, saved=disk, rng=Random(1), now=0.0)
         return node.offer((Offer(group="g"),), 0.0)
 
     assert first(before) == Ready(hard_state=evolve(before, disk_id=7))
@@ -423,7 +421,7 @@ def test_3_8_nothing_is_saved_at_rest() -> None:
 # 3.9 Timing
 
 
-@pytest.mark.parametrize("timing", [DEFAULT, FAST, RELAXED])
+@pytest.mark.parametrize("timing", [QUICK, FAST, RELAXED])
 def test_3_9_promise_outlasts_several_heartbeats(timing: Timing) -> None:
     assert timing.promise_seconds >= 3 * timing.heartbeat_seconds
     assert timing.lease_seconds > 2 * timing.heartbeat_seconds

@@ -7,9 +7,9 @@ from tests.simulators.raft.group import Group, fresh
 from kubevip_election_raft._consensus.values.entries import Entry, HardState, NoOp, Place, Placed, Process, Saved
 from kubevip_election_raft._consensus.values.messages import AppendEntries, PreVoteResponse, VoteRequest, VoteResponse
 from kubevip_election_raft._consensus.values.ready import Role
-from kubevip_election_raft._consensus.values.timing import DEFAULT
+from kubevip_election_raft._consensus.values.timing import QUICK
 
-P = DEFAULT.promise_seconds
+P = QUICK.promise_seconds
 
 
 def entry(term: int, index: int, group: str | None = None) -> Entry:

@@ -15,7 +15,7 @@ from kubevip import Duration, Interface, Machine, Outlook, Port, Severity
 from kubevip_election_raft._config import MemberConfig, Profile, RaftConfig, TimingConfig
 from kubevip_election_raft._consensus.values.entries import Entry, SetMembers
 from kubevip_election_raft._consensus.values.ready import Ready
-from kubevip_election_raft._consensus.values.timing import DEFAULT, FAST, RELAXED, STEADY, Timing
+from kubevip_election_raft._consensus.values.timing import FAST, QUICK, RELAXED, STEADY, Timing
 from kubevip_election_raft._disk.storage import Storage
 from kubevip_election_raft.plugin import RAFT
 
@@ -39,7 +39,7 @@ def test_plan_of_three() -> None:
     description = RAFT.describe(config(insecure=True), outlook())
     assert description.lines == (
         "n2 of n1 n2 n3, quorum 2, listens 192.168.0.71:10000/tcp (plain TCP)",
-        "client waits: stop 15 ms, node lost 170-250 ms; no quorum = no VIP",
+        "client waits: stop 15 ms, node lost 2890-3570 ms; no quorum = no VIP",
     )
     assert description.firewall == ("in 10000/tcp from 192.168.0.70 192.168.0.72",)
     assert description.problems == ()
@@ -178,7 +178,9 @@ def test_names_that_no_frame_can_carry_are_refused(name: str) -> None:
 @pytest.mark.parametrize(
     ("timing", "spans"),
     [
-        (Profile.DEFAULT, DEFAULT),
+        (None, STEADY),
+        (Profile.QUICK, QUICK),
+        (Profile.DEFAULT, QUICK),
         (Profile.FAST, FAST),
         (Profile.RELAXED, RELAXED),
         (Profile.STEADY, STEADY),
@@ -191,6 +193,19 @@ def test_names_that_no_frame_can_carry_are_refused(name: str) -> None:
 )
 def test_profile_stands_for_time_spans(timing: Profile | TimingConfig, spans: Timing) -> None:
     assert config(timing=timing).time_spans == spans
+
+
+@pytest.mark.parametrize(
+    ("keys", "spans"),
+    [
+        ({"group_file": Path("/run/group.json")}, QUICK),
+        ({"join": ip_address("192.0.2.1"), "manifest": Path("/manifests/kubevip.yaml")}, QUICK),
+        ({"join": ip_address("192.0.2.1")}, STEADY),
+        ({"group_file": Path("/run/group.json"), "timing": Profile.STEADY}, STEADY),
+    ],
+)
+def test_only_kubernetes_members_are_quick_by_default(keys, spans) -> None:
+    assert RaftConfig(**keys).time_spans == spans
 
 
 @pytest.mark.parametrize(
@@ -207,14 +222,14 @@ def test_time_spans_that_do_not_fit_together_are_refused(heartbeat: float, promi
 
 
 def test_figures_of_the_profiles() -> None:
-    assert [round(it.lease_seconds * 1000, 1) for it in (DEFAULT, FAST, RELAXED)] == [150.0, 37.5, 1000.0]
-    assert [round(it.rank_seconds * 1000, 1) for it in (DEFAULT, FAST)] == [40.0, 10.0]
-    assert [round(it.jitter_seconds * 1000, 1) for it in (DEFAULT, FAST)] == [20.0, 5.0]
+    assert [round(it.lease_seconds * 1000, 1) for it in (QUICK, FAST, RELAXED)] == [150.0, 37.5, 1000.0]
+    assert [round(it.rank_seconds * 1000, 1) for it in (QUICK, FAST)] == [40.0, 10.0]
+    assert [round(it.jitter_seconds * 1000, 1) for it in (QUICK, FAST)] == [20.0, 5.0]
 
 
 @pytest.mark.parametrize(("sync", "promise"), [(0.001, 0.18), (0.045, 0.18), (0.05, 0.2), (100.0, 60.0)])
 def test_promise_is_never_below_four_syncs(sync: float, promise: float) -> None:
-    assert DEFAULT.for_disk(sync).promise_seconds == promise
+    assert QUICK.for_disk(sync).promise_seconds == promise
 
 
 @pytest.mark.parametrize("cluster", ["", "a\nb", "x" * 254])

@@ -176,7 +176,7 @@ async def test_state_of_another_cluster_is_refused(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("timing", "priorities"),
     [
-        (Profile.DEFAULT, [1]),
+        (Profile.QUICK, [1]),
         (Profile.FAST, [10]),
         (Profile.RELAXED, []),
         (Profile.STEADY, [1]),

@@ -104,7 +104,7 @@ async def test_only_member_begins_to_listen_when_its_file_lists_more(tmp_path) -
 
 @pytest.mark.parametrize(
     ("timing", "seconds"),
-    [(Profile.DEFAULT, 0.6), (TimingConfig(heartbeat=Duration(0.05), promise=Duration(0.45)), 0.45)],
+    [(Profile.QUICK, 0.6), (TimingConfig(heartbeat=Duration(0.05), promise=Duration(0.45)), 0.45)],
 )
 async def test_member_without_real_time_lengthens_only_the_default(timing, seconds, tmp_path, caplog) -> None:
     async with RAFT.open(config(1, timing=timing), make_host(tmp_path)) as election:
@@ -119,7 +119,7 @@ async def test_member_without_real_time_lengthens_only_the_default(timing, secon
 async def test_doctor_names_the_refusal_that_the_daemon_met(tmp_path) -> None:
     status = {"elections": [{"is_real_time": False}]}
     outlook = Outlook(node_name="n1", instance="default", machine=Machine(), state_dir=tmp_path, status=status)
-    (finding,) = [it for it in await examine(config(1, timing=Profile.DEFAULT), outlook) if "real-time" in it.fact]
+    (finding,) = [it for it in await examine(config(1, timing=Profile.QUICK), outlook) if "real-time" in it.fact]
     assert finding.fact == "real-time scheduling is refused"
     assert "600 ms instead of 180" in finding.consequence
 

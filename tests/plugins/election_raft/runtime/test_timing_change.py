@@ -7,10 +7,10 @@ from tests.simulators.raft.group import Group
 from tests.simulators.raft.scenarios import HARMS, Scenario
 from tests.simulators.raft.simulator import World
 
-from kubevip_election_raft._consensus.values.timing import DEFAULT, FAST, RELAXED
+from kubevip_election_raft._consensus.values.timing import FAST, QUICK, RELAXED
 
 
-@pytest.mark.parametrize(("old", "new"), [(DEFAULT, RELAXED), (RELAXED, DEFAULT), (RELAXED, FAST), (FAST, RELAXED)])
+@pytest.mark.parametrize(("old", "new"), [(QUICK, RELAXED), (RELAXED, QUICK), (RELAXED, FAST), (FAST, RELAXED)])
 def test_no_lease_lapses_on_the_way_to_another_timing(old, new) -> None:
     group = Group(3, timing=old)
     group.advance(4 * old.promise_seconds + 0.07)

@@ -17,7 +17,7 @@ from kubevip_election_raft._consensus.state.lost_disks import SILENCE_SECONDS
 from kubevip_election_raft._consensus.values.entries import NO_DISK, Grant, MemberRecord, Process
 from kubevip_election_raft._consensus.values.messages import Introduction, PromiseResponse
 from kubevip_election_raft._consensus.values.ready import Failover
-from kubevip_election_raft._consensus.values.timing import DEFAULT
+from kubevip_election_raft._consensus.values.timing import QUICK
 from kubevip_election_raft._report.cluster_records import ClusterRecords
 from kubevip_election_raft._report.notices import describe_others
 from kubevip_election_raft._report.remedies import describe_lost_quorum, describe_other_disks
@@ -360,7 +360,7 @@ def test_survivor_is_told_to_join_without_certificates():
 
 
 def test_holder_ignores_the_answer_to_another_disk():
-    holder = Holder(Process(name="n1", incarnation=1, disk_id=7), DEFAULT)
+    holder = Holder(Process(name="n1", incarnation=1, disk_id=7), QUICK)
     holder.set_voters(["n2"], 0, 0.0)
     failover = Failover(why="first", silent_since=None, stood_at=0.0)
     holder.place(["g"], Grant(term=1, index=1), failover, is_committed=True, now=0.0)

@@ -59,16 +59,16 @@ async def calibrate(config: RaftConfig, host: Host, storage: Storage) -> AsyncGe
     :raises NotPermittedError: when the machine cannot keep `timing: fast`.
     :raises ElectionError: when the disk refuses.
     """
-    is_fast = config.timing is Profile.FAST and sys.platform == "linux"
+    is_fast = config.chosen_timing is Profile.FAST and sys.platform == "linux"
     if is_fast and (tick := clock_getres(CLOCK_MONOTONIC_COARSE)) > COARSEST_TICK_SECONDS:
         raise NotPermittedError(
             f"timing fast: this kernel's tick is {tick * 1000:.0f} ms, and short leases need 4 ms or less: "
-            "use timing default"
+            "use timing quick"
         )
     priority = priority_for(config)
     wanted = config.time_spans
     # `steady` keeps its leases without real-time scheduling, so a refusal is no problem. It asks for that only because
-    # a stop or a crash then interrupts clients as briefly on a busy machine as with the default timing.
+    # a stop or a crash then interrupts clients as briefly on a busy machine as with `quick`.
     asked_priority = FIFO_PRIORITY if wanted is STEADY else priority
     async with host.urgent(asked_priority) if asked_priority else nullcontext() as is_granted:
         is_real_time = is_granted if priority else None
@@ -76,7 +76,7 @@ async def calibrate(config: RaftConfig, host: Host, storage: Storage) -> AsyncGe
             if is_fast:
                 raise NotPermittedError(
                     "timing fast: this process may not run as SCHED_FIFO: give it CAP_SYS_NICE "
-                    f"(systemd: CapabilityBoundingSet=), or LimitRTPRIO={priority}, or use timing default"
+                    f"(systemd: CapabilityBoundingSet=), or LimitRTPRIO={priority}, or use timing quick"
                 )
             wanted = timing_without_real_time(config)
             logger.warning("real-time scheduling is refused: %s", describe_refusal(config))
@@ -90,13 +90,13 @@ def priority_for(config: RaftConfig) -> int:
     """Return the real-time priority that a member asks for; 0 if it needs none."""
     if config.time_spans.promise_seconds > LONGEST_URGENT_PROMISE_SECONDS:
         return 0
-    return FAST_FIFO_PRIORITY if config.timing is Profile.FAST else FIFO_PRIORITY
+    return FAST_FIFO_PRIORITY if config.chosen_timing is Profile.FAST else FIFO_PRIORITY
 
 
 def timing_without_real_time(config: RaftConfig) -> Timing:
-    """Return the timing without real-time scheduling: longer promises for the default profile, else unchanged."""
+    """Return the timing without real-time scheduling: longer promises for `quick`, else unchanged."""
     wanted = config.time_spans
-    return wanted.for_lateness(ORDINARY_LATE_SECONDS) if config.timing is Profile.DEFAULT else wanted
+    return wanted.for_lateness(ORDINARY_LATE_SECONDS) if config.chosen_timing is Profile.QUICK else wanted
 
 
 def describe_refusal(config: RaftConfig) -> str:

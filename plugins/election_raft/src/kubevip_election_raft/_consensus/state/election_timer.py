@@ -2,7 +2,7 @@
 
 The leader lists its successors in every heartbeat, and a member's *rank* is its index in that list. Each rank starts a
 little later than the previous rank, so there is one candidate at a time and no split vote. With the list (n2, n3) and
-the default timing, n2 starts about 180 ms after the last heartbeat, and n3 about 40 ms later. Random timeouts are used
+the timing `quick`, n2 starts about 180 ms after the last heartbeat, and n3 about 40 ms later. Random timeouts are used
 only after a failed round (Raft thesis 3.4).
 
 Members that could hold virtual IPs go first. Such a member *offers* to hold a group of addresses. Times are multiples

@@ -31,7 +31,7 @@ SECONDS_PER_NON_VOTER = 0.005
 #: The longest request interval of a non-voter, even among thousands, so that failover takes under two seconds.
 MAX_NON_VOTER_HEARTBEAT_SECONDS = 0.5
 
-#: The ratio of promise length to request interval for non-voters; the same as in the default timing.
+#: The ratio of promise length to request interval for non-voters; the same as in `QUICK`.
 NON_VOTER_HEARTBEATS_PER_PROMISE = 3.6
 
 #: The longest promise for an overloaded member, so that failover still takes under two seconds.
@@ -87,7 +87,7 @@ class Timing:
 
     @property
     def rank_seconds(self) -> float:
-        """The delay from one successor to the next: 40 ms at the default promise of 180 ms, 10 ms at 45 ms."""
+        """The delay from one successor to the next: 40 ms at a promise of 180 ms, 10 ms at 45 ms."""
         return self.promise_seconds * 2 / 9
 
     @property
@@ -102,7 +102,7 @@ class Timing:
 
     @property
     def ask_seconds(self) -> float:
-        """After this long without an answer a candidate asks again: 10 ms at the default."""
+        """After this long without an answer a candidate asks again: 10 ms with `QUICK`."""
         return self.promise_seconds / 18
 
     def for_disk(self, sync_seconds: float) -> Timing:
@@ -140,7 +140,7 @@ class Timing:
         return evolve(self, promise_seconds=max(self.promise_seconds, min(needed, LONGEST_LATE_PROMISE_SECONDS)))
 
 
-DEFAULT = Timing()
+QUICK = Timing()
 FAST = Timing(heartbeat_seconds=0.010, promise_seconds=0.045)
 RELAXED = Timing(heartbeat_seconds=0.250, promise_seconds=1.200)
 #: The lease of 2,417 ms outlasts a pause of 2 s that begins just before a heartbeat. A promise of 2,800 ms would not
