@@ -78,6 +78,11 @@ def test_check_says_that_prefer_may_raise_the_priority() -> None:
     assert VRRP.describe(config_of(id=51, priority=250), OUTLOOK).lines[0].endswith("priority 250 before `prefer`")
 
 
+@pytest.mark.parametrize("version", [2, 3])
+def test_interval_is_a_second_unless_the_file_has_one(version) -> None:
+    assert VRRP.config(id=51, version=version).interval_seconds == 1
+
+
 def test_advert_of_a_dual_stack_group_lists_ipv4() -> None:
     description = VRRP.describe(config_of(id=51, members=CLOSE), evolve(OUTLOOK, vips=(VIP6, VIP)))
     assert description.lines == (

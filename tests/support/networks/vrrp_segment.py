@@ -20,6 +20,7 @@ VIP = VirtualIP(name="web", address=ip_address("10.0.0.100"), group="web")
 
 
 def config_of(**keys) -> VrrpConfig:
+    keys.setdefault("interval", "1s" if keys.get("version") == 2 else "100ms")
     return structure(Section(provider="vrrp", data=keys), VrrpConfig)
 
 

@@ -149,11 +149,11 @@ class VrrpConfig:
     """The VRRP version, 2 or 3. keepalived uses version 2 for IPv4 by default. IPv6 needs version 3, so in a list of
     `routers` the IPv6 routers always use version 3.
     """
-    interval: Duration | None = None
-    """The time between advertisements. A lost holder is replaced after three to four intervals. With `version: 3`, the
-    default is `100ms`, and you can give any multiple of 10 ms up to `40.95s`. With `version: 2`, the default is `1s`,
-    and you can give whole seconds up to `255s`. Version 2 needs the same interval on all machines. With an interval of
-    200 ms or less, kubevip uses real-time scheduling if it has permission.
+    interval: Duration = field(default=Duration(1.0))
+    """The time between advertisements. A lost holder is replaced after three to four intervals. With `version: 3`, you
+    can give any multiple of 10 ms up to `40.95s`. With `version: 2`, you can give whole seconds up to `255s`, and all
+    machines need the same interval. With an interval of 200 ms or less, kubevip uses real-time scheduling if it has
+    permission.
     """
     password: Secret = field(default="", repr=False)
     """The password for VRRP version 2, which keepalived calls `auth_pass`. Only the first 8 bytes are used. The
@@ -226,9 +226,7 @@ class VrrpConfig:
     @property
     def interval_seconds(self) -> float:
         """The time between advertisements."""
-        if self.interval is not None:
-            return float(self.interval)
-        return 1.0 if self.version == 2 else 0.1
+        return float(self.interval)
 
     @property
     def listen_seconds(self) -> float:
