@@ -67,7 +67,7 @@ def test_fragments_are_valid_one_after_another(tmp_path, monkeypatch):
     certificate = Authority(tmp_path).issue("*.example.org")
     write_files_of_n1(tmp_path)
     file = tmp_path / "cluster.yaml"
-    merged = yaml.safe_load(write_configuration(ip_address(VIP), is_pair=False, timing="default"))
+    merged = yaml.safe_load(write_configuration(ip_address(VIP), is_pair=False, timing="quick"))
     merged = merge(merged, yaml.safe_load(read_block("README.md", "Add a load balancer", "yaml")))
 
     for page, heading, fragment in FRAGMENTS:

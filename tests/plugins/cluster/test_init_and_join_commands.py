@@ -84,12 +84,18 @@ def read_vrrp(site):
         ((), {"interval": "1400ms", "priority": 250}),
         (("--timing", "steady"), {"interval": "1400ms", "priority": 250}),
         (("--timing", "relaxed"), {"interval": "400ms", "priority": 250}),
-        (("--timing", "default"), {}),
+        (("--timing", "quick"), {"interval": "100ms"}),
+        (("--timing", "default"), {"interval": "100ms"}),
     ],
 )
 def test_init_writes_the_timing_of_a_pair(site, options, keys):
     assert site.init("--pair", *options) == 0
     assert read_vrrp(site) == {"id": 75, **keys}
+
+
+def test_init_writes_quick_under_the_name_that_all_read(site):
+    assert site.init("--timing", "quick") == 0
+    assert yaml.safe_load(site.read("n1")["etc/config.yaml"])["elections"]["raft"]["timing"] == "default"
 
 
 def write_first_file(site, more=""):

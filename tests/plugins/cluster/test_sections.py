@@ -9,7 +9,7 @@ from kubevip_cluster._setup.template import write_configuration
 from kubevip_cluster._versions.document import Document
 from kubevip_cluster._versions.sections import keep_sections
 
-INITIAL = write_configuration(ip_address("2001:db8::75"), is_pair=False, timing="default")
+INITIAL = write_configuration(ip_address("2001:db8::75"), is_pair=False, timing="quick")
 WITH_ALIASES = """
 x: &keys {pki: /keys}
 elections:

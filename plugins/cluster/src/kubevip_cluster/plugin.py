@@ -124,6 +124,11 @@ def _parse_address_or_file(text: str) -> object:
         raise argparse.ArgumentTypeError(f"{error}, which is not a file either") from None
 
 
+def _parse_timing(text: str) -> str:
+    """Accept both names that a file may have for the timing `quick`."""
+    return "quick" if text == "default" else text
+
+
 def _parse_port(text: str) -> int:
     if not text.isdecimal() or not 0 < int(text) <= _MAX_PORT:
         raise argparse.ArgumentTypeError(f"expected a port from 1 to {_MAX_PORT}, got {text[:60]!r}")
@@ -158,7 +163,8 @@ def _configure_init(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--pair", action="store_true", help="use VRRP, which needs only two machines")
     parser.add_argument(
         "--timing",
-        choices=("steady", "relaxed", "default"),
+        type=_parse_timing,
+        choices=("steady", "relaxed", "quick"),
         help="replace a machine that stops responding after 2.9 s, 1.2 s or 0.2 s, and in a pair after 4.3 s, 1.3 s or "
         "0.5 s; without this option: steady",
     )

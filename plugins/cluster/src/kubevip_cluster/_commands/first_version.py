@@ -72,7 +72,7 @@ class FirstFile:
         default = self._make_default(self.vip.address, used_ids)
         document, added = keep_sections(self._original, default)
         keys = [loss.key for loss in list_losses(document, default, self._found)]
-        if "elections" not in added and (self._parsed.raft_port or self._parsed.timing not in (None, "default")):
+        if "elections" not in added and (self._parsed.raft_port or self._parsed.timing not in (None, "quick")):
             keys = ["elections"]
         if "observers.cluster" not in added and self._parsed.port:
             keys.append("observers.cluster")

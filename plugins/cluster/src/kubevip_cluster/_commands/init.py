@@ -134,7 +134,7 @@ def _check_same_cluster(installation: Installation, address: IPAddress, parsed: 
 
 def _restore(installation: Installation, parsed: argparse.Namespace, client: Client) -> None:
     """Let the daemon bootstrap the cluster once. The role stays, so silence never makes it do that again."""
-    if parsed.pair or parsed.port or parsed.raft_port or parsed.timing not in (None, "default"):
+    if parsed.pair or parsed.port or parsed.raft_port or parsed.timing not in (None, "quick"):
         raise SetupError("--restore keeps the restored configuration: change that later, with `kubevip edit`")
     if not installation.is_member():
         raise SetupError(f"{installation.directory} has no member's files: restore it from this machine's backup first")

@@ -54,11 +54,11 @@ _RAFT = """\
     roleFile: {home}/{role} # says whether this machine is the first, a member or a witness
     timing: {timing}"""
 
-#: `steady` is written as numbers, because a member with 0.5.0 would refuse the name.
+#: `steady` is written as numbers, because a member with 0.5.0 would refuse the name. 0.7.0 knows `quick` as `default`.
 _TIMINGS = {
     "steady": "{heartbeat: 200ms, promise: 2900ms} # steady: tolerates pauses of 2 s; fails over 3 s after a power cut",
     "relaxed": "relaxed # fails over 1.2 s after a power cut, but also when a machine pauses for about a second",
-    "default": "default # fails over 0.2 s after a power cut, but also when a machine pauses for that long",
+    "quick": "default # quick: fails over 0.2 s after a power cut, but also when a machine pauses for that long",
 }
 
 _VRRP = """\
@@ -75,7 +75,7 @@ _PAIR_TIMINGS = {
         "interval: 400ms # tolerates pauses of 0.5 s; fails over up to 1.3 s after a power cut",
         _PAIR_PRIORITY,
     ),
-    "default": (),
+    "quick": ("interval: 100ms # fails over 0.5 s after a power cut, but also when a machine pauses for 0.2 s",),
 }
 
 
