@@ -1,6 +1,6 @@
 """The part of `make bench-edits` that adds 1,000 virtual IPs in one edit, and removes them in the next.
 
-Three nodes use raft with the default timing, and get each edit at the same time. An edit is complete when the nodes'
+Three nodes use raft with the timing `quick`, and get each edit at the same time. An edit is complete when the nodes'
 interfaces have the right addresses. Meanwhile a client pings an untouched address every 10 ms. The 1,000 addresses are
 in the group of that address, or each in a group of its own.
 """

@@ -47,8 +47,8 @@ from kubevip_lab._watch.usage import usage
 from kubevip_lab._watch.watch import ProbeSpec, Watch, arp_socket, icmp_socket, start_probers
 
 PEER = "keepalived"
-SUBJECTS = (PEER, "steady", "relaxed", "default", "pair", "vrrp-1s", "vrrp-100ms")
-PAIRS = ("keepalived-pair", "pair", "pair-members", "pair-relaxed", "pair-default")
+SUBJECTS = (PEER, "steady", "relaxed", "quick", "pair", "vrrp-1s", "vrrp-100ms")
+PAIRS = ("keepalived-pair", "pair", "pair-members", "pair-relaxed", "pair-quick")
 PING_SECONDS = 0.005
 TIMEOUT_SECONDS = 60.0
 #: After a disturbance, a lost lease has had its effect within this time.
@@ -218,7 +218,7 @@ def prepare(name: str, directory: Path, network: Network, layout: Plan) -> Subje
         return prepare_joined(network, layout, directory, name)
     subject = prepare_kubevip(network, evolve(layout, uses_vrrp=True), directory, "native")
     for file in subject.files:
-        file.write_text(file.read_text().replace("vrrp: {", f"vrrp: {{interval: {interval}, "))
+        file.write_text(file.read_text().replace("interval: 100ms", f"interval: {interval}"))
     return subject
 
 
@@ -233,7 +233,7 @@ def prepare_pair(name: str, directory: Path, network: Network, layout: Plan) -> 
             file.write_text(f"track_file drained {{\nfile {drained}\n}}\n{text}")
         return keepalived
     variant = name.partition("-")[2]
-    timing = variant if variant in ("relaxed", "default") else "steady"
+    timing = variant if variant in ("relaxed", "quick") else "steady"
     subject = prepare_joined(network, evolve(layout, uses_vrrp=True), directory, timing)
     if variant == "members":
         members = ", ".join(f"{{name: {node}}}" for node in layout.nodes)

@@ -51,7 +51,7 @@ def run(rounds: int, faults: Sequence[str], arguments: Sequence[str]) -> tuple[l
 if __name__ == "__main__":
     parser = argument_parser(__doc__, rounds=30)
     parser.add_argument("--fault", action="append", choices=FAULT_NAMES, help="default: all but partition")
-    parser.add_argument("--timing", choices=TIMINGS, default="default")
+    parser.add_argument("--timing", choices=TIMINGS, default="quick")
     parser.add_argument("--election", choices=ELECTIONS, default="raft")
     parser.add_argument("--against", choices=PEER_NAMES, default="keepalived")
     parser.add_argument("--interval", default="1ms", help="between probes")

@@ -3,7 +3,7 @@
 `make bench-fence`, or python benchmarks/fence.py [--json FILE] [--rounds N] [--part NAME]... The parts:
 
 - `costs`: a renewal, a takeover, a withdrawal, an installation, in one process.
-- `loads`: three nodes with the default timing. The holder's transactions at rest; then `iptables-restore` loads 100,000
+- `loads`: three nodes with the timing `quick`. The holder's transactions at rest; then `iptables-restore` loads 100,000
   rules again and again on each node, while a client pings every 2 ms and the holder is stopped or killed. The loads
   have one processor and all else the others, because a kernel that does not preempt keeps it for a whole commit. Needs
   iptables with nf_tables.

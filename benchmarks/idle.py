@@ -73,7 +73,7 @@ def run(programs: Sequence[tuple[str, ...]], rounds: int, timing: str) -> Sequen
 
 if __name__ == "__main__":
     parser = argument_parser(__doc__, rounds=3)
-    parser.add_argument("--timing", choices=("default", "relaxed", "steady"), default="default")
+    parser.add_argument("--timing", choices=("quick", "relaxed", "steady"), default="quick")
     parser.add_argument("--kubevip", action="append", default=[], metavar="PROGRAM", help="default: this checkout")
     options = parser.parse_args()
     given: list[tuple[str, ...]] = [(program,) for program in options.kubevip]

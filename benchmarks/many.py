@@ -78,7 +78,7 @@ if __name__ == "__main__":
     parser.add_argument("--addresses", type=int, nargs="+", default=[1, 150, 1000, 3000])
     parser.add_argument("--fault", action="append", choices=MANY_FAULTS, help="default: all")
     parser.add_argument("--groups", choices=GROUPS, default="one")
-    parser.add_argument("--timing", choices=TIMINGS, default="default")
+    parser.add_argument("--timing", choices=TIMINGS, default="quick")
     parser.add_argument("--timeout", default="60s", help="until all are held")
     parser.add_argument("--rest", default="5", metavar="N", help="seconds at rest; 0: not measured")
     options = parser.parse_args()

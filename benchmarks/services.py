@@ -205,9 +205,7 @@ if __name__ == "__main__":
     parser.add_argument("--nodes", type=int, default=3)
     parser.add_argument("--away", choices=list(AWAY), nargs="*", default=list(AWAY), help="how the API is away")
     parser.add_argument("--seconds", type=float, default=10.0, help="for how long, before a node crashes")
-    parser.add_argument(
-        "--timing", choices=("default", "relaxed"), default="default", help="relaxed: on a busy machine"
-    )
+    parser.add_argument("--timing", choices=("quick", "relaxed"), default="quick", help="relaxed: on a busy machine")
     parser.add_argument("--keep", type=Path, metavar="FOLDER", help="an empty folder for logs and state")
     given = parser.parse_args()
     with tempfile.TemporaryDirectory() as created:

@@ -87,7 +87,7 @@ def test_report_of_one_fault_is_what_scripts_read() -> None:
 
 def test_report_of_several_faults_has_rows_and_rounds() -> None:
     measured = (figures("cut", "kubevip", 10.0), figures("cut", "keepalived", 20.0))
-    report: dict[str, Any] = Comparison(machine=MACHINE, timing="default", figures=measured).report()
+    report: dict[str, Any] = Comparison(machine=MACHINE, timing="quick", figures=measured).report()
 
     assert [(row["case"], row["subject"], row["ratio"]) for row in report["rows"]] == [
         ("cut, ping", "kubevip", 0.5),
@@ -107,12 +107,12 @@ def test_comparison_is_good_when_the_first_subject_is(
 ) -> None:
     measured = (figures("cut", "kubevip", 10.0, **ours), figures("cut", "keepalived", 20.0, **theirs))
 
-    assert Comparison(machine=MACHINE, timing="default", figures=measured).is_good is is_good
+    assert Comparison(machine=MACHINE, timing="quick", figures=measured).is_good is is_good
 
 
 def test_table_shows_each_row_under_its_heading() -> None:
     measured = (figures("cut", "kubevip", 10.0), figures("cut", "keepalived", 20.0, two_holders_ms=530.0))
-    heading, *lines = Comparison(machine=MACHINE, timing="default", figures=measured).summary()
+    heading, *lines = Comparison(machine=MACHINE, timing="quick", figures=measured).summary()
 
     assert heading.split() == ["CASE", "SUBJECT", "MEDIAN", "WORST", "RATIO", "TWO", "HOLDERS"]
     assert [line.split() for line in lines[:2]] == [

@@ -40,7 +40,7 @@ def test_failover_has_defaults(parser: argparse.ArgumentParser) -> None:
     args = parser.parse_args(["failover", "--fault", "kill"])
 
     assert (args.rounds, args.nodes, args.interval, args.keep_open, args.json) == (10, 3, 0.001, 0, False)
-    assert (args.fault, args.against, args.timing) == (["kill"], None, "default")
+    assert (args.fault, args.against, args.timing) == (["kill"], None, "quick")
     assert args.hold == HOLD_SECONDS
 
 
@@ -54,7 +54,7 @@ def test_faults_keep_the_order_of_the_command_line(parser: argparse.ArgumentPars
 def test_idle_and_load_last_a_minute_by_default(parser: argparse.ArgumentParser, command: str) -> None:
     args = parser.parse_args([command])
 
-    assert (args.seconds, args.nodes, args.timing, args.json) == (60, 3, "default", False)
+    assert (args.seconds, args.nodes, args.timing, args.json) == (60, 3, "quick", False)
 
 
 def test_services_are_refused_without_a_kubernetes_api(parser: argparse.ArgumentParser) -> None:
@@ -64,11 +64,9 @@ def test_services_are_refused_without_a_kubernetes_api(parser: argparse.Argument
         plugin.run(args, Client(Path("/nonexistent")))
 
 
-def test_timing_is_refused_with_the_original_format(parser: argparse.ArgumentParser) -> None:
-    args = parser.parse_args(["failover", "--fault", "kill", "--timing", "fast", "--format", "original"])
-
-    with pytest.raises(KubevipError, match="needs --format native"):
-        plugin.run(args, Client("/nowhere"))
+@pytest.mark.parametrize("name", ["quick", "default"])
+def test_quick_timing_has_two_names(parser: argparse.ArgumentParser, name: str) -> None:
+    assert parser.parse_args(["idle", "--timing", name]).timing == "quick"
 
 
 @pytest.mark.parametrize(("text", "seconds"), [("10ms", 0.01), ("1ms", 0.001), ("2s", 2.0), ("0.5s", 0.5)])
@@ -110,6 +108,7 @@ def test_original_file_names_peers_and_backends() -> None:
         "singleNode": False,
         "startAsLeader": False,
         "interface": "e0",
+        "timing": "default",
         "loadBalancers": [
             {
                 "name": "Lab HTTP service",
@@ -150,7 +149,7 @@ def test_native_file_elects_by_vrrp_when_the_plan_says_so() -> None:
     assert file["groups"] == {"web": {"election": "vrrp"}}
 
 
-@pytest.mark.parametrize("timing", ["steady", "relaxed", "default"])
+@pytest.mark.parametrize("timing", ["steady", "relaxed", "quick"])
 def test_vrrp_has_the_timing_that_init_writes(timing: str) -> None:
     pair = plan(2)
     pair.uses_vrrp = True

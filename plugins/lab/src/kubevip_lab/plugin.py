@@ -26,7 +26,7 @@ CONNECTION_FAULTS = ("move", "term", "kill", "killall", "freeze", "poweroff", "g
 PEER_NAMES = ("keepalived", "keepalived-1s", "kube-vip")
 GROUPS = ("one", "own")
 ELECTIONS = ("raft", "k8s", "etcd", "vrrp")
-TIMINGS = ("default", "fast", "relaxed", "steady")
+TIMINGS = ("steady", "relaxed", "quick", "fast")
 ACTION_NAMES = (
     *("faults", "failover", "move", "drain", "restart", "reboot", "edit", "reload", "flush", "delete-interface"),
     *("new-address", "add", "remove", "reinstall", "replace", "reinstall-quorum", "recover", "upgrade", "rollback"),
@@ -291,9 +291,10 @@ def configure(parser: argparse.ArgumentParser) -> None:
     for command in (failover, connections, many, chaos, idle, load, soak, up):
         command.add_argument(
             "--timing",
+            type=_parse_timing,
             choices=TIMINGS,
-            default="default",
-            help="the timing of raft or VRRP, as `kubevip init` writes it; needs the native format",
+            default="quick",
+            help="the timing of raft or VRRP, as `kubevip init` writes it; default: quick",
         )
     for command in (failover, chaos, idle, up):
         command.add_argument(
@@ -318,7 +319,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         command.add_argument(
             "--format",
             choices=("original", "native"),
-            help="format of the nodes' configuration; default: original, or native if --timing or --election needs it",
+            help="format of the nodes' configuration; default: original, or native if --election needs it",
         )
     for command in (connections, many, chaos, soak):
         command.set_defaults(format="native")
@@ -344,11 +345,11 @@ def run(args: argparse.Namespace, client: Client) -> int:
     :raises NotPermittedError: the machine refuses something that the lab needs.
     """
     election = getattr(args, "election", "raft")
-    timing = getattr(args, "timing", "default")
+    timing = getattr(args, "timing", "quick")
     if election != "raft":
         if args.format == "original":
             raise KubevipError(f"--election {election} needs --format native: the original format has no key for it")
-        if timing != "default" and (election != "vrrp" or timing == "fast"):
+        if timing != "quick" and (election != "vrrp" or timing == "fast"):
             raise KubevipError(f"--election {election} has no timing `{timing}`: leave --timing out, or use raft")
         args.format = "native"
     if getattr(args, "announce", "arp") == "bgp":
@@ -363,10 +364,7 @@ def run(args: argparse.Namespace, client: Client) -> int:
         args.fault = args.fault or CONNECTION_FAULTS
     if args.lab_command == "chaos":
         args.action = _choose_actions(args)
-    if args.format is None:
-        args.format = "original" if timing == "default" else "native"
-    elif args.format == "original" and timing != "default":
-        raise KubevipError("--timing needs --format native: the original format has no key for it")
+    args.format = args.format or "original"
     if args.lab_command == "many" and args.ipv6 and args.against:
         raise KubevipError("--ipv6: the lab measures keepalived with IPv4 only; leave out --against")
     if args.lab_command == "many" and election == "k8s" and (args.ipv6 or args.against or args.groups == "own"):
@@ -422,6 +420,11 @@ def _count(minimum: int, maximum: int) -> type[int]:
         return int(text)
 
     return parse  # type: ignore[return-value]  # argparse wants any callable
+
+
+def _parse_timing(text: str) -> str:
+    """Accept both names that a file may have for the timing `quick`."""
+    return "quick" if text == "default" else text
 
 
 def _seconds(text: str) -> float:

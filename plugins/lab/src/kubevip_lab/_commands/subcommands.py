@@ -323,9 +323,9 @@ class _Setup:
     def _prepare_kubevip(self, network: Network, layout: Plan, store: Store) -> Subject:
         config_file = getattr(self.args, "config", None)  # only `lab up` has this option
         old_program = getattr(self.args, "upgrade_from", None)  # only `lab chaos` has this option
-        timing = getattr(self.args, "timing", "default")  # `lab demo` lacks this option
+        timing = getattr(self.args, "timing", "quick")  # `lab demo` lacks this option
         if config_file is None and store.choose_election(layout) == "raft":
-            self.report_line(f"raft's timing is `{timing}`; for new clusters, `kubevip init` chooses `steady`")
+            self.report_line(f"raft's timing is `{timing}`; outside the lab, the default is `steady`")
         if getattr(self.args, "init", False):  # only `lab chaos` has this option
             return prepare_joined(network, layout, self.directory, timing)
         return prepare_kubevip(

@@ -40,7 +40,7 @@ THIS_INSTALLATION = (sys.executable, "-m", "kubevip_keeper")
 _STATUS_SECONDS = 2.0
 #: The keys that `kubevip init --pair` writes for each timing.
 _VRRP_TIMINGS = {
-    "default": "",
+    "quick": "interval: 100ms, ",
     "relaxed": "interval: 400ms, priority: 250, ",
     "steady": "interval: 1400ms, priority: 250, ",
 }
@@ -115,7 +115,7 @@ class Setup:
         nginx = pid_file(self.directory, node) if plan.follows_nginx else None
         # The original format supports neither other elections nor health checks.
         if self.form == "original" and self.election == "raft" and nginx is None:
-            return original_file(plan, node, pki)
+            return original_file(plan, node, pki, self.timing)
         return native_file(plan, self.timing, pki, self.store, nginx)
 
     def write_text(self, node: str, text: str) -> Path:
@@ -274,7 +274,7 @@ def prepare_kubevip(
     directory: Path,
     form: Format = "original",
     config: Path | None = None,
-    timing: str = "default",
+    timing: str = "quick",
     *,
     is_insecure: bool = False,
     store: Store = _NO_STORE,
@@ -283,7 +283,7 @@ def prepare_kubevip(
     """Write the nodes' configuration below `directory`, and return the subject without starting it.
 
     :param config: a configuration for all nodes instead of the generated ones. It must name its own certificates.
-    :param timing: the timing profile of raft or VRRP. Only the native format supports it.
+    :param timing: the timing profile of raft or VRRP.
     :param is_insecure: run raft without TLS. By default, certificates are created for this run.
     :param store: the server through which the nodes elect. Without one they use raft, or VRRP if the plan says so.
     :param program: the `kubevip` command that the nodes run.
@@ -327,7 +327,7 @@ def _run_keys_command(*words: str) -> None:
         raise KubevipError(f"cannot create the nodes' certificates: {result.stderr.strip()}; or try --insecure")
 
 
-def original_file(plan: Plan, node: str, pki: Path | None = None) -> str:
+def original_file(plan: Plan, node: str, pki: Path | None = None, timing: str = "quick") -> str:
     """Return a node's configuration in the original format. `pki` is the directory of its certificates."""
     others = [name for name in plan.nodes if name != node]
     lines = [
@@ -345,6 +345,7 @@ def original_file(plan: Plan, node: str, pki: Path | None = None) -> str:
         f"singleNode: {str(not others).lower()}",
         f"startAsLeader: {str(node == next(iter(plan.nodes))).lower()}",
         f"interface: {DEVICE}",
+        f"timing: {write_timing(timing)}",
         "loadBalancers:",
         "- name: Lab HTTP service",
         "  type: tcp",
@@ -365,13 +366,13 @@ def group_name(number: int) -> str:
 
 
 def write_timing(profile: str) -> str:
-    """Return the value of raft's key `timing`. A node that begins with 0.5.0 does not know the name `steady`."""
-    return "{heartbeat: 200ms, promise: 2900ms} # steady" if profile == "steady" else profile
+    """Return the value of raft's key `timing`, in a form that a node reads before its upgrade, too."""
+    return {"steady": "{heartbeat: 200ms, promise: 2900ms} # steady", "quick": "default"}.get(profile, profile)
 
 
 def native_file(
     plan: Plan,
-    timing: str = "default",
+    timing: str = "quick",
     pki: Path | None = None,
     store: Store = _NO_STORE,
     nginx: Path | None = None,
