@@ -93,12 +93,12 @@ async def test_instance_learns_which_configuration_runs(tmp_path: Path) -> None:
     second = evolve(DESIRED, digest="9b77e310")
     async with running_app(first, state_dir=tmp_path, announcers=[bgp]) as app:
         await app.wait_until(lambda status: any(vip.is_held for vip in status.vips))
-        assert [host.config_digest() for host in hosts] == ["5f0c1a9e"]
+        assert [host.config_digest()[:8] for host in hosts] == ["5f0c1a9e"]
         status: Any = await hosts[0].status()
         assert [(vip["address"], vip["holder"]) for vip in status["vips"]] == [("192.0.2.1", "n1")]
         app.set(second)
-        await app.wait_until(lambda status: status.config_digest == "9b77e310")
-        assert [host.config_digest() for host in hosts] == ["9b77e310"]
+        await app.wait_until(lambda status: status.config_digest[:8] == "9b77e310")
+        assert [host.config_digest()[:8] for host in hosts] == ["9b77e310"]
 
 
 async def test_waiting_in_vain_is_told_with_the_status(tmp_path: Path) -> None:

@@ -74,7 +74,7 @@ async def test_event_loop_goes_on_while_the_core_resolves(monkeypatch: pytest.Mo
         assert merged.wanted.value is not None
         assert merged.wanted.value.digest == ""
         slow.may_go_on.set()
-        await merged.wanted.wait_until(lambda resolved: resolved is not None and resolved.digest == "second")
+        await merged.wanted.wait_until(lambda resolved: resolved is not None and resolved.digest.startswith("second"))
 
 
 async def test_daemon_stops_at_once_while_the_core_resolves(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -128,7 +128,7 @@ def test_resolver_looks_up_and_structures_what_is_named() -> None:
     arp = found.instance(Kind.ANNOUNCER, "arp")
     assert arp is not None
     assert arp.config == Config(interval=Duration(2.0))
-    assert (found.cluster, found.digest, found.causes) == ("rack-7", "12345678", ())
+    assert (found.cluster, found.digest[:8], found.causes) == ("rack-7", "12345678", ())
     assert [it.name for it in found.agents] == ["dns"]
 
 
@@ -412,7 +412,7 @@ def test_first_source_wins_when_two_use_one_name() -> None:
         "c.yaml:40: election 'raft' is already configured at c.yaml:2, and that entry applies",
         "c.yaml:42: name: virtual IP 'api' is already configured at c.yaml:10, and that entry applies",
     ]
-    assert (found.digest, found.node_name, len(found.members)) == ("11111111", "n", 1)
+    assert (found.digest[:8], found.node_name, len(found.members)) == ("11111111", "n", 1)
     assert ("source", "file") in names(found)
 
 

@@ -62,6 +62,7 @@ class Resolved:
     cluster: str = ""
     node_name: str | None = None
     digest: str = ""
+    """The file's `Desired.digest`, followed by a hash of the plugins' settings on which all nodes have to agree."""
     problems: tuple[Problem, ...] = field(default=(), eq=False)
     causes: tuple[Problem, ...] = field(default=(), eq=False)
     """The root causes: the problems that the user has to fix, each once, without their consequences."""

@@ -102,7 +102,7 @@ def _of_elections(status: Status) -> Iterator[ProblemDetail]:
         if election.waiting:
             yield _waiting(election)
         for member in election.members:
-            yield from _of_member(member, election, status.config.digest[:DIGEST_LENGTH])
+            yield from _of_member(member, election, status.config.digest)
         for warning in election.warnings:
             yield ProblemDetail(ProblemKind.ELECTION_WARNING, (election.name,), f"election {election.name}: {warning}")
 
@@ -127,7 +127,6 @@ def _waiting(election: ElectionRow) -> ProblemDetail:
 def _of_member(member: MemberRow, election: ElectionRow, own_digest: str) -> Iterator[ProblemDetail]:
     """Yield the problem of a member that is not heard, cannot be reached, or has another configuration."""
     name = member.name or "?"
-    digest = member.config[:DIGEST_LENGTH]
     who = f"election {election.name}: member {name}"
     why = f" ({member.problem})" if member.problem else ""
     consequence = "this member cannot vote or take over"
@@ -141,11 +140,16 @@ def _of_member(member: MemberRow, election: ElectionRow, own_digest: str) -> Ite
     elif why:
         message = f"{who} at {member.address} can reach this node, but this node cannot reach it{why}"
         yield ProblemDetail(ProblemKind.MEMBER_UNREACHABLE, (name,), message, consequence, remedy)
-    elif digest and own_digest and digest != own_digest:
-        message = f"{who} has different members, groups, virtual IPs or load balancers in its configuration ({digest})"
+    elif are_different(member.config, own_digest):
+        message = f"{who} has a different configuration ({member.config})"
         consequence = "a failover to that member may change what clients get"
         remedy = "give all members the same configuration, with `kubevip apply` if the cluster uses that command"
         yield ProblemDetail(ProblemKind.MEMBER_DIFFERS, (name,), message, consequence, remedy)
+
+
+def are_different(digest: str, other: str) -> bool:
+    """Return whether two hashes of configurations differ in the digits that both have. 0.7.0 has only eight."""
+    return not (digest.startswith(other) or other.startswith(digest))
 
 
 def _of_services(status: Status) -> Iterator[ProblemDetail]:

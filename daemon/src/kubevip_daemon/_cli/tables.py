@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from kubevip.status import OutageRow, date, list_some
-from kubevip.status._problems import DIGEST_LENGTH, describe_down_backends
+from kubevip.status._problems import DIGEST_LENGTH, are_different, describe_down_backends
 from kubevip.status._words import aligned, millis
 
 if TYPE_CHECKING:
@@ -51,7 +51,6 @@ def _elections(status: Status) -> Iterator[list[str]]:
 
 def _members(status: Status) -> Iterator[list[str]]:
     yield ["MEMBER", "ADDRESS", "STATE", "HEARD", "RTT", "VERSION", "CONFIG"]
-    own = status.config.digest[:DIGEST_LENGTH]
     members = [member for election in status.elections for member in election.members]
     for it in members:
         state = it.state or "-"
@@ -60,8 +59,8 @@ def _members(status: Status) -> Iterator[list[str]]:
         if it.problem:
             state += f": {it.problem}"
         config = it.config[:DIGEST_LENGTH]
-        if config and own and config != own:
-            config += "  differs"
+        if are_different(it.config, status.config.digest):
+            config = f"{it.config}  differs"
         yield _cells(it.name or "?", it.address, state, millis(it.heard_ms), millis(it.rtt_ms), it.version, config)
 
 

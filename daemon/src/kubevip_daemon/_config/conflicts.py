@@ -68,7 +68,6 @@ def merge(snapshots: Sequence[Desired]) -> tuple[Desired, list[Problem]]:
         members=tuple(members.values()),
         cluster=next((it.cluster for it in snapshots if it.cluster), ""),
         node_name=next((it.node_name for it in snapshots if it.node_name is not None), None),
-        digest=next((it.digest for it in snapshots if it.digest), ""),
         incomplete=frozenset(name for it in snapshots for name in it.incomplete),
     )
     return desired, problems

@@ -32,6 +32,7 @@ from kubevip._plugins.spelling import Guesses
 from kubevip._runtime.resolved import Resolved, ResolvedInstance
 from kubevip._structuring.structure import in_file_order, structure
 from kubevip.errors import ConfigError
+from kubevip_daemon._config.agreement import hash_settings
 from kubevip_daemon._config.conflicts import Listeners, merge
 from kubevip_daemon._config.instances import InstanceKey, Instances
 
@@ -92,6 +93,10 @@ def resolve_shared(snapshots: Sequence[Desired], registry: PluginRegistry) -> Sh
         if provider.is_on_by_default and name not in configured and resolver.instance(Kind.OBSERVER, name, Places()):
             resolver.use(Kind.OBSERVER, name)
     resolved = resolver.resolved()
+    file = next((it for it in snapshots if it.digest), None)
+    if file is not None:
+        digits = hash_settings(file, resolver.groups.values(), resolver.proxied, instances.found)
+        resolved = evolve(resolved, digest=file.digest + digits)
     left_out = dict.fromkeys(resolver.named_groups)
     return SharedSettings(
         instances=instances, groups={**left_out, **resolver.groups}, members=desired.members, resolved=resolved
@@ -123,6 +128,7 @@ class _Resolver:
         self.used: dict[InstanceKey, ResolvedInstance] = {}  # the instances that have to be opened
         self.groups: dict[str, Group] = {}
         self.named_groups: list[str] = []
+        self.proxied: list[LoadBalancer] = []  # with structured options, even if their virtual IPs are missing
         self.guesses = Guesses()
 
     def resolved(self) -> Resolved:
@@ -145,7 +151,6 @@ class _Resolver:
             members=self.desired.members,
             cluster=self.desired.cluster,
             node_name=self.desired.node_name,
-            digest=self.desired.digest,
             problems=tuple(in_file_order(self.problems)),
             causes=tuple(in_file_order(self.causes)),
         )
@@ -358,6 +363,8 @@ class _Resolver:
             self._report_missing_sources(balancer)
             bound = tuple(name for name in balancer.bind_to if name in vips)
             proxied = self._resolve_proxy(evolve(balancer, bind_to=bound))
+            if proxied is not None:
+                self.proxied.append(proxied)
 
             if balancer.bind_to and not bound:
                 # With an empty `bind_to`, the load balancer would listen on every address of the node.

@@ -99,7 +99,7 @@ class BackendLimit:
 class BackendOptions:
     """The options of a load balancer that the proxies tcp, http and nft have in common."""
 
-    single_backend: bool = False
+    single_backend: bool = field(default=False, metadata={"orders_backends": True})
     """If true, all clients go to one backend, and stay there until it fails its `healthCheck` or is drained. kubevip
     then resets its connections, and switches to the first backend in the list that is up. It does not switch back, not
     even after a failover. Use this key for a database cluster that should get writes on one server. The key needs a
@@ -177,7 +177,7 @@ class RelayOptions(BackendOptions):
     of very different lengths. The proxy `http` counts requests instead of connections. Each worker process counts only
     its own traffic.
     """
-    backups: Literal["all", "first"] = "all"
+    backups: Literal["all", "first"] = field(default="all", metadata={"orders_backends": True})
     """Which fallbacks (backends with `backup: true`) get the clients while all other backends are down. With `all`, the
     fallbacks share the clients. With `first`, only the first fallback that is up gets them.
     """

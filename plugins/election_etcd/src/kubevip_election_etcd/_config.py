@@ -68,7 +68,7 @@ class EtcdConfig:
     shorter TTL, the lease may run out while etcd elects a new leader of its own, and the virtual IP then goes down. If
     the TTL is below etcd's own minimum, kubevip reports an error that says which value to set.
     """
-    prefix: str = field(default="/kubevip", validator=_check_prefix)
+    prefix: str = field(default="/kubevip", validator=_check_prefix, metadata={"is_compared": True})
     """The prefix of all keys that kubevip writes to etcd. The prefix begins with a slash, and does not end with one.
     Installations that share an etcd cluster each need their own prefix.
     """

@@ -42,13 +42,15 @@ class LeaseConfig(ApiOptions):
     once.
     """
 
-    lease: str = field(default=DEFAULT_LEASE, converter=moved_with_pod, validator=_check_lease)
+    lease: str = field(
+        default=DEFAULT_LEASE, converter=moved_with_pod, validator=_check_lease, metadata={"is_compared": True}
+    )
     """The Lease, as `NAMESPACE/NAME`. Each entry in `elections` needs its own Lease, and kubevip refuses two entries
     that name the same one. If a source `k8s` has the same Lease in its own key `lease`, the source uses this election
     instead of making its own. Other programs, such as those that use client-go, may compete for the same Lease.
     kube-vip uses the names `plndr-cp-lock`, `plndr-svcs-lock` and `plunder-lock`.
     """
-    scope: Scope = Scope.LEASE
+    scope: Scope = field(default=Scope.LEASE, metadata={"is_compared": True})
     """Which groups share a Lease. With `lease`, all groups share one Lease, so one node holds them all and renews only
     that Lease. With `service`, each group has its own Lease, whose name is made of the key `lease` and the group's
     name. The groups then spread over the nodes, but each Lease has to be renewed separately. With `named`, the source
@@ -59,7 +61,7 @@ class LeaseConfig(ApiOptions):
     holds all the listed Leases. The groups of Services are an exception, because the source `k8s` chooses their Leases.
     This key needs `scope: named`.
     """
-    namespace: str | None = None
+    namespace: str | None = field(default=None, metadata={"is_compared": True})
     """The only namespace in which kubevip watches Leases. The default is all namespaces. This key needs `scope: named`.
     """
     may_patch: bool = True

@@ -58,7 +58,7 @@ class RouterConfig:
     The routers of one group change their state together, like a sync group in keepalived.
     """
 
-    id: int
+    id: int = field(metadata={"is_compared": True})
     """The VRRP router ID, from 1 to 255, which keepalived calls `virtual_router_id`. No other virtual router on the
     segment may use the same ID.
     """
@@ -103,7 +103,7 @@ class VrrpConfig:
     takes effect at the next start. Any other edit restarts the election.
     """
 
-    id: int | None = None
+    id: int | None = field(default=None, metadata={"is_compared": True})
     """The VRRP router ID, from 1 to 255, which keepalived calls `virtual_router_id`. No other virtual router on the
     network segment may use the same ID. This key is required unless you use `routers`.
     """

@@ -116,7 +116,8 @@ def _node(node: _Table[Status]) -> Iterator[Metric]:
         "kubevip_build_info", "Version and name of this node.", lambda _: 1
     )
     yield node.gauge("kubevip_uptime_seconds", "How long the control process runs.", lambda it: it.up_seconds)
-    yield config.label(digest=lambda it: it.digest).gauge(
+    # All releases have the first eight digits, so an alert on different labels stays quiet during an upgrade.
+    yield config.label(digest=lambda it: it.digest[:8]).gauge(
         "kubevip_config_info", "The part of the configuration that all nodes share.", lambda _: 1
     )
     yield config.gauge(

@@ -1,8 +1,10 @@
 """Computes a hash of the settings that must be equal on all nodes, so that the nodes can detect a mismatch.
 
 A hash of the whole file would not work, because the files may legitimately differ. In kube-vip's original format, each
-file names its own machine. Certificate paths, interfaces and health checks can also vary between nodes. The hash also
-ignores the order of members, groups, virtual IPs, load balancers and backends.
+file names its own machine. Certificate paths and interfaces can also vary between nodes. The hash also ignores the
+order of members, groups, virtual IPs, load balancers and backends.
+
+All releases have to compute the same digits for a file. The daemon appends further digits for the other settings.
 """
 
 from __future__ import annotations

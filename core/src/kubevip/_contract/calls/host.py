@@ -86,10 +86,10 @@ class Host:
     """
     allow_insecure: bool = False
     config_digest: Callable[[], str] = lambda: ""
-    """`config_digest()` returns a hash of this node's running configuration, of at most eight characters.
+    """`config_digest()` returns a hash of this node's running configuration, of at most 16 characters.
 
     The result is "" while the node has no configuration. The members of an election can compare their hashes to detect
-    that their configurations differ.
+    that their configurations differ. Compare the characters that both have, because an older release has fewer.
     """
     urgent: Callable[[int], AbstractAsyncContextManager[bool]] = _never_urgent
     """`urgent(priority)` returns a context manager inside which this process has real-time priority.
@@ -137,7 +137,7 @@ class Host:
     handed_over: Handover | None = None
     """After an upgrade without downtime: the state that this service saved in the previous version of kubevip."""
     drained_backends: DrainedBackends = field(factory=DrainedBackends)
-    """The backends that an operator has drained. Elections replicate them to their other nodes."""
+    """The backends that an operator has drained. The election or an observer copies them to the other nodes."""
     notes: Notes = field(factory=Notes)
     """Records that plugins write for the next holder of an address. Elections copy the records to the other nodes."""
     on_reconfigure: Callable[[Callable[[Any], bool]], None] = lambda apply: None  # Any: the provider's own class
