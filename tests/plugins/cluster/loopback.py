@@ -132,7 +132,7 @@ class Machine:
     async def _open(self, accept_apply):
         key = self.etc / "cluster.key"
         config = ClusterConfig(port=self.cluster.port, pki=self.pki, ca_key=key, accept_apply=accept_apply)
-        host = evolve(make_host(self.home), node_name=self.name, status=self._read_status)
+        host = self.host = evolve(make_host(self.home), node_name=self.name, status=self._read_status)
         async with control_socket.serve(self.home / "control.sock", self._answer), open_member(config, host) as member:
             yield member
 

@@ -4,6 +4,7 @@ import datetime
 import os
 import socket
 from contextlib import nullcontext
+from hashlib import sha256
 
 import anyio
 import pytest
@@ -506,3 +507,14 @@ def test_apply_names_each_route_and_balancer_that_is_down(machines, capsys):
     machines[0].apply(SITE)
     printed = capsys.readouterr().out
     assert [name in printed for name in ("shop", "api", "blog")] == [True] * 3
+
+
+def test_member_tells_its_source_which_text_is_installed(machines):
+    n1, n2, _ = machines
+    installed = n2.host.shared(f"version of {n2.file}")
+    n1.apply(SITE)
+    assert installed.value == {"sha256": sha256(n2.file.read_bytes()).hexdigest()}
+    n2.stop()
+    assert installed.value == {}
+    n2.start(accept_apply=False)
+    assert n2.host.shared(f"version of {n2.file}").value == {}

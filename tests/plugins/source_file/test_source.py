@@ -2,11 +2,13 @@ from __future__ import annotations
 
 import os
 from contextlib import asynccontextmanager
+from hashlib import sha256
 from itertools import count
 from typing import TYPE_CHECKING
 
 import pytest
 from anyio import create_task_group, fail_after
+from tests.support.waiting import until
 
 from kubevip import Desired, Feed, Latest, Problem, Snapshot
 from kubevip.errors import ConfigError
@@ -51,10 +53,10 @@ class Told:
 
 
 @asynccontextmanager
-async def running(path: Path, known: str = "") -> AsyncGenerator[Told]:
+async def running(path: Path, known: str = "", source: FileSource | None = None) -> AsyncGenerator[Told]:
     told = Told(known)
     async with create_task_group() as tg:
-        tg.start_soon(FileSource(path, {}).run, told.feed)
+        tg.start_soon((source or FileSource(path, {})).run, told.feed)
         yield told
         tg.cancel_scope.cancel()
 
@@ -237,3 +239,49 @@ def test_source_stops_reading_when_a_file_is_too_large(tmp_path: Path) -> None:
         file.truncate(1 << 40)
     with pytest.raises(ConfigError, match="larger than 4 MiB"):
         FileSource(path).load()
+
+
+def version_with(port):
+    return {"sha256": sha256(text_with(port).encode()).hexdigest()}
+
+
+def list_kinds(source):
+    return [it["kind"] for it in source.status().get("problem_details", ())]
+
+
+@pytest.mark.parametrize("edit", [text_with(2), "loadBalancers: ["], ids=["valid", "invalid"])
+async def test_edit_of_an_installed_file_waits_until_it_is_undone(path, edit) -> None:
+    source = FileSource(path, {}, Latest(version_with(1)))
+    async with running(path, source=source) as told:
+        await told.until(1)
+        replace(path, edit)
+        await until(lambda: list_kinds(source), ["file-unapplied"])
+        assert told.news.value == (1,)
+        replace(path, text_with(1))
+        await told.until(1, 1)
+        assert list_kinds(source) == []
+
+
+async def test_reload_loads_the_edit_of_an_installed_file(path) -> None:
+    source = FileSource(path, {}, Latest(version_with(1)))
+    async with running(path, source=source) as told:
+        await told.until(1)
+        replace(path, text_with(2))
+        await until(lambda: list_kinds(source))
+        told.reload.set(1)
+        await told.until(1, 2)
+        replace(path, text_with(2))  # saved again without a change
+        await told.until(1, 2, 2)
+        assert list_kinds(source) == []
+
+
+async def test_source_loads_a_new_version_without_a_request(path) -> None:
+    installed = Latest(version_with(1))
+    source = FileSource(path, {}, installed)
+    async with running(path, source=source) as told:
+        await told.until(1)
+        replace(path, text_with(2))
+        await until(lambda: list_kinds(source))
+        installed.set(version_with(2))
+        await told.until(1, 2)
+        assert list_kinds(source) == []

@@ -1,7 +1,7 @@
 """Tracks the backends that an operator has drained with `kubevip backend`, and replicates them between nodes.
 
 A drained backend gets no new connections. The state is a counter for each backend that only grows, so nodes can merge
-their states in any order. The core owns one `DrainedBackends`, and election plugins carry its text to the other nodes.
+their states in any order. The core owns one `DrainedBackends`, and plugins carry its text to the other nodes.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class DrainedBackends:
         """The drained backends, as `str(Backend)` names them."""
         self.active: Mapping[str, str] = {}
         """The backend that was last passed to `activate` on any node, by the key of its load balancer."""
-        self.is_shared = False  # whether an election replicates the counts
+        self.is_shared = False  # whether a plugin replicates the counts
         self._counts: Mapping[str, int] = {}
 
     def change(self, names: Collection[str], *, is_drained: bool) -> None:

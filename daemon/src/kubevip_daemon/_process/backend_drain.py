@@ -93,9 +93,7 @@ class BackendDrain:
         if is_unconfirmed:
             sentences.append("Only the holder can tell whether a backend's host name has this address; see its status")
         if not self.drained.is_shared:
-            sentences.append(
-                "No election tells the other nodes: run the command on every node that may hold the address"
-            )
+            sentences.append("Nothing tells the other nodes: run the command on every node that may hold the address")
         if saving.cancelled_caught:
             sentences.append(f"{self._path} could not be written: this node may forget it at a restart")
         return ". ".join(sentences)

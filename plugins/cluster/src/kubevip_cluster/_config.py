@@ -49,7 +49,8 @@ class ClusterConfig:
     accept_apply: bool = False
     """If true, `kubevip edit` and `kubevip apply` on any member may replace this node's configuration and the files
     that it names. Root on any member can then run commands on this node, as hooks. The daemon needs permission to write
-    to the directory of its configuration file.
+    to the directory of its configuration file. If you also set `caKey`, as `kubevip init` does, an edit of that file
+    takes effect only by `kubevip apply`, `kubevip reload` or a restart.
     """
     ca_key: Path | None = None
     """The private key of the CA in `pki`. With this key, the node lets machines with a valid token join the cluster,

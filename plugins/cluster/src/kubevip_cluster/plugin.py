@@ -83,6 +83,7 @@ CLUSTER = Provider(
     problem_kinds={
         "cluster-outdated": "Another member has a newer version of the configuration, which this node cannot install.",
         "cluster-file-changed": "A file such as a certificate has changed here, and waits for `kubevip apply`.",
+        "member-differs": "A member's configuration differs from this node's, in an election that lists no members.",
         "cluster-key-rotation": "The replacement of the cluster's key is not finished.",
         "cluster-removed": "`kubevip leave --lost` has removed this node, so the members refuse it.",
         "cluster-removal-unsaved": "This node cannot save the list of removed members, which raft reads.",

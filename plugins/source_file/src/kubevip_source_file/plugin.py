@@ -6,6 +6,7 @@ end to discover the source and the command.
 
 from __future__ import annotations
 
+import os
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -36,7 +37,8 @@ async def open_file(config: FileConfig, host: Host) -> AsyncGenerator[ConfigSour
     """Create the source for the configured file, without reading the file yet."""
     from kubevip_source_file._source import FileSource
 
-    yield FileSource(config.path)
+    path = os.path.abspath(config.path)  # noqa: ASYNC240 -- it reads no file
+    yield FileSource(config.path, installed=host.shared(f"version of {path}"))
 
 
 def configure_sample(parser: argparse.ArgumentParser) -> None:
@@ -76,7 +78,13 @@ SAMPLE = Command(
     run=print_sample,
 )
 
-FILE = Provider(name="file", summary="Read the configuration from a file", config=FileConfig, open=open_file)
+FILE = Provider(
+    name="file",
+    summary="Read the configuration from a file",
+    config=FileConfig,
+    open=open_file,
+    problem_kinds={"file-unapplied": "The cluster's installed file has an edit that is not in effect."},
+)
 
 
 @hookimpl

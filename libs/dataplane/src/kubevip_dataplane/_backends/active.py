@@ -32,7 +32,7 @@ class Inactive(NamedTuple):
 
 
 class ActiveRecords:
-    """The active backend of each load balancer, which the elections copy between the nodes. One for each proxy."""
+    """The active backend of each load balancer, which other plugins copy between the nodes. One for each proxy."""
 
     def __init__(self, shared: DrainedBackends) -> None:
         self._shared = shared
@@ -80,7 +80,7 @@ class SingleBackend:
     """Keeps one listener on one backend until that fails. `changed` is called when another node has recorded a switch.
 
     Only a node that serves the listener records its choice, and standby nodes follow the record. Without a record the
-    first backend is active. If no election shares the records, each node follows its own checks.
+    first backend is active. If nothing shares the records, each node follows its own checks.
     """
 
     def __init__(self, records: ActiveRecords, changed: Callable[[], None]) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager, closing, nullcontext
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -16,6 +16,7 @@ from kubevip_cluster._channel.server import Server
 from kubevip_cluster._channel.tls import load_member_context
 from kubevip_cluster._config import ROLE_NAME
 from kubevip_cluster._member.admission import Admission
+from kubevip_cluster._member.agreement import Agreement
 from kubevip_cluster._member.daemon import Daemon
 from kubevip_cluster._member.peers import Peers, load_peers
 from kubevip_cluster._member.removals import Removals, explain_removal
@@ -35,7 +36,7 @@ if TYPE_CHECKING:
 
 #: How long `kubevip status` and the status page wait for a member that has accepted the connection.
 READ_SECONDS = 2.5
-#: How often a member compares its version and its list of removed names with those of the others.
+#: How often a member compares its version, its backends and its removed names with those of the others.
 COMPARE_SECONDS = 10.0
 
 
@@ -54,14 +55,16 @@ async def open_member(config: ClusterConfig, host: Host) -> AsyncGenerator[Membe
     updates = Updates(config, host, daemon, peers)
     member = Member(config, host, daemon, peers, updates)
     await member.removals.load()
+    is_from_init = config.accept_apply and config.ca_key is not None
     with closing(peers), closing(Listeners(config.port, lambda: peers.virtual_ips)) as listeners:
         await listeners.update()
-        async with create_task_group() as tasks:
+        async with updates.guard_file() if is_from_init else nullcontext(), create_task_group() as tasks:
             tasks.start_soon(Server(config.pki, context, peers.identify, member.answer).run, listeners)
             if config.ca_key is not None:
                 tasks.start_soon(member.search.run)
                 tasks.start_soon(replace_new_role, config.pki.parent / ROLE_NAME, host)
-            if config.accept_apply or config.ca_key is not None:
+            if config.accept_apply or config.ca_key is not None or config.members:
+                tasks.start_soon(member.agreement.run)
                 tasks.start_soon(peers.repeat, member.compare, COMPARE_SECONDS)
             yield member
             tasks.cancel_scope.cancel()
@@ -78,6 +81,7 @@ class Member:
         self.search = Search(config, host, peers)
         self._updates = updates
         self.removals = Removals(config.pki, host, peers)
+        self.agreement = Agreement(host, peers)
         self._is_drained = False  # because this node is removed
         self._renewals = Renewals(host.node_name, peers, updates)
         self._rotation = Rotation(config, host, peers, updates)
@@ -86,6 +90,7 @@ class Member:
     async def compare(self) -> None:
         """Learn what this member has missed, and update its problems."""
         await self._peers.refresh()
+        self.agreement.wake()
         if self._config.ca_key is not None:
             await self.removals.exchange()  # first, so that no version goes to a removed machine, or comes from one
             await self._drain_if_removed()
@@ -102,12 +107,15 @@ class Member:
             self._is_drained = is_removed
 
     def notify(self, event: Event) -> None:
-        """Ignore the event. The observer only answers requests."""
+        """Tell the other members of a new configuration at once, so that their statuses stay true."""
+        if event.name == "configuration":
+            self.agreement.wake()
 
     def status(self) -> Mapping[str, object]:
         """Return the number of the installed version, and this member's problems."""
         rank = self._updates.rank
-        problems = filter(None, (it.problem for it in (self.removals, self._updates, self._renewals, self._rotation)))
+        found = (it.problem for it in (self.removals, self._updates, self._renewals, self._rotation))
+        problems = [*filter(None, found), *self.agreement.list_problems()]
         return {"version": rank and rank.number, "problem_details": [problem._asdict() for problem in problems]}
 
     async def request(self, verb: str, args: Message) -> object:
@@ -171,6 +179,8 @@ class Member:
         match verb:
             case "status":
                 return {"answer": await self._host.status()}
+            case "agree":
+                return await self.agreement.answer(caller.name, args)
             case "members":
                 await self._peers.refresh()
                 return self._peers.addresses

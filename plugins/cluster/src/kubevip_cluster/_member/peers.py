@@ -46,7 +46,7 @@ PAUSE_FACTOR = 100
 #: A search for the members asks at this many virtual IPs.
 MAX_VIRTUAL_IPS = 4
 #: An idle member keeps sending these requests, so they reuse their connections.
-REGULAR_VERBS = ("removals", "rank", "changed_files", "exchange")
+REGULAR_VERBS = ("removals", "rank", "changed_files", "exchange", "agree")
 
 
 class Peers:
@@ -102,6 +102,10 @@ class Peers:
     def unheard(self) -> frozenset[str]:
         """The members that the election did not hear at the last `refresh`."""
         return frozenset(row.name for election in self._elections for row in election.members if not row.is_heard)
+
+    def list_uncompared(self) -> Sequence[str]:
+        """Return the members that no election lists, and whose configurations no election therefore compares."""
+        return sorted(self.endpoints.keys() - dict(_list_addresses(self._elections)).keys())
 
     def has_heard_all_within(self, seconds: float) -> bool:
         """Return whether a `refresh` within the last `seconds` has found other members, and none that is unheard."""

@@ -12,13 +12,15 @@ from __future__ import annotations
 
 import logging
 import socket
+from contextlib import asynccontextmanager
 from functools import partial
+from hashlib import sha256
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
 from anyio import CancelScope, CapacityLimiter, Lock
 
-from kubevip import in_background
+from kubevip import Latest, in_background
 from kubevip.errors import KubevipError
 from kubevip.status import HistoryRow, ProblemDetail, items, list_some, number, part, text
 from kubevip_cluster._channel.client import RefusedError
@@ -30,7 +32,7 @@ from kubevip_cluster._versions.store import EDIT_SUFFIX, Store, load_record
 from kubevip_cluster._versions.version import Rank, Version, VersionError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import AsyncGenerator, Callable, Mapping
 
     from kubevip import Host
     from kubevip_cluster._channel.connection import Message
@@ -60,6 +62,21 @@ class Updates:
         self._prepared: tuple[Version, str, bool] | None = None  # the arguments of `_install`
         self._busy = Lock()  # the stage and the files serve one version at a time
         self._thread = CapacityLimiter(1)
+        self._installed_file: Latest[Mapping[str, object]] = Latest({})  # see `guard_file`
+
+    @asynccontextmanager
+    async def guard_file(self) -> AsyncGenerator[None]:
+        """Meanwhile, make the daemon wait for a reload when its file is saved with another text than the version's.
+
+        No member has validated such a text, and one typing error in it could take the cluster's address down.
+        """
+        store = await self.open_store()
+        self._installed_file = self._host.shared(f"version of {store.config_file}")  # the source `file` reads it
+        self._installed_file.set({"sha256": ""})  # until `read_rank` has loaded the version
+        try:
+            yield
+        finally:
+            self._installed_file.set({})
 
     async def open_store(self) -> Store:
         """Return the store. The first call asks the daemon for its configuration file."""
@@ -74,8 +91,16 @@ class Updates:
         """Return the rank of the installed version."""
         if self.rank is None:
             store = await self.open_store()
-            self.rank = await self.run(lambda: store.load_current().compute_rank())
+            version = await self.run(store.load_current)
+            await self._allow_text(version, store)
+            self.rank = await self.run(version.compute_rank)
         return self.rank
+
+    async def _allow_text(self, version: Version, store: Store) -> None:
+        """Let the daemon load the text of `version` by itself, because the command that installs it may die."""
+        if self._installed_file.value:
+            digest = await self.run(lambda: sha256(version.write_text(store.directory)).hexdigest())
+            self._installed_file.set({"sha256": digest})
 
     async def read_recorded_rank(self) -> Rank:
         """Return the rank for a member that accepts no versions. Its file is not recorded, because users edit it."""
@@ -242,6 +267,7 @@ class Updates:
         with CancelScope(shield=True):  # a stop must not leave half of the files
             await self.run(partial(store.keep_edits, edited))
             await self.run(partial(store.install, version))
+            await self._allow_text(version, store)
             self.rank = await self.run(version.compute_rank)
         self.problem = None
         message = f"installed version {version.number} of the configuration, which {version.author} applied"
