@@ -5,6 +5,9 @@ files seem to belong to a stranger, and kubevip refuses to run its programs as c
 """
 
 import os
+from contextlib import contextmanager
+from functools import cache
+from importlib import metadata
 from pathlib import Path
 
 import pytest
@@ -22,3 +25,23 @@ outside_user_namespace = pytest.mark.skipif(
     os.geteuid() == 0 and not can_change_user(),
     reason="a user namespace changes the owners and permissions of files; use sudo",
 )
+
+
+def remember_distributions(monkeypatch):
+    """Let `ordinary_user` see the plugins that root has loaded, even in a checkout that only root may read."""
+    found = list(metadata.distributions())
+    monkeypatch.setattr(metadata.PathDistribution, "read_text", cache(metadata.PathDistribution.read_text))
+    monkeypatch.setattr(metadata, "distributions", lambda: found)
+    monkeypatch.setattr(metadata, "distribution", cache(metadata.distribution))
+
+
+@contextmanager
+def ordinary_user():
+    """Run the body as an ordinary user. Run its code as root first, because that user may be unable to import it."""
+    was = os.geteuid()
+    if was == 0:
+        os.seteuid(65534)
+    try:
+        yield
+    finally:
+        os.seteuid(was)

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 import subprocess
 from typing import TYPE_CHECKING
 
 import pytest
 from tests.daemon.cli.samples import VERSION_LINE
-from tests.support.users import needs_other_users
+from tests.support.users import needs_other_users, ordinary_user, remember_distributions
 
 from kubevip._plugins.registry import how_to_configure
 from kubevip_daemon._cli import status
@@ -174,11 +173,9 @@ def test_daemon_that_has_run_is_only_stopped(tmp_path, monkeypatch, capsys) -> N
 def test_unreadable_file_asks_for_root(command, tmp_path, monkeypatch, capsys) -> None:
     (tmp_path / "config.yaml").touch(0o600)
     monkeypatch.setenv("KUBEVIP_CONFIG", str(tmp_path / "config.yaml"))
-    assert main([command]) == 78  # as root first, because another user may be unable to import the modules
+    remember_distributions(monkeypatch)
+    assert main([command]) == 78
     assert "as root" not in "".join(capsys.readouterr())
-    os.seteuid(65534)
-    try:
+    with ordinary_user():
         assert main([command]) == 78
-    finally:
-        os.seteuid(0)
     assert "as root" in "".join(capsys.readouterr())

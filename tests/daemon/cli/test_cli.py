@@ -6,9 +6,6 @@ import signal
 import subprocess
 import sys
 import tempfile
-from contextlib import contextmanager
-from functools import cache
-from importlib import metadata
 from ipaddress import IPv4Interface
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -16,7 +13,7 @@ from typing import TYPE_CHECKING
 import pytest
 from tests.daemon.cli.samples import VERSION_LINE
 from tests.support.checkout import ROOT
-from tests.support.users import outside_user_namespace
+from tests.support.users import ordinary_user, outside_user_namespace, remember_distributions
 
 from kubevip import Command, Interface, Machine
 from kubevip._plugins.registry import PluginRegistry
@@ -27,7 +24,6 @@ from kubevip_keeper._state.lock import Lock
 
 if TYPE_CHECKING:
     import argparse
-    from collections.abc import Iterator
 
     from kubevip_daemon._config.options import Options
 
@@ -247,25 +243,9 @@ def test_check_explains_variables_when_there_is_no_file(
     transcript(capsys.readouterr().out)
 
 
-@contextmanager
-def ordinary_user() -> Iterator[None]:
-    """Run the body as an ordinary user, unless the tests run as one already."""
-    was = os.geteuid()
-    if was == 0:
-        os.seteuid(65534)
-    try:
-        yield
-    finally:
-        os.seteuid(was)
-
-
 @outside_user_namespace
 def test_check_needs_no_right_to_see_the_keys(capsys, monkeypatch) -> None:
-    # An ordinary user may be unable to read this checkout, so the first run reads the metadata for all.
-    found = list(metadata.distributions())
-    monkeypatch.setattr(metadata.PathDistribution, "read_text", cache(metadata.PathDistribution.read_text))
-    monkeypatch.setattr(metadata, "distributions", lambda: found)
-    monkeypatch.setattr(metadata, "distribution", cache(metadata.distribution))
+    remember_distributions(monkeypatch)
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         folder.chmod(0o755)
