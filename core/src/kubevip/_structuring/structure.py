@@ -8,6 +8,7 @@ float, bool, Port, Duration, pathlib.Path, IPv4Address, IPv6Address, their netwo
 Mapping[str, X], other attrs classes, `X | Y`, `X | None`, the types of `_contract/roles.py`, and object for "anything".
 A key that is not the camelCase of its field is given as `field(metadata={"key": "virtualIPs"})`. An optional key
 that was renamed keeps its former spelling as `metadata={"old_key": "mostVoters"}`; a section may have either spelling.
+The status reports members that differ in a key with `metadata={"is_compared": True}`.
 
 A validator of a field sees only the value (its `instance` is None) and is reported at the field; relations between
 fields are checked in `__attrs_post_init__`, whose ValueError is reported at the object, or at the key that it begins

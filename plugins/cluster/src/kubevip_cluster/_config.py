@@ -33,7 +33,8 @@ class ClusterConfig:
     """The observer `cluster` lets the members of a cluster ask each other, over mutual TLS.
 
     With this observer on every member, `kubevip status`, `kubevip history --all` and the status page show the whole
-    cluster, and `kubevip drain NODE` works from any member. `kubevip init` and `kubevip join` configure it.
+    cluster, and `kubevip drain NODE` works from any member. With VRRP, the observer also compares the members'
+    configurations, and shares their drained and active backends. `kubevip init` and `kubevip join` configure it.
     """
 
     port: Port = DEFAULT_PORT

@@ -93,7 +93,9 @@ class PortFilterConfig:
     beside that source, set `onlyServicePorts` and `resetUnknown` to false there.
     """
 
-    open: Mapping[IPAddress, tuple[str, ...]] = field(factory=dict[IPAddress, tuple[str, ...]], validator=_check_open)
+    open: Mapping[IPAddress, tuple[str, ...]] = field(
+        factory=dict[IPAddress, tuple[str, ...]], validator=_check_open, metadata={"is_compared": True}
+    )
     """The open ports of each address, as in `{192.168.0.80: [tcp/443]}`. The node drops all other new connections to
     the address.
     """
