@@ -122,6 +122,8 @@ def find_handovers(services: Iterable[tuple[Kind, str, ServiceTask]]) -> list[tu
     """
     found: list[tuple[Kind, str, SupportsHandover]] = []
     for kind, name, task in services:
+        if getattr(task.service, "skips_handover", False):  # it has no state, and the next version may not open it
+            continue
         if isinstance(task.service, SupportsHandover):
             found.append((kind, name, task.service))
         elif task.service is not None and kind in _CRITICAL_KINDS:
