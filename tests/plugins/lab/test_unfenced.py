@@ -49,5 +49,5 @@ def test_one_node_holds_without_a_fence_while_processes_can_act(tmp_path: Path) 
     rounds = {fault: Round(**fields) for fault, fields in call(body).items()}
     assert {fault: each.two_holders_ms for fault, each in rounds.items()} == dict.fromkeys(rounds, 0.0)
     assert [each.holder_after for each in rounds.values()].count(None) == 0
-    # The last request before the cut, at most a heartbeat old, bound the voters for half a second.
-    assert rounds["cut"].outage_ms > 400
+    # The last request before the cut, at most a heartbeat old, bound the voters for four seconds.
+    assert rounds["cut"].outage_ms > 3900
