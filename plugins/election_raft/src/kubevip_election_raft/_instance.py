@@ -18,7 +18,7 @@ from random import Random
 
 from anyio import create_task_group, to_thread
 from anyio.abc import TaskGroup
-from attrs import frozen
+from attrs import evolve, frozen
 
 from kubevip import Host, Latest
 from kubevip_election_raft._config import RaftConfig, is_live_change
@@ -28,6 +28,7 @@ from kubevip_election_raft._consensus.values.entries import Process
 from kubevip_election_raft._consensus.values.initial_cluster import InitialCluster
 from kubevip_election_raft._consensus.values.messages import Introduction, Message
 from kubevip_election_raft._consensus.values.ready import Outgoing, SoftState
+from kubevip_election_raft._consensus.values.timing import QUICK
 from kubevip_election_raft._disk.storage import Storage
 from kubevip_election_raft._election import RaftElection
 from kubevip_election_raft._group_file.link import GroupLink, open_link
@@ -174,6 +175,7 @@ class _Member:
         self.election: RaftElection = self._make_election(rng)
         self._wanted = Latest(start.config)  # the newest configuration, which may not be applied yet
         self._is_listening = False
+        self._has_quick_voter = False
 
     def start(self, tg: TaskGroup, stack: AsyncExitStack) -> None:
         """Start the member's tasks in `tg`. Its sockets and its goodbye action are removed when `stack` closes."""
@@ -309,6 +311,21 @@ class _Member:
         self._gossip.hear(sender.name, ping)
         if self._node.runs.record_ping(sender, ping.running, self._clock.now()):
             self.transport.ping_all()
+        self._adapt_heartbeat()
+
+    def _adapt_heartbeat(self) -> None:
+        """Send heartbeats as often as `quick` does while a voter runs 0.7.0, where a file without `timing` means that.
+
+        Such a voter would otherwise report its leader as silent between two heartbeats, and refuse its own upgrade.
+        """
+        links = (self.transport.links.get(name) for name in self._node.roster.other_voters)
+        has_older_voter = any(link is not None and link.software.startswith("0.7.") for link in links)
+        has_quick_voter = has_older_voter and self._wanted.value.timing is None
+        if has_quick_voter != self._has_quick_voter:
+            self._has_quick_voter = has_quick_voter
+            usual = self._reporter.calibration.timing
+            timing = evolve(usual, heartbeat_seconds=QUICK.heartbeat_seconds) if has_quick_voter else usual
+            self._driver.do(lambda node, now: node.set_timing(timing, now))
 
     def make_ping(self) -> Ping:
         ping = Ping(config=self._start.host.config_digest(), secret_hash=self._goodbye.secret_hash)

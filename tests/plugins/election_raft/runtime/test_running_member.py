@@ -85,6 +85,18 @@ async def test_holder_keeps_its_group_when_members_and_timing_change(tmp_path) -
 
 
 @pytest.mark.process
+async def test_member_without_timing_keeps_pace_with_an_older_voter(tmp_path, monkeypatch) -> None:
+    members = Members(tmp_path, config(3, timing=None))
+    async with AsyncExitStack() as stack:
+        n1 = await stack.enter_async_context(RAFT.open(members.config, host(tmp_path, "n1")))
+        for version, heartbeat_seconds in ("0.7.0", 0.05), ("0.8.0", 0.2):
+            monkeypatch.setattr("kubevip_election_raft._membership.start_state.__version__", version)
+            async with RAFT.open(members.config, host(tmp_path, "n2")):
+                await until(lambda: n1._driver.node.timing.heartbeat_seconds, heartbeat_seconds)
+            assert n1._driver.node.timing.promise_seconds == 2.9
+
+
+@pytest.mark.process
 async def test_member_is_reopened_for_its_own_address_or_other_keys(tmp_path) -> None:
     async with Members(tmp_path, config(1)).running() as members:
         moved = (MemberConfig(name="n1", address=ip_address("127.0.0.9")),)

@@ -8,7 +8,7 @@ This module does not decide who holds a virtual IP. It differs from textbook Raf
 
 - The leader's heartbeats list its *successors* in order, and a member's *rank* is its index in that list. If the leader
   n1 lists (n2, n3) and dies, n2 starts an election first, and n3 about 40 ms later. This avoids split votes.
-- The election timeout is `Timing.promise_seconds`, 180 ms by default.
+- The election timeout is `Timing.promise_seconds`, 180 ms with `quick`.
 - Members that could hold virtual IPs run for leader first. A member's *offers* list the groups of addresses that it
   could hold. This module also carries the offers to the leader.
 - A member without saved state may have lost a vote with its disk. It votes only after the *introductions* of its peers,

@@ -55,7 +55,7 @@ class FrameError(ValueError):
 class Hello:
     """First frame of a connection, from the member that opened it: names the receiver, and describes the sender.
 
-    `software` is the sender's release, for display. `introduction` lists the members that the sender knows. `newest` is
+    `software` is the sender's release. `introduction` lists the members that the sender knows. `newest` is
     its newest protocol version. With `has_notes` the connection carries no raft messages, but notes: data that members
     copy to each other outside the raft log (see `notes`).
     """
