@@ -19,6 +19,7 @@ TOOL = ROOT / "tools" / "cluster" / "cluster"
 VIP = "192.168.0.75"
 CLIENT = "203.0.113.10"
 SHOP = "localhost/cluster/shop:1"
+KUBELET_PORT = 10250
 SERVICES_STATE = "/var/lib/kubevip-kube-svc"
 ADDRESSES = {f"n{number}": f"192.168.0.{69 + number}" for number in range(1, 6)}
 
@@ -131,6 +132,21 @@ class Cluster:
     def ask(self, address):
         """Return the Pod that answers the client, and the address that it sees."""
         return self.sh("client", f"curl --silent --fail --max-time 2 http://{address}/cgi-bin/who").split()
+
+    def is_open(self, address, port):
+        """Return whether the client can connect to a port."""
+        line = f"timeout 3 bash -c ': </dev/tcp/{address}/{port}' 2>/dev/null && echo open || true"
+        return bool(self.sh("client", line))
+
+    def node_port_of(self, service):
+        return self.get(f"service {service}")["spec"]["ports"][0]["nodePort"]
+
+    def check_only_the_service_answers(self, address):
+        """The address has port 80 and answers pings. The kubelet answers only at the holder's own address."""
+        eventually(lambda: self.ask(address), "an answer")
+        assert not self.is_open(address, KUBELET_PORT)
+        assert self.is_open(ADDRESSES[self.holder(address)], KUBELET_PORT)
+        self.sh("client", f"ping -c 1 -w 10 {address}")
 
     def on_router(self, *words):
         return ["ip", "netns", "exec", f"kubevip-{self.environment['CLUSTER']}-router", *map(str, words)]

@@ -7,7 +7,7 @@ import os
 import subprocess
 
 import pytest
-from tests.cluster.cluster import SHOP, TOOL, documented, eventually
+from tests.cluster.cluster import CLIENT, SHOP, TOOL, documented, eventually
 from tests.support.checkout import ROOT
 
 from kubevip_control_plane._manifest.wanted import DEFAULT_IMAGE
@@ -52,6 +52,8 @@ def test_three_commands_give_a_service_its_address(cluster, in_clone):
     in_clone("kubectl expose")
     assert cluster.address_of("shop") == "192.168.0.96"
     assert eventually(lambda: cluster.ask("192.168.0.96"), "an answer")[0].startswith("shop-")
+    cluster.check_only_the_service_answers("192.168.0.96")
+    assert not cluster.is_open("192.168.0.96", cluster.node_port_of("shop"))
 
 
 def test_clean_up_of_the_tutorial_removes_the_address(cluster, in_clone):
@@ -81,6 +83,29 @@ def test_deployment_of_a_namespace_serves_its_service(cluster):
     holder = cluster.holder(NAMESPACE_ADDRESS)
     rules = "nft list table inet kubevip_pools_kube_star"
     eventually(lambda: NAMESPACE_ADDRESS in cluster.sh(holder, rules), "the rules of starboard")
+
+
+def test_deployment_closes_the_nodes_ports(cluster):
+    cluster.check_only_the_service_answers(NAMESPACE_ADDRESS)
+
+
+@pytest.mark.parametrize(
+    "patch",
+    [
+        '{"metadata": {"annotations": {"service.beta.kubernetes.io/load-balancer-source-ranges": "RANGE"}}}',
+        '{"spec": {"loadBalancerSourceRanges": ["RANGE"]}}',
+    ],
+    ids=["annotation", "spec"],
+)
+def test_deployment_admits_only_the_source_ranges(cluster, patch):
+    def is_served():
+        return bool(cluster.sh("client", f"curl -sf --max-time 3 http://{NAMESPACE_ADDRESS}/cgi-bin/who || true"))
+
+    cluster.kubectl(f"-n shop patch service web -p '{patch.replace('RANGE', '198.51.100.0/24')}'")
+    eventually(lambda: not is_served(), "a refusal")
+    assert not cluster.is_open(NAMESPACE_ADDRESS, cluster.node_port_of("web -n shop"))
+    cluster.kubectl(f"-n shop patch service web -p '{patch.replace('RANGE', f'{CLIENT}/32')}'")
+    eventually(is_served, "an answer")
 
 
 def test_deployment_follows_the_endpoints(cluster):

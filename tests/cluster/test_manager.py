@@ -49,7 +49,7 @@ def test_static_pod_holds_the_address_and_balances(cluster):
 def test_daemonset_serves_a_service_with_egress(cluster):
     """It runs beside the static Pod, under kube-vip's role, with a read-only root."""
     cluster.kubectl("apply -f -", input=kube_vip(cluster, "manifest rbac"))
-    flags = "--inCluster --taint --services --arp --servicesElection --onlyAllowTrafficServicePorts"
+    flags = "--inCluster --taint --services --arp --servicesElection"
     daemonset = yaml.safe_load(kube_vip(cluster, f"manifest daemonset {flags} {IMAGE}"))
     daemonset["spec"]["template"]["spec"]["containers"][0]["securityContext"]["readOnlyRootFilesystem"] = True
     cluster.kubectl("apply -f -", input=yaml.dump(daemonset))
@@ -79,3 +79,14 @@ def test_daemonset_serves_a_service_with_egress(cluster):
         assert eventually(lambda: cluster.kubectl(connect), "a connection of the Pod") == SHOP_ADDRESS
         server.wait(60)
     assert "forbidden" not in cluster.kubectl("-n kube-system logs daemonset/kube-vip-ds")
+
+
+def test_node_port_does_not_bypass_the_source_ranges(cluster):
+    """There are no pools, so the NodePort is open at the address until the Service has source ranges."""
+    cluster.check_only_the_service_answers(SHOP_ADDRESS)
+    node_port = cluster.node_port_of("shop")
+    assert cluster.is_open(SHOP_ADDRESS, node_port)
+    cluster.kubectl("""patch service shop -p '{"spec": {"loadBalancerSourceRanges": ["198.51.100.0/24"]}}'""")
+    eventually(lambda: not cluster.is_open(SHOP_ADDRESS, 80), "a refusal")
+    assert not cluster.is_open(SHOP_ADDRESS, node_port)
+    assert cluster.is_open(VIP, 6443)

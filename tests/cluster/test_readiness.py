@@ -1,5 +1,7 @@
 """Services' addresses leave a Node that stays not ready, and ignore the usual short interruptions."""
 
+import subprocess
+
 import pytest
 from tests.cluster.cluster import SERVICES_STATE, VIP, eventually, is_ready, pause
 
@@ -73,6 +75,30 @@ def test_address_leaves_a_node_whose_kubelet_stays_down(cluster, address):
     eventually(lambda: cluster.ask(address), "an answer")
     cluster.sh(holder, "systemctl start kubelet")
     eventually(lambda: not list_drained(cluster), "no drained node")
+
+
+def test_cordon_moves_an_address_only_within_its_subnet(cluster):
+    """At first only n2 is in the subnet of the pool."""
+    subprocess.run(cluster.on_router("ip", "address", "add", "192.168.1.1/24", "dev", "lan"), check=True)
+    cluster.sh("n2", "ip address add 192.168.1.71/24 dev eth0")
+    cluster.kubectl("delete service shop")
+    cluster.sh("n1", "kubevip manifest daemonset --services --pool default=192.168.1.200/29 | kubectl apply -f -")
+    cluster.kubectl("expose deployment shop --type LoadBalancer --port 80")
+    address = cluster.address_of("shop")
+    assert address.startswith("192.168.1.")
+    eventually(lambda: list_drained(cluster) == ["n1", "n3"], "one node in the subnet")
+    eventually(lambda: cluster.holders(address) == ["n2"] and cluster.ask(address), "an answer from n2")
+    with cluster.watching("http", address) as seen:
+        cluster.kubectl("cordon n2")
+        eventually(lambda: "n2" in list_drained(cluster), "the cordon")
+        pause(25)
+    assert cluster.holders(address) == ["n2"]
+    assert seen["longest"] <= 2.5
+
+    cluster.sh("n3", "ip address add 192.168.1.72/24 dev eth0")
+    eventually(lambda: cluster.holders(address) == ["n3"] and cluster.ask(address), "an answer from n3")
+    cluster.kubectl("uncordon n2")
+    eventually(lambda: "n2" not in list_drained(cluster), "the end of the cordon")
 
 
 def test_addresses_stay_up_while_no_node_is_ready(cluster, address):

@@ -5,7 +5,7 @@ import subprocess
 from contextlib import contextmanager
 
 import pytest
-from tests.cluster.cluster import TOOL, CommandError, documented, eventually
+from tests.cluster.cluster import TOOL, documented, eventually
 from tests.support.k8s.helm import HELM, write_chart
 
 from kubevip_k8s.testing.real import find_program
@@ -68,8 +68,7 @@ def test_chart_keeps_the_address_through_upgrade_and_rollback(cluster):
     at_home(cluster, INSTALL)
     address = serve(cluster)
     cluster.wait_for_roll_out()
-    with pytest.raises(CommandError, match="timed out"):  # the kubelet's port
-        cluster.sh("client", f"curl --silent --show-error --insecure --max-time 2 https://{address}:10250/")
+    cluster.check_only_the_service_answers(address)
     with cluster.watching("http", address):
         for line in (f"{INSTALL} --set metrics=true --set lastResort=true", "helm -n kube-system rollback kubevip"):
             at_home(cluster, line)

@@ -1,7 +1,7 @@
 """A rolling update from the manifests and the image of the last release, `kubevip:released`, and back."""
 
 import pytest
-from tests.cluster.cluster import SERVICES_STATE, VIP, eventually
+from tests.cluster.cluster import KUBELET_PORT, SERVICES_STATE, VIP, eventually
 from tests.cluster.last_release import SERVICES, import_release, released
 
 NODES = ("n1", "n2", "n3")
@@ -39,6 +39,7 @@ def test_static_pods_are_replaced_one_by_one(cluster):
 def test_service_answers_during_the_upgrade(cluster):
     address = cluster.address_of("shop")
     eventually(lambda: cluster.ask(address), "an answer")
+    assert cluster.is_open(address, KUBELET_PORT)
     with cluster.watching("http", address) as seen:
         cluster.sh("n1", f"kubevip manifest {SERVICES} | kubectl apply -f -")
         cluster.wait_for_roll_out()
@@ -47,6 +48,13 @@ def test_service_answers_during_the_upgrade(cluster):
     cluster.wait_for_voters(3, SERVICES_STATE)
     (ingress,) = cluster.get("service shop")["status"]["loadBalancer"]["ingress"]
     assert (ingress["ip"], ingress["ipMode"]) == (address, "VIP")
+
+
+def test_upgrade_closes_the_nodes_ports_at_the_service(cluster):
+    address = cluster.address_of("shop")
+    cluster.check_only_the_service_answers(address)
+    assert not cluster.is_open(address, cluster.node_port_of("shop"))
+    assert cluster.is_open(VIP, KUBELET_PORT)
 
 
 def test_upgrade_mends_the_lease_and_the_service(cluster):
