@@ -18,6 +18,7 @@ from kubevip_daemon._config.resolve import resolve
 from kubevip_firewall._config import PortFilterConfig
 from kubevip_k8s import ENDPOINT_SLICES, EVENTS, NAMESPACES, SERVICES
 from kubevip_k8s.testing import Fail, FakeCluster
+from kubevip_source_k8s._cluster import firewall_agents
 from kubevip_source_k8s._objects.service import SOURCES_ANNOTATION
 
 pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
@@ -94,6 +95,24 @@ async def test_all_ports_of_a_large_service_are_open(cluster):
     async with following(cluster) as source:
         source.hold(A)
         assert await read_filter(source) == ({A: [f"udp/{it}" for it in range(1000, 1300)]}, [A])
+
+
+async def test_filter_recomputes_only_the_changed_address(cluster, monkeypatch):
+    """A pass over all Services would delay raft's heartbeat."""
+    for name, address in (("web", A), ("other", B)):
+        cluster.put(SERVICES, service(name, ip=address) | {"status": {"loadBalancer": {"ingress": [{"ip": address}]}}})
+    async with following(cluster, write_status=False) as source:
+        source.status.set(
+            Snapshot(vips=[VipStatus(name=it, address=ip_address(it), group="services") for it in (A, B)])
+        )
+        await sleep(5)
+        calls, open_ports = [], firewall_agents.open_ports
+        monkeypatch.setattr(firewall_agents, "open_ports", lambda it: calls.append(it) or open_ports(it))
+        source.hold(A, B)
+        await sleep(5)
+        cluster.put(SERVICES, service("dns", ports=[{"name": "p", "port": 53, "protocol": "UDP"}]))
+        assert await read_filter(source) == ({A: ["tcp/80", "udp/53"], B: ["tcp/80"]}, [])
+        assert len(calls) == 1
 
 
 async def test_port_of_a_clouds_probe_is_open(cluster):

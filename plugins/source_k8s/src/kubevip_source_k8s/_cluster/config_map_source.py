@@ -211,8 +211,9 @@ class ConfigMapSource:
         for key in self._keys_by_service[service]:
             request = with_names(self._requests[key], found)
             self._translator.set_request(key, with_access_rules(request, found or {}, self._rules))
+            for address in request.addresses:  # the port filter also depends on the Service's status
+                self._translator.reconsider(address)
         self._translator.set_endpoints(service, self._endpoint_index.endpoints(service))
-        self._firewall.touch()
 
     def _on_services(self, changes: Sequence[Change[JsonObject]]) -> None:
         for change in changes:

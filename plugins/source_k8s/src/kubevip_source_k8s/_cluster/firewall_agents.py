@@ -73,20 +73,17 @@ class FirewallAgents:
         self._is_needed = Latest(False)  # whether any Service has ever asked for egress
         self._held: dict[str, IPAddress] = {}  # the virtual IPs that this node holds, by name
         self._usable: dict[str, IPAddress] = {}  # the virtual IPs that are held here, or could be
-        self._filtered: set[IPAddress] = set()  # the addresses in the current port filter
+        self._shown: set[str] = set()  # the addresses that are in the status of a Service
+        self._open: dict[str, list[str]] = {}  # the open ports of each filtered address
+        self._before_nat: set[str] = set()  # those of `_open` that are filtered before NAT too
         self._cluster_networks: list[str] | None = None  # exempt from egress; None until the Nodes are listed
-        #: The inputs of the last port filter, and the filter's configuration.
-        self._port_filter: tuple[object, Mapping[str, object]] | None = None
         #: The last assignment of addresses to Services, and the sorted addresses in it.
         self._resets: tuple[object, list[str]] | None = None
-
-    def touch(self) -> None:
-        """Note that a request or its Service has changed."""
-        self._port_filter = None
+        if config.only_service_ports:
+            translator.on_address_updated = self._update_filter
 
     def set_request(self, key: Key, request: AddressRequest | None) -> None:
         """Note a changed Service, and whether it asks for egress."""
-        self.touch()
         if request is None or request.egress is None:
             self._egress.pop(key, None)
         else:
@@ -107,10 +104,10 @@ class FirewallAgents:
             self._share_filter({})
 
     async def _follow_probed_ports(self) -> None:
-        seen: Mapping[str, object] = {}
+        seen = self._probed_ports.value
         while True:
             seen = await self._probed_ports.wait_for_change(seen)
-            self.touch()
+            self._translator.reconsider(None)
             self._on_change()
 
     async def _follow_other_filters(self) -> None:
@@ -133,23 +130,29 @@ class FirewallAgents:
 
     def _update_vips(self, snapshot: Snapshot, seen: Snapshot) -> bool:
         """Record the virtual IPs that have changed. Return whether that may change an agent's configuration."""
-        held_changed = filter_changed = False
+        held_changed = False
+        outdated: list[IPAddress | None] = []  # the addresses whose filter may change; None stands for all
         if snapshot.config_problems != seen.config_problems:
             self._refused = frozenset(it.place for it in snapshot.config_problems)
-            filter_changed = True
+            outdated.append(None)
         for name, vip in snapshot.vips_since(seen).items():
             held = self._held.pop(name, None)
             usable = self._usable.pop(name, None)
             if vip is not None and vip.is_held:
                 self._held[name] = vip.address
-                filter_changed |= held is None and vip.address not in self._filtered
             if vip is not None and (vip.is_held or vip.health.level is not Level.FAILED):
                 self._usable[name] = vip.address
             held_changed |= self._held.get(name) != held
-            filter_changed |= self._usable.get(name) != usable
-        if held_changed or filter_changed:
-            self._port_filter = None
-        return (held_changed and bool(self._egress)) or (filter_changed and self._config.only_service_ports)
+            # A failover changes nothing for the usual address, which the standby filters too.
+            is_settled = name in self._shown and (usable is None) == (name not in self._usable)
+            address = self._usable.get(name, usable)
+            if address is not None and not is_settled:
+                outdated.append(address)
+        if not self._config.only_service_ports:
+            outdated.clear()
+        for address in outdated:
+            self._translator.reconsider(address)
+        return (held_changed and bool(self._egress)) or bool(outdated)
 
     def complete(self, translation: Translation) -> Desired:
         """Return the desired state of `translation`, with the firewall agents added."""
@@ -172,12 +175,10 @@ class FirewallAgents:
                 self._resets = assigned, sorted({str(it) for addresses in assigned.values() for it in addresses})
             section["resetUnknown"] = self._resets[1]
         if self._config.only_service_ports:
-            # Most changes in a cluster affect only endpoints, so the port filter is rebuilt only when its inputs
-            # change.
-            inputs = assigned, self._translator.held_elsewhere, self._translator.only_interfaces()
-            if self._port_filter is None or self._port_filter[0] != inputs:
-                self._port_filter = inputs, self._make_port_filter(translation)
-            section |= self._port_filter[1]
+            section["open"] = dict(self._open)
+            section["allowPing"] = True
+            section["devices"] = self._translator.only_interfaces()
+            section["beforeNat"] = sorted(self._before_nat)
         self._share_filter(section)
         filters = self._filters.value
         if next(iter(filters), None) != self._key:
@@ -191,41 +192,37 @@ class FirewallAgents:
         if filters != self._filters.value:
             self._filters.set(filters)
 
-    def _make_port_filter(self, translation: Translation) -> Mapping[str, object]:
-        requests = [(self._translator.request(key), addresses) for key, addresses in translation.assigned.items()]
-        self._filtered = self._find_filtered(request for request, _ in requests)
-        ports = open_ports((it, [each for each in own if each in self._filtered]) for it, own in requests)
-        for listed in ports.values():
-            listed += self._probed_ports.value
+    def _update_filter(self, address: IPAddress) -> None:
+        """Recompute the port filter of one address. The translator calls this in small steps, between heartbeats.
 
-        # Without pools, another program's Service may use the same address, and needs its translation. But a NodePort
-        # must never bypass source ranges.
-        is_exclusive = self._config.only_allocated
-        before_nat = {str(each) for it, own in requests if is_exclusive or it.has_source_ranges for each in own}
-        return {
-            "open": ports,
-            "allowPing": True,
-            "devices": self._translator.only_interfaces(),
-            "beforeNat": sorted(before_nat & ports.keys()),
-        }
-
-    def _find_filtered(self, requests: Iterable[AddressRequest]) -> set[IPAddress]:
-        """Return the addresses whose ports are filtered on this node.
-
-        These are the addresses that this node holds, and those that it could hold if a holder has written them into a
+        The node filters the addresses that it holds, and those that it could hold if a holder has written them into a
         Service's status. A Service may ask for an address that belongs to something else, such as the control plane.
         The ports of such an address must stay open.
         """
-        shown = {address for it in requests for address in self._find_shown(it)}
-        found = {name: it for name, it in self._usable.items() if name in self._held or it in shown}
-        return {address for name, address in found.items() if self._is_of_source(name, address)}
+        name = str(address)  # also the name of the source's virtual IP
+        self._open.pop(name, None)
+        self._before_nat.discard(name)
+        self._shown.discard(name)
+        requests = [self._translator.request(key) for key in self._translator.sharers(address)]
+        if any(address in self._find_shown(it) for it in requests):
+            self._shown.add(name)
+        is_here = name in self._held or (name in self._usable and name in self._shown)
+        if not is_here or self._is_anothers(address):
+            return
+        ports = open_ports((it, [address]) for it in requests).get(name)
+        if ports is None:
+            return
+        self._open[name] = [*ports, *self._probed_ports.value]
+        # Without pools, another program's Service may use the same address, and needs its translation. But a NodePort
+        # must never bypass source ranges.
+        if self._config.only_allocated or any(it.has_source_ranges for it in requests):
+            self._before_nat.add(name)
 
-    def _is_of_source(self, name: str, address: IPAddress) -> bool:
-        """Return whether a virtual IP of this node is the source's own, and not that of the file or another source."""
+    def _is_anothers(self, address: IPAddress) -> bool:
+        """Return whether the virtual IP that is named after `address` belongs to the file or to another source."""
         vip = self._translator.vip_of(address)
-        if vip is None:  # this node is about to give the address up, unless something else holds it
-            return name == str(address) and address not in self._translator.held_elsewhere
-        return name == vip.name and not (self._refused and vip.places.at("name") in self._refused)
+        is_name_taken = vip is not None and bool(self._refused) and vip.places.at("name") in self._refused
+        return is_name_taken or address in self._translator.held_elsewhere
 
     def update_networks(self) -> None:
         """Follow a change of the Nodes."""

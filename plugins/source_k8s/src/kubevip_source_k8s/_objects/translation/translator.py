@@ -85,6 +85,8 @@ class Translator:
         """The announcers that the source configures itself."""
         self.knows_endpoints: Callable[[], bool] = lambda: False
         """Returns whether the endpoints have been listed. Until then, a Service may have endpoints that are unknown."""
+        self.on_address_updated: Callable[[IPAddress], None] = lambda address: None
+        """Called by `work` when it has recomputed the sharers and the virtual IP of an address."""
         self.held_elsewhere: frozenset[IPAddress] = frozenset()
         """The addresses that something else holds. They are assigned to objects, but get no virtual IP."""
         self._index = RequestIndex()
@@ -258,6 +260,7 @@ class Translator:
                 address = next(iter(self._dirty_addresses))
                 self._update_address(address)
                 del self._dirty_addresses[address]
+                self.on_address_updated(address)
             elif self._dirty_requests:
                 key = next(iter(self._dirty_requests))
                 self._update_request(key)
