@@ -1,10 +1,16 @@
 """If every client is a trusted proxy, no rule believes the client's address."""
 
+from contextlib import closing
+from http.client import HTTPConnection
+from ipaddress import ip_network
+
 import pytest
 import yaml
-from tests.support.proxies.every_proxy import open_rig
+from anyio import to_thread
+from tests.support.proxies.every_proxy import every_http_proxy, open_rig
 from tests.support.proxies.http_routes import get, read, serving
 
+from kubevip import Backend
 from kubevip.cli import Options, survey
 from kubevip_proxy_http.plugin import HTTP
 
@@ -52,3 +58,26 @@ async def test_proxy_refuses_the_guarded_requests_and_reports_it(tmp_path):
                 assert statuses == [403, 403 if name == "ranges" else 200], name
                 assert "trustedProxies" in rig.reports[-1].warning
         assert not any(it.problem for it in rig.reports)  # a lower fitness would move the address during an upgrade
+
+
+@pytest.mark.on_asyncio
+@pytest.mark.process
+@pytest.mark.anyio
+@every_http_proxy
+async def test_front_that_trusts_everybody_opens_no_site(provider, tmp_path):
+    """Envoy has no rules of its own. It appends the client's address, which the load balancer behind it tests."""
+    async with open_rig(HTTP, tmp_path) as sites, open_rig(provider, tmp_path) as front:
+        async with (
+            serving(
+                sites, sites.backend("shop"), trustedProxies=["127.0.0.1/32"], sourceRanges=[*OFFICE, "127.0.0.3/32"]
+            ),
+            front.serve(Backend(address="127.0.0.1", port=sites.port), trusted_proxies=(ip_network("0.0.0.0/0"),)),
+        ):
+            statuses = [await to_thread.run_sync(forge, front.port, it) for it in ("127.0.0.2", "127.0.0.3")]
+    assert statuses == [403, 200]
+
+
+def forge(port, source):
+    with closing(HTTPConnection("127.0.0.1", port, timeout=20, source_address=(source, 0))) as connection:
+        connection.request("GET", "/shop", headers={"X-Forwarded-For": "192.168.7.5"})
+        return connection.getresponse().status
