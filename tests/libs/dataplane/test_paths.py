@@ -93,8 +93,11 @@ async def test_other_sites_keep_working_behind_any_proxy(provider, tmp_path):
         routes = [SHOP | {"backends": [str(shop)]}, BLOG | {"backends": [str(blog)]}]
         listener = evolve(front.listener(Backend(address="127.0.0.1", port=sites.port)), name="front")
         async with serving(sites, shop, blog, routes=routes, maxConnections=50):
-            async with front.proxy.serve(listener, front.reports.append):
+            async with front.proxy.serve(listener, front.reports.append) as served:
                 await until(lambda: [it.is_up for it in sites.reports[-1].backends], [True, False])
                 assert str(blog) in sites.reports[-1].warning
                 assert [(await get(front, Host=it))[0] for it in ("blog.test", "shop.test")] == [503, 200]
+                for backends, is_up in (([shop], True), (listener.backends, False)):
+                    served.set_backends(backends)
+                    await until(lambda: sites.reports[-1].backends[1].is_up, is_up)
             await until(lambda: sites.reports[-1].warning, "")

@@ -131,7 +131,8 @@ class Loops:
         destinations = tuple(_list_destinations(resolved, configured))
         if destinations != follower.destinations:
             follower = follower._replace(destinations=destinations)
-            self._wake.set()
+            if self._may_lead_to_listener(follower):  # otherwise every request gets out, whatever the backends are
+                self._wake.set()
         found = self._find_loops(follower)
         self._followers[owner] = follower._replace(found=found)
         return found
@@ -168,7 +169,7 @@ class Loops:
 
     def _find_loops(self, follower: _Follower) -> dict[Destination, str]:
         listener = follower.listener
-        origin = self._hops.get(listener.port, {}).get(_address_of(listener)) if follower.flows else None
+        origin = self._hop_of(follower)
         found: dict[Destination, str] = {}
         for it in follower.destinations:
             if it.port == listener.port and self._is_itself(listener, _destination_of(it.address)):
@@ -177,6 +178,18 @@ class Loops:
             elif origin is not None and (other := find_way_back(origin, it, self._find_hop)):
                 found[it] = f"{it.key} leads through {other!r} back to this load balancer itself"
         return found
+
+    def _hop_of(self, follower: _Follower) -> Hop | None:
+        """Return a follower's listener as it was last shared."""
+        listener = follower.listener
+        return self._hops.get(listener.port, {}).get(_address_of(listener)) if follower.flows else None
+
+    def _may_lead_to_listener(self, follower: _Follower) -> bool:
+        """Return whether a backend of a follower's listener is a listener too, now or as it was last shared."""
+        hop = self._hop_of(follower)
+        return hop is not None and any(
+            self._find_hop(it) for part in (follower.destinations, *hop.parts) for it in part
+        )
 
     def _is_itself(self, listener: Listener, destination: IPAddress) -> bool:
         address = _address_of(listener)
