@@ -73,7 +73,7 @@ def _describe_balancer(balancer: LoadBalancer, instances: _Instances) -> object:
     is_ordered = any(field.metadata.get("orders_backends") for field, _ in _list_changed(options))
     return [
         instances[Kind.PROXY, balancer.proxy].provider.name,
-        _describe(options) or {},
+        dict(_describe_fields(options)),
         _describe(balancer.health_check),
         backends if is_ordered else sorted(backends),
         _describe(balancer.backend_sources),
@@ -118,7 +118,8 @@ def _describe(value: object) -> object:
 
 def _describe_fields(section: object) -> Iterator[tuple[str, object]]:
     for field, value in _list_changed(section):
-        roles = roles_in(field.type)
+        form: Any = field.type  # Any: a type form
+        roles = roles_in(form)
         if isinstance(value, IPv4Address | IPv6Address) or not roles.isdisjoint(_LOCAL_ROLES):
             continue
         if Role.SECRET in roles and isinstance(value, Mapping):  # the names of headers
@@ -137,7 +138,8 @@ def _is_plain(value: object) -> bool:
 
 def _list_changed(section: object) -> Iterator[tuple[attrs.Attribute[Any], object]]:  # Any: the field's own type
     """Yield the fields that differ from their defaults, so that a release with a further key has the same hash."""
-    for field, default in _find_defaults(type(section)):
+    cls: Any = type(section)  # Any: attrs decides whether it is one of its classes
+    for field, default in _find_defaults(cls):
         value = getattr(section, field.name)
         if value is not default and value != default:
             yield field, value
