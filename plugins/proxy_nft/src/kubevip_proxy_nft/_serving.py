@@ -20,6 +20,7 @@ from attrs import evolve
 
 from kubevip import BackendCheck, Duration
 from kubevip.errors import ProxyError
+from kubevip_dataplane.paths import Flow
 from kubevip_dataplane.pool import (
     BackendWatch,
     HealthReporter,
@@ -103,6 +104,7 @@ class KernelListener(ABC):
 
     def set_backends(self, backends: Sequence[Backend]) -> None:
         """Use `backends` for new connections; connections to removed ones drain."""
+        self._share_backends(backends)
         self._watch.set_backends(backends)
         self._update()
 
@@ -148,6 +150,7 @@ class KernelListener(ABC):
     def enter(self) -> None:
         """Begin the checks, and queue the rules for the kernel."""
         self._set_check()
+        self._share_backends(self._listener.backends)
         self._watch.enter()
         self._update()
 
@@ -187,6 +190,7 @@ class KernelListener(ABC):
         # With a source address, standby nodes check nothing, so a failover would not help clients.
         is_checked_everywhere = self._listener.health_check is not None and self._balanced.source_address is None
         is_all_down = is_checked_everywhere and bool(self._used) and self._used <= self._down.keys()
+        is_all_down = is_all_down and self._used.isdisjoint(self._watch.loops)  # a loop would move with the address
         self._health.tell(
             self._backends,
             self._down,
@@ -196,6 +200,7 @@ class KernelListener(ABC):
             is_unusable=is_all_down or is_unusable,
             traffic=self._traffic,
             warning=self._find_warning(),
+            without_check=self._watch.without_check(),
         )
 
     # Methods for the subclasses to override
@@ -223,6 +228,12 @@ class KernelListener(ABC):
         return {}
 
     # Updates of the kernel
+
+    def _share_backends(self, backends: Sequence[Backend]) -> None:
+        """Let the test for loops follow the requests of other load balancers through this one."""
+        if self._listener.protocol == "tcp" and not self.is_direct:
+            # The kernel translates a connection only once, so a backend on the listener's own port is no loop.
+            self._watch.exclude_loops(self._listener, may_loop=[*map(str, backends)], flows=(Flow(),))
 
     def _set_check(self) -> None:
         """Run the listener's check, unless this is a standby node that may lack the check's source address."""

@@ -48,6 +48,7 @@ async def open_nft(config: NftConfig, host: Host) -> AsyncGenerator[Proxy]:
             host.handed_over,
             state_dir=host.state_dir,
             drained=host.drained_backends,
+            shared=host.shared,
         ) as pool,
         open_tickles() as send_tickles,
         create_task_group() as tg,
