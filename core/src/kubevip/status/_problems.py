@@ -227,7 +227,7 @@ def _of_listeners(status: Status) -> Iterator[ProblemDetail]:
             yield ProblemDetail(ProblemKind.LISTENER_FAILED, (listener.name,), message, is_urgent=True)
         if listener.warning:
             message = f"load balancer {listener.name} on {listener.on}: {listener.warning}"
-            consequence = "" if listener.problem else "the load balancer may fail later"
+            consequence = "" if listener.problem else "some of its clients may fail, now or later"
             yield ProblemDetail(ProblemKind.LISTENER_AT_RISK, (listener.name,), message, consequence)
         down_routes = [it.name for it in listener.routes if it.backends and not it.backends_up]
         if down_routes:

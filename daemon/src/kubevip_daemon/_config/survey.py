@@ -238,6 +238,12 @@ class ChangeValidator:
         warnings = (it for it in (*validation.problems, *here, *reviewed) if it.severity is Severity.WARNING)
         return Prediction(tuple(errors.values() or warnings), cannot_hold, sockets)
 
+    def find_proxy_errors(self, known: Sequence[Desired], desired: Desired) -> tuple[Problem, ...]:
+        """Return the errors that the proxies find in a valid file on any machine, even if the running file has them."""
+        resolved = validate(known, desired, self.registry).resolved
+        answers = _collect_descriptions(self.options, resolved, self.node, read_machine(), "elsewhere")
+        return errors_of(_problems_of(it for it in answers if it.instance.kind is Kind.PROXY))
+
     def _predict_here(self, resolved: Resolved) -> Prediction:
         machine = read_machine()
         answers = _collect_descriptions(self.options, resolved, self.node, machine, "daemon")

@@ -69,4 +69,10 @@ class Process:
             loaded = load(options._replace(config=file, is_config_named=True), self._validator.registry)
         except ConfigError as error:
             return Prediction(tuple(error.problems))
-        return self._validator.predict((base_of(options.config),), loaded.file, running)
+        known = (base_of(options.config),)
+        prediction = self._validator.predict(known, loaded.file, running)
+        if errors_of(prediction.problems):
+            return prediction
+        # A node keeps running with such an error, but `apply` must not install it in another version.
+        errors = self._validator.find_proxy_errors(known, loaded.file)
+        return Prediction(errors) if errors else prediction
