@@ -41,7 +41,7 @@ def manager(monkeypatch, capsys):
     ],
 )
 def test_check_accepts_the_printed_configuration(manager, tmp_path, capsys, variables):
-    status, printed, warnings = manager("--print", vip_interface="lo", **variables)
+    status, printed, warnings = manager("--print", vip_interface="lan7", **variables)
     assert (status, bool(warnings)) == (0, "svc_enable" in variables)
     (tmp_path / "config.yaml").write_text(printed)
     os.environ.clear()

@@ -303,7 +303,7 @@ def test_translator_forgets_deleted_services() -> None:
     kept = {
         name: value
         for name, value in vars(cluster.translator).items()
-        if name not in ("_settings", "_index", "_placer", "_parts", "knows_endpoints")
+        if name not in ("_settings", "_index", "_placer", "_parts", "knows_endpoints", "on_address_updated")
     }
     assert not any(kept.values())
     assert not any(vars(cluster.translator._index).values())
