@@ -39,6 +39,9 @@ E0 = Device(ifindex=2, name="e0", flags=0x10041)  # up and running
 class OneDevice:
     readings = 0
 
+    def with_hardware_address(self, hardware_address: bytes) -> str:
+        return ""
+
     async def find(self, vip: VirtualIP) -> Device:
         return E0
 

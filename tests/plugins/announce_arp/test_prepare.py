@@ -34,6 +34,9 @@ COUNT = 20
 
 
 class OneDevice:
+    def with_hardware_address(self, hardware_address: bytes) -> str:
+        return ""
+
     async def find(self, vip: VirtualIP) -> Device:
         return Device(ifindex=2, name="e0")
 
