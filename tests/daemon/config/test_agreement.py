@@ -90,6 +90,7 @@ def test_first_digits_are_those_of_every_release():
         ("election: vrrp", "election: vrrp\n    whenUnfit: withdraw"),
         ("{type: tcp, port: 80}, ", ""),
         ("{type: tcp, port: 80}", "{type: tcp, port: 81}"),
+        ("interface: eth0", "interface: eth0, announce: [address]"),
         ("id: 51", "id: 52"),
         ("2379'", "2379', prefix: /other"),
         ("lease: ns/one", "lease: ns/two"),
@@ -118,7 +119,7 @@ def test_digest_differs_if_clients_would_notice(old, new):
         ("{type: tcp, port: 80}", "{type: tcp, port: 80}, {type: tcp, port: 81, weight: -20}"),
         ("priority: 100", "priority: 150, interval: 100ms, interface: eth1"),
         ("id: 51", "routers: [{id: 51}]"),
-        ("interface: eth0", "interface: eth1"),
+        ("interface: eth0", "interface: eth1, announce: [address, arp]"),
         ("10.0.0.1:2379", "10.0.0.2:2379"),
     ],
 )

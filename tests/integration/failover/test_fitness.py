@@ -339,7 +339,7 @@ def test_table_has_a_fault_for_every_kind_of_problem():
     shown = set().union(*UNFIT.values(), *(kinds for kinds, _ in OF_THE_HOLDER.values()))
     # These need a cluster from `init`; see tests/plugins/cluster.
     shown |= {"cluster-outdated", "cluster-file-changed", "cluster-key-rotation", "cluster-removed"}
-    shown.add("cluster-removal-unsaved")
+    shown |= {"cluster-removal-unsaved", "file-unapplied"}
     # These need a CA; see tests/plugins/acme.
     shown |= {"acme-differs", "acme-failed", "acme-missing", "acme-unsaved", "acme-unshared"}
     assert shown == {*ProblemKind, *declared}

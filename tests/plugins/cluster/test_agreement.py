@@ -1,5 +1,6 @@
 """Members that no election lists compare their configurations, and share their drained and active backends."""
 
+from random import Random
 from types import SimpleNamespace
 
 import pytest
@@ -28,7 +29,8 @@ class Node:
         self.digest = "1" * 16
         self.error = None
         self.partner = None
-        host = evolve(make_host(directory), config_digest=lambda: self.digest, status=self.read_status)
+        host = make_host(directory)
+        host = evolve(host, rng=Random(name), config_digest=lambda: self.digest, status=self.read_status)
         self.backends = host.drained_backends
         self.agreement = Agreement(host, self)
 
@@ -102,6 +104,21 @@ async def test_holder_wins_over_counts_from_before_the_sharing(pair, first, acti
     await meet(pair[first], pair[1 - first])
     assert [holder.state, standby.state] == [({A}, active)] * 2
     assert holder.backends.text.value == standby.backends.text.value
+
+
+@pytest.mark.parametrize("stays", [0, 1])
+async def test_holder_wins_again_after_a_downgrade_and_an_upgrade(pair, stays):
+    holder, standby = pair
+    await meet(*pair)
+    pair[1 - stays].error = RefusedError("unknown request")
+    await pair[stays].agreement.exchange()
+    standby.backends.activate({"db": B})
+    standby.backends.change([A], is_drained=True)
+    pair[1 - stays].error = None
+
+    await meet(*pair)
+    assert [holder.state, standby.state] == [(set(), "")] * 2
+    assert (holder.backends.is_shared, standby.backends.is_shared) == (True, True)
 
 
 async def test_new_holder_takes_what_it_has_missed(pair):

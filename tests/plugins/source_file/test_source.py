@@ -7,7 +7,7 @@ from itertools import count
 from typing import TYPE_CHECKING
 
 import pytest
-from anyio import create_task_group, fail_after
+from anyio import create_task_group, fail_after, sleep
 from tests.support.waiting import until
 
 from kubevip import Desired, Feed, Latest, Problem, Snapshot
@@ -282,6 +282,9 @@ async def test_source_loads_a_new_version_without_a_request(path) -> None:
         await told.until(1)
         replace(path, text_with(2))
         await until(lambda: list_kinds(source))
+        installed.set({})  # as while the plugin restarts
+        await sleep(10 * _source.POLL_SECONDS)
+        assert told.news.value == (1,)
         installed.set(version_with(2))
         await told.until(1, 2)
         assert list_kinds(source) == []

@@ -47,7 +47,9 @@ def hash_settings(
     group_names = {it.name for it in file.groups}
     balancer_names = {it.name for it in file.load_balancers}
     own_instances = by_key.keys() & {(it.kind, it.name) for it in file.instances}
+    providers = {name: it.provider.name for (kind, name), it in by_key.items() if kind is Kind.ANNOUNCER}
     settings = [
+        {it.name: sorted(providers[name] for name in it.announcers if name in providers) for it in file.vips},
         {it.name: _describe_group(it, by_key) for it in groups if it.name in group_names},
         {it.name: _describe_balancer(it, by_key) for it in balancers if it.name in balancer_names},
         sorted(value for key in own_instances for value in _list_compared(by_key[key].config)),
@@ -68,8 +70,8 @@ def _describe_group(group: Group, instances: _Instances) -> object:
 
 def _describe_balancer(balancer: LoadBalancer, instances: _Instances) -> object:
     options = balancer.options.get(balancer.proxy)
-    # The backends of other sources are mixed in, and arrive at different times on each node.
-    backends = [] if balancer.backend_sources else list(map(_describe_backend, balancer.backends))
+    # The backends of other sources are mixed in, and arrive at different times on each node. Few of them are backups.
+    backends = [_describe_backend(it) for it in balancer.backends if it.is_backup or not balancer.backend_sources]
     is_ordered = any(field.metadata.get("orders_backends") for field, _ in _list_changed(options))
     return [
         instances[Kind.PROXY, balancer.proxy].provider.name,

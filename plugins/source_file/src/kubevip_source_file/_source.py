@@ -104,7 +104,7 @@ class FileSource:
             kind="file-unapplied",
             objects=(str(self._path),),
             message=f"{self._path} has an edit that is not in effect",
-            consequence="a reload or a restart of this node would load the edit on this node alone",
+            consequence="a reload, an upgrade or a restart would load the edit on this node alone",
             remedy="run `kubevip apply` on this node to validate the edit and give it to all members, or undo it",
         )
         return {"problem_details": [problem._asdict()]}
@@ -131,11 +131,16 @@ class FileSource:
                 continue
             current = await to_thread.run_sync(read_identity, self._path, abandon_on_cancel=True, limiter=self._limiter)
             changing_polls = 0 if current == last_polled else changing_polls + 1
-            is_unread = current != last_read or self._edit_differs_from not in (None, self._installed.value)
-            if is_unread and (current == last_polled or changing_polls >= MAX_POLLS):
+            if (current != last_read or self._has_new_version()) and (
+                current == last_polled or changing_polls >= MAX_POLLS
+            ):
                 current = last_read = await self._read(feed, is_requested=False)
                 changing_polls = 0
             last_polled = current
+
+    def _has_new_version(self) -> bool:
+        """Return whether the waiting edit may have become the cluster's version. It keeps waiting if there is none."""
+        return bool(self._installed.value) and self._edit_differs_from not in (None, self._installed.value)
 
     def _is_unapplied(self, data: bytes, installed: Mapping[str, object]) -> bool:
         """Return whether a text is neither the cluster's version nor in effect."""

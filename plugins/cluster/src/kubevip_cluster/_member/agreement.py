@@ -22,10 +22,10 @@ if TYPE_CHECKING:
     from kubevip_cluster._channel.connection import Message
     from kubevip_cluster._member.peers import Peers
 
-#: The key of a record which says that the counts have a common origin. Counts that two members have made on their own
-#: cannot be merged, because the higher one need not be the newer one. The record is saved and sent with the counts.
-#: Its key sorts first, so that it is the last record to be forgotten.
-SHARED_KEY = "!shared"
+#: The key of the record that names the origin of the counts, which is saved and sent with them. Counts of different
+#: origins cannot be merged, because the higher one need not be the newer one. The key sorts first, so that this is the
+#: last record to be forgotten.
+ORIGIN_KEY = "!origin"
 
 
 class Agreement:
@@ -70,14 +70,16 @@ class Agreement:
 
     async def exchange(self) -> None:
         """Send this member's state to the others, and take theirs."""
-        answers = await self._peers.ask(self._peers.list_uncompared(), "agree", self._describe())
+        state = {"digest": self._host.config_digest(), "backends": self._backends.text.value}
+        answers = await self._peers.ask(self._peers.list_uncompared(), "agree", state)
         digests: dict[str, str] = {}
         for name, answer in answers.items():
             if not isinstance(answer, KubevipError):
                 digests[name] = text(answer, "digest")
-                if _has_common_origin(_read_backends(answer)):
-                    self._backends.merge(text(answer, "backends"))
+                self._backends.merge(text(answer, "backends"))
         refusers = {name for name, answer in answers.items() if isinstance(answer, RefusedError)}
+        if refusers and self._origin and self._backends.is_shared:  # each member counts on its own from now on
+            self._backends.activate({ORIGIN_KEY: self._make_origin()})
         self._set_shared(not refusers)
 
         # 0.7.0 refuses the request, but its status has a digest.
@@ -87,24 +89,38 @@ class Agreement:
         self._digests = digests
 
     async def answer(self, name: str, args: Message) -> Message:
-        """Take the state of the member `name`, and return this member's."""
-        theirs = _read_backends(args)
-        if _has_common_origin(theirs) and _has_common_origin(self._backends):
-            self._backends.merge(theirs.text.value)
-        elif _has_common_origin(self._backends) or (not _has_common_origin(theirs) and await self._is_holder()):
-            self._overrule(theirs)
+        """Take the state of the member `name`, and return this member's, with the counts if they can be merged."""
+        theirs = DrainedBackends()
+        theirs.merge(text(args, "backends"))
+        origin = theirs.active.get(ORIGIN_KEY, "")
+        digest = self._host.config_digest()
         # Only `exchange` stores digests, because an older answer could otherwise overwrite this one.
-        is_overruled = _has_common_origin(theirs) and not _has_common_origin(self._backends)
-        if is_overruled or text(args, "digest") != self._digests.get(name):
+        if text(args, "digest") != self._digests.get(name):
             self.wake()
-        return self._describe()
+        if origin and origin == self._origin:
+            self._backends.merge(theirs.text.value)
+        elif await self._prevails_over(origin):
+            self._overrule(theirs)
+        else:  # that member may overrule this one, in this one's next round
+            return {"digest": digest}
+        return {"digest": digest, "backends": self._backends.text.value}
 
-    def _describe(self) -> Message:
-        return {"digest": self._host.config_digest(), "backends": self._backends.text.value}
+    @property
+    def _origin(self) -> str:
+        return self._backends.active.get(ORIGIN_KEY, "")
 
-    async def _is_holder(self) -> bool:
-        """Return whether this member serves clients with counts that no election shares."""
-        if self._backends.is_shared or self._peers.is_raft_closed:
+    def _make_origin(self) -> str:
+        return self._host.rng.randbytes(4).hex()
+
+    async def _prevails_over(self, origin: str) -> bool:
+        """Return whether this member's counts replace those of another origin.
+
+        A new machine has no origin, and takes what the pair has. Otherwise the holder's counts apply, because its
+        clients must notice nothing.
+        """
+        if bool(origin) != bool(self._origin):
+            return not origin
+        if not origin and (self._backends.is_shared or self._peers.is_raft_closed):  # the election shares the counts
             return False
         return any(vip.get("is_held") for vip in rows(await self._host.status(), "vips"))
 
@@ -114,20 +130,10 @@ class Agreement:
         theirs.merge(own.text.value)
         theirs.change(theirs.names - own.names, is_drained=False)
         theirs.change(own.names, is_drained=True)
-        wanted = {**dict.fromkeys(theirs.active, ""), **own.active, SHARED_KEY: "yes"}
+        wanted = {**dict.fromkeys(theirs.active, ""), **own.active, ORIGIN_KEY: self._origin or self._make_origin()}
         theirs.activate({key: backend for key, backend in wanted.items() if theirs.active.get(key) != backend})
         own.merge(theirs.text.value)
 
     def _set_shared(self, is_shared: bool) -> None:
-        if _has_common_origin(self._backends):  # otherwise the flag is the election's
+        if self._origin:  # otherwise the flag is the election's
             self._backends.is_shared = is_shared
-
-
-def _read_backends(message: Message) -> DrainedBackends:
-    backends = DrainedBackends()
-    backends.merge(text(message, "backends"))
-    return backends
-
-
-def _has_common_origin(backends: DrainedBackends) -> bool:
-    return SHARED_KEY in backends.active
