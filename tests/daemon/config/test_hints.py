@@ -16,7 +16,7 @@ groups:
     prefer: [n1, n2]
     healthCheck: {type: exec, command: [test, -e, /run/primary], rise: 2}
 virtualIPs:
-- {name: web, address: 192.0.2.9, interface: lo, announce: [address, arp]}
+- {name: web, address: 192.0.2.9, interface: lo, announce: [address, route]}
 loadBalancers:
 - {name: site, type: tcp, port: 80, bindTo: [web], tcp: {maxConnections: 9}, backends: [{address: b1, port: 80}]}
 """
@@ -25,7 +25,7 @@ loadBalancers:
 MISTAKES = [
     ("[test, -e, /run/primary]", "test -e /run/primary"),
     ("[n1, n2]", "n1, n2"),
-    ("[address, arp]", "address arp"),
+    ("[address, route]", "address route"),
     ("false", "no"),
     ("id:", "virtual_router_id:"),
     ("interval:", "advert_int:"),

@@ -8,7 +8,7 @@ from kubevip._structuring.roles import roles_in
 
 BASE = """\
 apiVersion: kubevip/v1
-virtualIPs: [{name: web, address: 192.0.2.9, interface: lo}]
+virtualIPs: [{name: web, address: 192.0.2.9, interface: lo, announce: [address]}]
 elections:
   vrrp: {id: 51, members: [{name: n1}, {name: n2}]}
 """
@@ -63,6 +63,8 @@ def test_keys_that_name_something_have_a_role():
 
 
 def test_check_warns_of_a_peer_for_an_unknown_node(tmp_path):
-    text = BASE.replace("interface: lo", "announce: [address, bgp]") + BGP.replace("[n1]", "[n1, n7]")
+    text = BASE.replace("interface: lo, announce: [address]", "announce: [address, bgp]") + BGP.replace(
+        "[n1]", "[n1, n7]"
+    )
     (warning,) = find_warnings(text, tmp_path)
     assert warning.startswith("announcers.bgp.peers[0].nodes[1]: warning: there is no member 'n7'")

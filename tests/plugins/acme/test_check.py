@@ -15,7 +15,7 @@ COMPLETE = {
     "apiVersion": "kubevip/v1",
     "elections": {"single": {}},
     "groups": {"web": {"election": "single"}},
-    "virtualIPs": [{"name": "web", "address": "192.0.2.9", "interface": "lo", "group": "web"}],
+    "virtualIPs": [{"name": "web", "address": "192.0.2.9", "interface": "lo", "announce": ["address"], "group": "web"}],
     "agents": {"acme": {"group": "web", "acceptTerms": True, "names": ["shop.example.org"]}},
     "loadBalancers": [
         {"name": "redirect", "type": "http", "port": 80, "bindTo": ["web"], "http": {"acmeChallenges": True}},
@@ -40,7 +40,10 @@ ANYCAST = {
 }
 SECOND_GROUP = {
     "groups.b": {"election": "single"},
-    "virtualIPs": [*COMPLETE["virtualIPs"], {"name": "b", "address": "192.0.2.8", "interface": "lo", "group": "b"}],
+    "virtualIPs": [
+        *COMPLETE["virtualIPs"],
+        {"name": "b", "address": "192.0.2.8", "interface": "lo", "announce": ["address"], "group": "b"},
+    ],
     "loadBalancers.0.bindTo": ["web", "b"],
 }
 

@@ -22,7 +22,7 @@ elections:
     members: [{{name: n1, address: 127.0.0.1}}, {{name: n2, address: 127.0.0.2}}, {{name: n3, address: 127.0.0.3}}]
 groups:
   web: {{healthCheck: {{type: exec, command: [{directory}/probe]}}}}
-virtualIPs: [{{name: web, address: 192.0.2.75, interface: lo, group: web}}]
+virtualIPs: [{{name: web, address: 192.0.2.75, interface: lo, announce: [address], group: web}}]
 """
 
 
