@@ -806,7 +806,7 @@ def test_port_of_forward_proxies_is_lost_for_connect() -> None:
         (LISTEN % ("compression algo gzip", ""), "kubevip lacks this feature"),
         (LISTEN % ("", "chekc"), "HAProxy has no such keyword"),
         (LISTEN % ("", "agent-port 99"), "kubevip lacks the option agent-port"),
-        (LISTEN % ("bind :81 accept-proxy", ""), "kubevip lacks the option accept-proxy"),
+        (LISTEN % ("bind :81 accept-proxy", ""), "list only the networks of your proxies in `proxyProtocolFrom`"),
     ],
 )
 def test_lost_line_is_a_mistake_or_a_missing_feature(text, reason) -> None:

@@ -118,7 +118,10 @@ def _read_tls(bind: Statement, settings: Statement, draft: Draft, *, is_http: bo
         bind.children[:0] = [option for it in defaults for option in it.children]
     unknown = next((it.word(0) for it in bind.children if it.word(0) not in BIND_OPTIONS), "")
     if unknown:
-        lack = f"kubevip lacks the option {unknown}; see `tls` and `proxyProtocolFrom`"
+        advice = "see `tls`"
+        if unknown == "accept-proxy":  # HAProxy believes every peer, and kubevip only the listed ones
+            advice = "add the port by hand, and list only the networks of your proxies in `proxyProtocolFrom`"
+        lack = f"kubevip lacks the option {unknown}; {advice}"
         draft.remark_lost(line, f"this port is left out: {find_typo(unknown, KEYWORDS, 'HAProxy') or lack}")
         return None
     if not is_tls:
