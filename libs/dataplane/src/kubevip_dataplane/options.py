@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from ipaddress import IPv4Network, IPv6Network
+from ipaddress import IPv4Network, IPv6Network, collapse_addresses
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
 from urllib.parse import urlsplit
@@ -198,7 +198,8 @@ class RelayOptions(BackendOptions):
     proxy_protocol_from: tuple[IPv4Network | IPv6Network, ...] = ()
     """The networks of proxies in front of kubevip that use the PROXY protocol. A connection from these networks must
     begin with a PROXY header of version 1 or 2, or else kubevip closes the connection. kubevip treats the address in
-    that header as the client's address.
+    that header as the client's address. Networks that contain every address, such as `0.0.0.0/0`, cannot be combined
+    with `sourceRanges` or with a condition on the source, because any client could then choose its address.
     """
 
     def __attrs_post_init__(self) -> None:
@@ -216,6 +217,23 @@ class RelayOptions(BackendOptions):
         return problems + find_bad_numbers(
             tries=(self.tries, 1, 16), maxConnections=(self.max_connections, 1, 1_000_000)
         )
+
+    def _find_forgeable(self, **trusted: Sequence[IPv4Network | IPv6Network]) -> dict[str, str]:
+        """Return a message for each key that lets any client choose its address. Call this if a rule tests the address.
+
+        These are not among `find_problems`, because a node with such a file has to start and serve its other clients.
+
+        :param trusted: by their key, further networks whose peers may name the client's address.
+        """
+        trusted["proxyProtocolFrom"] = self.proxy_protocol_from
+        found = {key: f"{key} covers {whole}" for key, it in trusted.items() if (whole := _name_whole_families(it))}
+        if not found and (whole := _name_whole_families([it for networks in trusted.values() for it in networks])):
+            found = {next(iter(trusted)): f"{' and '.join(trusted)} together cover {whole}"}
+        return {
+            key: f"{cause}, so any client could forge its address, and kubevip refuses all clients that sourceRanges "
+            f"or a condition on the source guard: list only the networks of your proxies, or remove {key}"
+            for key, cause in found.items()
+        }
 
     def wire(self, workers: int) -> Message:
         """Return these options as `worker.Settings` reads them; `workers` processes share the connections evenly."""
@@ -236,6 +254,14 @@ class RelayOptions(BackendOptions):
             "closeBackupConnections": self.close_backup_connections,
             "sourceAddress": self.wired_source,
         }
+
+
+def _name_whole_families(networks: Sequence[IPv4Network | IPv6Network]) -> str:
+    """Return the address families that `networks` cover, as "0.0.0.0/0 and ::/0"; "" if they cover none."""
+    of_ipv4 = collapse_addresses(it for it in networks if isinstance(it, IPv4Network))
+    of_ipv6 = collapse_addresses(it for it in networks if isinstance(it, IPv6Network))
+    merged: list[IPv4Network | IPv6Network] = [*of_ipv4, *of_ipv6]
+    return " and ".join(str(it) for it in merged if not it.prefixlen)
 
 
 @frozen(kw_only=True)

@@ -7,7 +7,7 @@ processes that relay the traffic.
 
 from __future__ import annotations
 
-from ipaddress import IPv4Network, IPv6Network, collapse_addresses, ip_network
+from ipaddress import IPv4Network, IPv6Network, ip_network
 from pathlib import Path
 from typing import TYPE_CHECKING, ClassVar, Literal
 
@@ -253,24 +253,10 @@ class HttpOptions(RelayOptions):
             problems.append("errorPages: two have the same status; keep one")
         return problems
 
-    def why_source_is_forgeable(self) -> str:
-        """Return a message if rules test the client's address although any client can choose it; otherwise "".
-
-        This is not among `find_problems`, because a node with such a file has to start and serve its other requests.
-        """
-        if not self.source_ranges and not any(it.source_ranges or it.tests_source for it in self.routes):
-            return ""
-        of_ipv4 = collapse_addresses(it for it in self.trusted_proxies if isinstance(it, IPv4Network))
-        of_ipv6 = collapse_addresses(it for it in self.trusted_proxies if isinstance(it, IPv6Network))
-        trusted: list[IPv4Network | IPv6Network] = [*of_ipv4, *of_ipv6]
-        everybody = [str(it) for it in trusted if not it.prefixlen]
-        if not everybody:
-            return ""
-        return (
-            f"trustedProxies covers {' and '.join(everybody)}, so any client could forge its address, and kubevip "
-            "refuses all requests that sourceRanges or a condition on the source guard: list only the networks of "
-            "your proxies, or remove trustedProxies"
-        )
+    def find_forgeable_keys(self) -> dict[str, str]:
+        """Return a message for each key with which any client could choose the address that a rule tests."""
+        has_rules = self.source_ranges or any(it.source_ranges or it.tests_source for it in self.routes)
+        return self._find_forgeable(trustedProxies=self.trusted_proxies) if has_rules else {}
 
     def find_files(self) -> Iterator[tuple[tuple[str | int, ...], PemFiles]]:
         """Yield the files that the workers need, each with its path in the configuration."""
@@ -294,7 +280,7 @@ def wire_options(options: HttpOptions, workers: int, challenge_file: str = "") -
         _wire_route(name, route, options) | {"reroutes": rerouting.applies_to(route)}
         for name, route in zip(names, options.routes, strict=True)
     ]
-    forgeable = options.why_source_is_forgeable()
+    forgeable = "; ".join(options.find_forgeable_keys().values())
     return options.wire(workers) | {
         "warning": forgeable,
         "isSourceForgeable": bool(forgeable),

@@ -64,10 +64,10 @@ def describe_http(config: HttpConfig, outlook: Outlook) -> Description:
             checks = (route.health_check for route in options.routes)
             problems += find_broken_files(balancer, "http", find_files_of_checks(checks), outlook)
             problems += find_tls_problems(balancer, "http", options.tls)
-            if forgeable := options.why_source_is_forgeable():
+            for key, forgeable in options.find_forgeable_keys().items():
                 # The name keeps the same error of another, running load balancer from excusing this one.
                 message = f"load balancer {balancer.name!r}: {forgeable}"
-                problems.append(balancer.places.problem(message, "http", "trustedProxies"))
+                problems.append(balancer.places.problem(message, "http", key))
             problems += _find_likely_mistakes(balancer, options, outlook)
     return evolve(described, problems=tuple(problems))
 

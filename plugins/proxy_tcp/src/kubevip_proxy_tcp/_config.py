@@ -140,6 +140,10 @@ class TcpOptions(RelayOptions):
         """Yield the files that the workers need, each with its path in the configuration."""
         return find_pem_files(self.tls, BackendTls())
 
+    def find_forgeable_keys(self) -> dict[str, str]:
+        """Return a message for each key with which any client could choose the address that `sourceRanges` tests."""
+        return self._find_forgeable() if self.source_ranges else {}
+
     def find_problems(self) -> list[str]:
         """Return a problem for each invalid option."""
         names = Counter(route.server_name and route.server_name.lower() for route in self.routes)
@@ -151,7 +155,10 @@ class TcpOptions(RelayOptions):
 
 def wire_options(options: TcpOptions, workers: int) -> Message:
     """Return the options for each of `workers` processes; they share the connections evenly."""
+    forgeable = "; ".join(options.find_forgeable_keys().values())
     return options.wire(workers) | {
+        "warning": forgeable,
+        "isSourceForgeable": bool(forgeable),
         "proxyProtocol": options.proxy_protocol,
         "routes": [_wire_route(route) for route in options.routes],
         # Another load balancer may change the server name, so a connection that comes back can take any route.

@@ -62,6 +62,10 @@ def describe_tcp(config: TcpConfig, outlook: Outlook) -> Description:
             problems += find_tls_problems(balancer, "tcp", options.tls)
             checks = (route.health_check for route in options.routes)
             problems += find_broken_files(balancer, "tcp", find_files_of_checks(checks), outlook)
+            for key, forgeable in options.find_forgeable_keys().items():
+                # The name keeps the same error of another, running load balancer from excusing this one.
+                message = f"load balancer {balancer.name!r}: {forgeable}"
+                problems.append(balancer.places.problem(message, "tcp", key))
     return evolve(described, problems=tuple(problems))
 
 

@@ -19,6 +19,15 @@ if TYPE_CHECKING:
 _NO_BACKENDS = frozenset[str]()
 
 
+class _Nobody(SourceRanges):
+    """Replaces `sourceRanges` if any client can claim an address in them."""
+
+    __slots__ = ()
+
+    def has(self, host: str) -> bool:
+        return False
+
+
 class Settings:
     """The options that every load balancer has, in the form that a worker uses. Durations are in seconds."""
 
@@ -62,7 +71,8 @@ class Settings:
         self.has_one_backup = wire.get("backups") == "first"
         """Whether only the first backup that is up gets clients, instead of all backups."""
         self.source_address: str | None = wire.get("sourceAddress")
-        self.source_ranges = SourceRanges(wire.get("sourceRanges", ()))
+        ranges = wire.get("sourceRanges", ())
+        self.source_ranges = _Nobody(ranges) if ranges and wire.get("isSourceForgeable") else SourceRanges(ranges)
         self.closes_when_down = bool(wire.get("closeConnections"))
         """Whether the connections to a backend are reset when it fails its health check."""
         self.routed = _NO_BACKENDS
