@@ -1,17 +1,25 @@
 """A backend that is its own load balancer is down, unless its requests take another route the second time."""
 
 import socket
+from contextlib import closing
+from http.client import HTTPConnection
 from ipaddress import ip_address
 
 import pytest
-from tests.support.proxies.every_proxy import ONCE, every_proxy, open_rig
+from anyio import to_thread
+from attrs import evolve
+from tests.support.certificates import Authority
+from tests.support.proxies.every_proxy import ONCE, every_http_proxy, every_proxy, open_rig
 from tests.support.proxies.http_routes import get, read, serving
 from tests.support.proxies.nft_hosts import PORT, VIPS, ask, listener, open_proxy, play, run, who
 from tests.support.waiting import until
 
 from kubevip import Backend, BackendCheck
+from kubevip.testing import make_host
+from kubevip_dataplane.options import BackendTls
 from kubevip_proxy_http._config import wire_options
 from kubevip_proxy_http.plugin import HTTP
+from kubevip_proxy_tcp._config import Route
 from kubevip_proxy_tcp.plugin import TCP
 
 pytestmark = pytest.mark.on_asyncio
@@ -68,6 +76,45 @@ async def test_other_spelling_is_down_and_keeps_the_fitness(provider, address, t
         async with rig.serve(own, check=ONCE):
             await until(lambda: down(rig.reports), [str(own)])
         assert not any(it.is_unusable for it in rig.reports)
+
+
+@pytest.mark.process
+@pytest.mark.anyio
+@every_http_proxy
+@pytest.mark.parametrize(("name", "loops"), [("shop.example", True), ("blog.example", False)])
+async def test_backend_is_followed_by_its_server_name(provider, name, loops, dns, tmp_path):
+    host = make_host(tmp_path)
+    authority = Authority(tmp_path)
+    dns["shop.example"] = dns["blog.example"] = ["127.0.0.1"]
+    async with open_rig(provider, tmp_path, host) as sites, open_rig(TCP, tmp_path, host) as front:
+        blog = front.backend("blog", context=authority.server("blog.example"))
+        local = Backend(address="127.0.0.1", port=sites.port)
+        routes = (
+            Route(server_name="shop.example", backends=(str(local),)),
+            Route(server_name="blog.example", backends=(str(blog),)),
+        )
+        listener = evolve(front.listener(local, blog, routes=routes, max_connections=20), name="front")
+        public = Backend(address=name, port=front.port, url=f"https://{name}:{front.port}")
+        tls = sites.tls(authority.issue("shop.example"))
+        client = authority.client()
+        async with (
+            front.proxy.serve(listener, front.reports.append),
+            sites.serve(public, tls=tls, backend_tls=BackendTls(verify=False)),
+        ):
+            await until(lambda: down(sites.reports), [str(public)] if loops else [])
+            statuses = [
+                await to_thread.run_sync(ask_for, it, front.port, client) for it in ("shop.example", "blog.example")
+            ]
+            assert statuses == [503 if loops else 200, 200]
+            assert down(front.reports) == []
+
+
+def ask_for(name, port, context):
+    with closing(HTTPConnection("127.0.0.1", port, timeout=20)) as connection:
+        connection.connect()
+        connection.sock = context.wrap_socket(connection.sock, server_hostname=name)
+        connection.request("GET", "/shop")
+        return connection.getresponse().status
 
 
 @pytest.mark.process

@@ -1,7 +1,8 @@
 """Follows a request from one load balancer through the others on this node, to find out whether it comes back.
 
 A backend is a loop if a typical request of its route comes back, and has no other way to go. A typical request has the
-route's host and path, and meets only the route's own conditions.
+route's host and path, and meets only the route's own conditions. On each connection it also has a TLS server name,
+which is "" for TLS without a name, None without TLS, and begins with "*" if it is not known.
 
 Only one backend of a loop may count as down. If `front` passes everything to `sites`, and one route of `sites` leads to
 `front`, then the other routes need the backend of `front`. So the backend of the narrowest route is the loop. If two
@@ -14,10 +15,13 @@ from __future__ import annotations
 
 from collections import defaultdict
 from functools import cached_property
+from ipaddress import ip_address
 from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
+
+_ANY_NAME = "*"
 
 
 class Flow(NamedTuple):
@@ -35,8 +39,12 @@ class Flow(NamedTuple):
     """The parts of a request that choose this route: "host", "path", or any other name."""
     changes: Sequence[str] = ()
     """The parts of a request that differ after this route."""
-    repeats: bool = True
-    """Whether an unchanged request that comes back goes to the same backends again."""
+    server_name: str | None = None
+    """In lower case: the `serverName` of a TCP route; None for all other routes."""
+    backend_name: str | None = None
+    """The server name for backends with TLS; "": the host in their URL; None: the client's handshake is passed on."""
+    sends_host_as_name: bool = False
+    """Whether backends with TLS get the request's host as the server name instead."""
 
 
 class Destination(NamedTuple):
@@ -51,6 +59,8 @@ class Destination(NamedTuple):
     is_spare: bool = False
     """Whether the backend is a backup, or is drained."""
     changes_path: bool = False
+    tls_host: str | None = None
+    """The host in the backend's URL, if that begins with `https://`."""
 
 
 class Hop:
@@ -72,14 +82,42 @@ class Hop:
         found = [it for name in names for it in self._by_written.get(name, ())]
         return [it for it in found if not it.is_spare] or found
 
-    def choose_flows(self, origin: Flow) -> list[Flow]:
-        """Return the route that a typical request of `origin` takes; if that is no wider, also the narrower ones."""
+    @property
+    def routes_by_name(self) -> bool:
+        """Whether the server name chooses the route."""
+        return any(it is not None for it in self._by_server_name)
+
+    def choose_flows(self, origin: Flow, name: str | None) -> list[Flow]:
+        """Return the route that a typical request of `origin` takes; if that is no wider, also the narrower ones.
+
+        :param name: the server name with which the request arrives.
+        """
+        if self.routes_by_name:
+            return self._choose_by_name(name)
         first = next((it for it in self._list_covering(origin.host) if _covers(it, origin)), None)
         if first is None:
             return []
         if not _covers(origin, first):
             return [first]
         return [it for it in self.flows if _covers(origin, it)]
+
+    def _choose_by_name(self, name: str | None) -> list[Flow]:
+        """Return the route for a server name, as the proxy `tcp` does; for an unknown name, all with backends."""
+        if name is not None and name.startswith("*"):
+            return [it for it in self.flows if self.list_destinations(it)]
+        patterns = () if name is None else (name, *(f"*{name[start:]}" for start in range(len(name) + 1)))
+        return [self._by_server_name[it] for it in (*patterns, None) if it in self._by_server_name][:1]
+
+    def find_sent_name(self, flow: Flow, destination: Destination, host: str, name: str | None) -> str | None:
+        """Return the server name that `destination` gets, if a request for `host` has arrived with `name`."""
+        if flow.backend_name is None:
+            return name
+        if destination.key in self._ambiguous:
+            return _ANY_NAME
+        if destination.tls_host is None:
+            return None
+        sent = (host or _ANY_NAME) if flow.sends_host_as_name else (flow.backend_name or destination.tls_host)
+        return "" if _is_address(sent) else sent.lower().removesuffix(".")
 
     def find_tested(self, host: str) -> set[str]:
         """Return the parts of a request for `host` that the routes test."""
@@ -90,6 +128,19 @@ class Hop:
         """Return the routes whose host includes `host`, in order."""
         indexes = {index for pattern in list_host_patterns(host) for index in self._by_host.get(pattern, ())}
         return [self.flows[index] for index in sorted(indexes)]
+
+    @cached_property
+    def _by_server_name(self) -> dict[str | None, Flow]:
+        return {it.server_name: it for it in self.flows}
+
+    @cached_property
+    def _ambiguous(self) -> set[str]:
+        """The keys of the addresses whose backends differ in their server name. A proxy sends only one of the names."""
+        found = defaultdict[str, set[object]](set)
+        for it in (it for part in self.parts for it in part):
+            flows = self.list_flows_to(it.written)
+            found[it.key].update((it.tls_host, flow.backend_name, flow.sends_host_as_name) for flow in flows)
+        return {key for key, names in found.items() if len(names) > 1}
 
     @cached_property
     def _by_host(self) -> dict[str, list[int]]:
@@ -129,32 +180,47 @@ def find_way_back(origin: Hop, backend: Destination, find_hop: Callable[[Destina
 
 def _comes_back(origin: Hop, flow: Flow, backend: Destination, find_hop: Callable[[Destination], Hop | None]) -> bool:
     """Return whether the requests that `flow` sends to `backend` return to `origin`, and can go nowhere else."""
-    pending = [backend]
-    visited: set[Hop] = set()
+    host = "" if "host" in flow.changes else flow.host
+    name: str | None = _ANY_NAME if flow.server_name is None else flow.server_name
+    pending = [(backend, host, origin.find_sent_name(flow, backend, host, name))]
+    visited: set[tuple[Hop, str, str | None]] = set()
     changed = set(flow.changes)
     while pending:
-        destination = pending.pop()
+        destination, host, name = pending.pop()
         hop = find_hop(destination)
         if hop is None:
             return False
         if destination.changes_path:
             changed.add("path")
-        if hop in visited:
+        if (hop, host, name) in visited:
             continue
-        visited.add(hop)
-        if hop.name == origin.name and flow.repeats:
+        visited.add((hop, host, name))
+        if hop.name == origin.name:
             continue
-        taken = hop.choose_flows(flow)
+        taken = hop.choose_flows(flow, name)
         if not taken:
             return False
         for route in taken:
             further = hop.list_destinations(route)
             if not further:  # the proxy answers by itself
                 return False
+            if origin.routes_by_name and route.backend_name is not None:
+                return False  # `route` chooses the next server name, so its own backend is the loop, if any is
             changed.update(route.changes)
-            pending += further
-    has_returned = any(hop.name == origin.name for hop in visited)
-    return has_returned and not _changes_route(changed, flow.host, visited)
+            sent_host = "" if "host" in route.changes else host
+            pending += [(it, sent_host, hop.find_sent_name(route, it, sent_host, name)) for it in further]
+    hops = {hop for hop, _, _ in visited}
+    has_returned = any(hop.name == origin.name for hop in hops)
+    return has_returned and not _changes_route(changed, flow.host, hops)
+
+
+def _is_address(name: str) -> bool:
+    """Return whether `name` is an IP address, which TLS does not send as a server name."""
+    try:
+        ip_address(name)
+    except ValueError:
+        return False
+    return True
 
 
 def _changes_route(changed: set[str], host: str, hops: Iterable[Hop]) -> bool:

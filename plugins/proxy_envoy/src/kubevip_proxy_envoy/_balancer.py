@@ -31,10 +31,13 @@ if TYPE_CHECKING:
 #: The check for a load balancer without `healthCheck`. As in `proxy: http`, a backend must accept connections.
 DEFAULT_CHECK = BackendCheck(type="tcp", timeout=Duration(1.8), rise=1, fall=1)
 
-#: Envoy has no routes, so all requests go to all backends.
-_FLOWS = (Flow(),)
-
 _POSTPONED = "the automatic certificates have changed very often: Envoy gets the last change later, to save memory"
+
+
+def _list_flows(options: EnvoyOptions) -> tuple[Flow]:
+    """Return the routes for the test for loops. Envoy has none, so all requests go to all backends."""
+    tls = options.backend_tls
+    return (Flow(backend_name=tls.server_name or "", sends_host_as_name=tls.server_name_from_host),)
 
 
 class Balancer:
@@ -81,7 +84,7 @@ class Balancer:
 
     def enter(self) -> None:
         """Start to watch the backends' host names and the certificate files for changes."""
-        self._watch.exclude_loops(self._listener, flows=_FLOWS)
+        self._watch.exclude_loops(self._listener, flows=_list_flows(self._options))
         self._watch.enter()
         self._apply_wanted()
 
@@ -118,7 +121,7 @@ class Balancer:
             self._listener = listener
             self._options = options
             self._health.name = listener.name
-            self._watch.exclude_loops(listener, flows=_FLOWS)
+            self._watch.exclude_loops(listener, flows=_list_flows(options))
             self._watch.set_backends(listener.backends)
             self._update()
 

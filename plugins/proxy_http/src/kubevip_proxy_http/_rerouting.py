@@ -16,6 +16,7 @@ from kubevip_proxy_http._route_config import RequestHeaders
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
+    from kubevip_dataplane.options import BackendTls
     from kubevip_proxy_http._config import HttpOptions
     from kubevip_proxy_http._route_config import Headers, Route
 
@@ -70,7 +71,8 @@ def list_flows(options: HttpOptions) -> tuple[Flow, ...]:
     if not is_written:
         flows.sort(key=lambda it: (not it.host, it.host.startswith("*"), -len(it.host), -len(it.path)))
     backends = () if options.redirect_to_https and _is_plain(options) else None
-    return (*flows, Flow(backends=backends, changes=_find_changed("", options.request_headers)))
+    default = Flow(backends=backends, changes=_find_changed("", options.request_headers))
+    return (*flows, _add_tls(default, options.backend_tls))
 
 
 def _describe_route(route: Route, options: HttpOptions) -> Flow:
@@ -86,7 +88,12 @@ def _describe_route(route: Route, options: HttpOptions) -> Flow:
         changes.append("path")
     # A route that only answers matters if a rewrite leads to it. A refusal by source must not hide a loop.
     tested = sorted(tests - {*_ALWAYS_CHANGED} if route.answer else tests)
-    return Flow(host, path, [hash(it) for it in route.when], backends, tested, changes)
+    flow = Flow(host, path, [hash(it) for it in route.when], backends, tested, changes)
+    return _add_tls(flow, route.backend_tls or options.backend_tls)
+
+
+def _add_tls(flow: Flow, tls: BackendTls) -> Flow:
+    return flow._replace(backend_name=tls.server_name or "", sends_host_as_name=tls.server_name_from_host)
 
 
 def _is_plain(options: HttpOptions) -> bool:

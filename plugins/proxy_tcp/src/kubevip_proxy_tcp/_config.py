@@ -161,12 +161,19 @@ def wire_options(options: TcpOptions, workers: int) -> Message:
         "isSourceForgeable": bool(forgeable),
         "proxyProtocol": options.proxy_protocol,
         "routes": [_wire_route(route) for route in options.routes],
-        # Another load balancer may change the server name, so a connection that comes back can take any route.
-        "flows": (Flow(repeats=not options.routes),),
+        "flows": _list_flows(options),
         "sourceRanges": [str(it) for it in options.source_ranges],
         "tls": None if options.tls is None else options.tls.wire(),
         "pemFiles": [files for _, files in options.find_files()],
     }
+
+
+def _list_flows(options: TcpOptions) -> tuple[Flow, ...]:
+    """Return the routes for the test for loops, including the default route."""
+    backend_name = None if options.tls is None else "*"  # the decrypted data may be anything
+    backends: dict[str | None, tuple[str, ...] | None] = {None: None}
+    backends |= {it.server_name and it.server_name.lower(): it.backends for it in options.routes}
+    return tuple(Flow(backends=it, server_name=name, backend_name=backend_name) for name, it in backends.items())
 
 
 def _wire_route(route: Route) -> Message:

@@ -236,9 +236,12 @@ def _list_destinations(resolved: Resolved, configured: Iterable[Backend]) -> Ite
         key = str(backend)
         if key not in resolved.unknown:
             is_spare = backend.is_backup or not backend.weight
+            is_encrypted = (backend.url or "").lower().startswith("https://")
+            tls_host = (backend.host or backend.address) if is_encrypted else None
             for name in (*resolved.aliases.get(key, ()), key):
                 if name in written:
-                    yield Destination(name, key, backend.address, backend.port, is_spare, bool(path_of(written[name])))
+                    changes_path = bool(path_of(written[name]))
+                    yield Destination(name, key, backend.address, backend.port, is_spare, changes_path, tls_host)
 
 
 def _describe(follower: _Follower) -> _Shared:
