@@ -86,7 +86,7 @@ def test_cordon_moves_an_address_only_within_its_subnet(cluster):
     cluster.kubectl("expose deployment shop --type LoadBalancer --port 80")
     address = cluster.address_of("shop")
     assert address.startswith("192.168.1.")
-    eventually(lambda: list_drained(cluster) == ["n1", "n3"], "one node in the subnet")
+    eventually(lambda: list_drained(cluster) == ["n3"], "one worker outside the subnet")  # n1 is excluded
     eventually(lambda: cluster.holders(address) == ["n2"] and cluster.ask(address), "an answer from n2")
     with cluster.watching("http", address) as seen:
         cluster.kubectl("cordon n2")
