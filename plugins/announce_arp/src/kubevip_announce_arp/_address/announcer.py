@@ -31,12 +31,11 @@ from kubevip_announce_arp._address.local_conflicts import LocalConflicts
 from kubevip_announce_arp._address.lost import LostAddresses
 from kubevip_announce_arp._address.order import AddressOrder
 from kubevip_announce_arp._address.parked import IPVS_DEVICE, ParkedAddresses
-from kubevip_announce_arp._address.second_holders import SecondHolders
 from kubevip_announce_arp._address.standby import StandbyWatch
+from kubevip_announce_arp._address.yielding import yield_to_second_holders
 from kubevip_announce_arp._config import UNFENCED_FAILOVER_SECONDS, UNFENCED_WITHDRAWAL_SECONDS
 from kubevip_announce_arp._netlink.devices import placed
 from kubevip_announce_arp._sizes import BATCH, FEW
-from kubevip_netfilter.frames import show
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Collection, Mapping, Sequence
@@ -46,10 +45,8 @@ if TYPE_CHECKING:
     from kubevip_announce_arp._address.conflict_probe import ConflictProbe
     from kubevip_announce_arp._address.local_conflicts import OtherInstances
     from kubevip_announce_arp._address.watch.network_watch import NetworkWatch
-    from kubevip_announce_arp._arp.segment import Segment
     from kubevip_announce_arp._netlink.devices import Devices
     from kubevip_netfilter.devices import AddressEvent, Device
-    from kubevip_netfilter.frames import Claim
 
 
 @define(eq=False)
@@ -111,15 +108,6 @@ class AddressAnnouncer:
         self._standby = StandbyWatch(devices, self._listen_on)
         self._order = AddressOrder(self.owns, self._reconciler.is_holding_on, self._reconciler.move_to_end)
         self._conflict_probe = conflict_probe
-        self._second_holders = SecondHolders(
-            is_own=devices.with_hardware_address,
-            find_served=self._find_served,
-            list_held=reconciler.list_held,
-            give_up=self._yield_to,
-        )
-        if conflict_probe is not None:
-            conflict_probe.on_outside_claim = self._second_holders.note_claim
-            conflict_probe.on_in_use = self._second_holders.note_in_use
         self._watch = watch
         self._adding = Lock(fast_acquire=True)
         self._rng = host.rng
@@ -167,7 +155,9 @@ class AddressAnnouncer:
                 tg.start_soon(self._standby.run)
                 tg.start_soon(self._order.run)
                 tg.start_soon(self._clients.run)
-                tg.start_soon(self._second_holders.run)
+                if self._conflict_probe is not None:
+                    parts = self._devices, self._reconciler, self._conflict_probe, self._local_conflicts
+                    tg.start_soon(yield_to_second_holders, *parts)
                 await self._reconciler.run()
         finally:
             for stop in stop_listening:
@@ -189,26 +179,6 @@ class AddressAnnouncer:
     def _listen_on(self, vip: VirtualIP, device: Device) -> None:
         if self._conflict_probe is not None and not (vip.is_routed or device.unfit_for_arp):
             self._conflict_probe.listen_on(vip, device)
-
-    def _find_served(self, address: IPAddress) -> Segment | None:
-        """Return the segment of an address that this node serves now; None for any other address."""
-        if self._conflict_probe is None or not self._reconciler.serves(address):
-            return None
-        return self._conflict_probe.find_segment(address)
-
-    def _yield_to(self, claim: Claim) -> None:
-        """Withdraw an address that a second holder has announced, and wait for it as for any address in use."""
-        held = self._reconciler.find_held(claim.address)
-        if held is None or self._conflict_probe is None:
-            return
-        refusal = AddressInUse(
-            f"virtual IP {held.vip.name}: {claim.address} is in use on the network of {held.place.device} by "
-            f"{show(claim.hardware_address)}, a kubevip in another election; give all nodes the same settings of the "
-            "election, or choose another virtual IP"
-        )
-        self._conflict_probe.record_loss(claim.address)
-        self._conflict_probe.in_use.note(claim.address, held.tenure, refusal)
-        self._local_conflicts.refuse(claim.address, refusal)
 
     def end_outage(self, vip: VirtualIP, presumed_start: float | None) -> float | None:
         """Return when an address that has just come up had stopped answering; see `kubevip.abc.SupportsOutages`."""
