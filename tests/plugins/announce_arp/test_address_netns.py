@@ -194,6 +194,14 @@ async def test_address_without_a_subnet_follows_the_default_route(wire: Wire, sh
         assert "172.31.0.9" in await addresses(shell)
 
 
+@pytest.mark.parametrize(("optional", "shortfall"), [((), 1.0), (("arp",), 0.0)], ids=["required", "optional"])
+async def test_missing_subnet_lowers_the_fitness_only_if_arp_is_required(wire, shell, tmp_path, optional, shortfall):
+    shell("ip route add default via 10.9.0.2")
+    vip = VirtualIP(name="far", address=ip_address("172.31.0.9"), group="api", optional_announcers=optional)
+    async with ADDRESS.open(QUIET, Recorded(tmp_path).host) as announcer, announcer.prepare(vip) as health:
+        assert health.value == Health(shortfall=shortfall)
+
+
 async def test_auto_leaves_for_an_interface_with_a_better_route(wire: Wire, shell: Shell, tmp_path: Path) -> None:
     shell("ip route del 10.9.0.0/24 dev e0; ip route add 10.9.0.0/24 dev e0 metric 600")
     shell("ip link add d0 type veth peer name d1; ip link set d1 up; ip link set d0 up")

@@ -115,8 +115,11 @@ class StandbyWatch:
             await sleep(REST_SECONDS)
 
     def _evaluate_subnet(self, vip: VirtualIP, device: Device) -> Health:
-        """Lower the fitness if ARP would announce the address on the default interface, because no subnet matches."""
-        is_guess = vip.interface == "auto" and "arp" in vip.announcers
+        """Lower the fitness if ARP would announce the address on the default interface, because no subnet matches.
+
+        An optional `arp` does not say that the clients are neighbours, so they may reach the address by a route.
+        """
+        is_guess = vip.interface == "auto" and "arp" in vip.announcers and "arp" not in vip.optional_announcers
         if is_guess and not self._devices.machine().has_subnet_for(vip.address, device.name):
             return Health(shortfall=1.0)  # all clients would miss this node
         return Health()
