@@ -2,6 +2,7 @@
 
 from contextlib import asynccontextmanager
 from ipaddress import ip_address
+from random import Random
 from types import SimpleNamespace
 
 import pytest
@@ -29,13 +30,18 @@ class Machine:
         self.held = set(addresses)
         self.listens, self.announces = listens, announces
         self.peer, self.tasks, self.is_cut_off = None, None, False
+        self.loses = lambda claim: False
         self.probes = 0
         self.holders = SecondHolders(
             is_own=lambda mac: mac == self.mac,
             find_served=lambda address: self if address in self.held else None,
             list_held=lambda: sorted(self.held),
-            give_up=lambda claim: self.held.remove(claim.address),
+            give_up=lambda claim: self.tasks.start_soon(self.withdraw, claim.address),
         )
+
+    async def withdraw(self, address):
+        await sleep(0.01)
+        self.held.discard(address)
 
     def delay(self, frames):
         return 0
@@ -51,7 +57,7 @@ class Machine:
         self.tell(Claim(address, self.mac, False, MARKS))
 
     def tell(self, claim):
-        if not (self.is_cut_off or self.peer.is_cut_off):
+        if not (self.is_cut_off or self.peer.is_cut_off or self.loses(claim)):
             self.tasks.start_soon(self.peer.receive, claim)
 
     async def receive(self, claim):
@@ -111,6 +117,80 @@ async def test_first_holder_yields_to_a_release_that_never_does(numbers):
         late.tell(Claim(VIP, late.mac, True))
         await sleep(15)
         assert (first.held, late.held) == (set(), {VIP})
+
+
+@pytest.mark.parametrize("numbers", [(1, 2), (2, 1)], ids=str)
+@pytest.mark.parametrize("second", range(12))
+async def test_one_holder_remains_if_the_answers_of_one_second_are_lost(numbers, second):
+    one, other = map(Machine, numbers)
+    async with network(one, other):
+        began = current_time()
+        other.loses = lambda claim: not claim.is_probe and second <= current_time() - began < second + 1
+        one.announce()
+        other.announce()
+        await sleep(60)
+        assert len(one.held) + len(other.held) == 1
+
+
+@pytest.mark.parametrize("numbers", [(1, 2), (2, 1)], ids=str)
+@pytest.mark.parametrize("second", range(12))
+async def test_one_holder_remains_if_its_rival_seems_to_be_of_an_earlier_release(numbers, second):
+    """All probes of `other` are lost, and it begins to count at any time."""
+    one, other = map(Machine, numbers)
+    async with network(one, other):
+        other.loses = lambda claim: claim.is_probe
+        other.listens = False
+        other.announce()
+        await sleep(second)
+        other.listens = True
+        await sleep(60)
+        assert len(one.held) + len(other.held) == 1
+
+
+@pytest.mark.parametrize("rival", [{}, {"listens": False}, {"announces": False}], ids=["same", "earlier", "silent"])
+@pytest.mark.parametrize("numbers", [(1, 2), (2, 1)], ids=str)
+@pytest.mark.parametrize("is_late", [False, True])
+async def test_one_holder_remains_on_a_lossy_network(rival, numbers, is_late):
+    for seed in range(10):
+        one, other = Machine(numbers[0]), Machine(numbers[1], **rival)
+        rng = Random(seed)
+        one.loses = other.loses = lambda claim, rng=rng: rng.random() < 0.2
+        async with network(one, other):
+            if is_late:
+                one.holders.note_in_use(VIP)
+            else:
+                one.holders.note_claim(Claim(VIP, other.mac, True))
+            await sleep(120)
+            assert len(one.held) + len(other.held) == 1, seed
+
+
+@pytest.mark.parametrize("numbers", [(1, 2), (2, 1)], ids=str)
+async def test_latecomer_yields_although_neither_holder_announces(numbers):
+    shared = [VIP + number for number in range(100)]
+    first, late = (Machine(number, shared, announces=False) for number in numbers)
+    async with network(first, late):
+        for address in shared:
+            late.holders.note_in_use(address)
+        await sleep(8)
+        assert (first.held, late.held) == (set(shared), set())
+
+
+async def test_each_address_keeps_a_holder_if_each_node_came_late_for_one():
+    one, other = Machine(1, [VIP, VIP + 1]), Machine(2, [VIP, VIP + 1])
+    async with network(one, other):
+        one.holders.note_in_use(VIP)
+        other.holders.note_in_use(VIP + 1)
+        await sleep(60)
+        assert (one.held, other.held) == ({VIP + 1}, {VIP})
+
+
+@pytest.mark.parametrize("numbers", [(1, 2), (2, 1)], ids=str)
+async def test_latecomer_yields_to_a_release_that_never_does(numbers):
+    first, late = Machine(numbers[0], listens=False), Machine(numbers[1])
+    async with network(first, late):
+        late.holders.note_in_use(VIP)
+        await sleep(10)
+        assert (first.held, late.held) == ({VIP}, set())
 
 
 async def test_holder_never_yields_to_another_program():

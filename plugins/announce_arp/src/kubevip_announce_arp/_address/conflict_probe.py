@@ -35,7 +35,7 @@ from kubevip import in_turns
 from kubevip_announce_arp._address.in_use import AddressesInUse
 from kubevip_announce_arp._address.known import KnownAddresses
 from kubevip_announce_arp._address.probes import Probe, ask
-from kubevip_announce_arp._arp.marks import HOLDING, Marks, Sender
+from kubevip_announce_arp._arp.marks import Marks, Sender, is_from_holder
 from kubevip_announce_arp._arp.segment import Segment, Segments
 from kubevip_announce_arp._sizes import ASKED_AT_ONCE, BATCH, CHUNK_SIZE
 from kubevip_netfilter.frames import probe
@@ -253,7 +253,7 @@ class ConflictProbe:
     def _on_claim(self, claim: Claim) -> None:
         """Handle another machine's announcement or probe: fail a running probe, and learn who holds the address."""
         if claim.is_probe and claim.marks:  # from a standby node, or from another holder
-            if HOLDING in claim.marks:
+            if is_from_holder(claim):
                 self.on_outside_claim(claim)
             return
         groups = self._followed.get(claim.address, ()) if claim.marks else ()

@@ -5,16 +5,16 @@ but in a network fault nothing answers them. So a holder keeps probing for an ad
 the address in use, another machine has asked to have it, or another kubevip has announced it.
 
 A *rival* is another machine that claims a held address with marks (`_arp/marks.py`), and is no member of this node's
-election. So a holder never yields to a printer with a duplicate address. While the rival keeps answering, this node
-counts rounds, and then yields every address that the rival announces. Two rivals never count the same number:
+election. So a holder never yields to a printer with a duplicate address. This node first counts rounds in which the
+rival answers, which leaves a VRRP pair the time to end a split brain by its advertisements. Then it probes for all its
+addresses, and the rival's answers decide:
 
-| this node | with the lower MAC address | with the higher one |
-|---|---|---|
-| found the address in use | 3 rounds | 6 rounds |
-| had the address first | 9 rounds | 12 rounds |
-
-The first to yield stops answering, which ends the other's count. A rival of an earlier release never yields, and then
-this node does. Even the shortest count leaves a VRRP pair the time to end a split brain by its advertisements.
+- A holder's probe tells its *rank* for that address. A latecomer, which had found the address in use, has the lower
+  rank. Among equals, the lower MAC address has it. A holder answers a probe of a lower rank with a probe of its own,
+  and yields only to a probe of a higher rank. So no loss of frames makes both yield.
+- A rival that has sent no such probe runs 0.7.0 or earlier, and never yields. This node then counts more rounds, and
+  yields to the rival's announcements. The rival's probes may only have been lost, so this node asks for those
+  announcements without its rank, to which the rival might yield at the same moment.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from anyio import create_task_group, current_time, sleep
 from attrs import define
 
 from kubevip import Latest
-from kubevip_announce_arp._arp.marks import HOLDING
+from kubevip_announce_arp._arp.marks import HOLDING, HOLDING_LATE, is_from_holder
 from kubevip_announce_arp._sizes import CHUNK_SIZE
 from kubevip_netfilter.frames import probe
 
@@ -43,8 +43,9 @@ _logger = logging.getLogger("kubevip.address")
 
 #: The time between two probes on one interface. A holder announces an address at most once a second for a probe.
 ROUND_SECONDS = 1.0
-#: The rounds between the counts of two rivals. That is longer than the time in which a node yields.
-_STEP_ROUNDS = 3
+#: The rounds in a row in which a rival has to answer, if it has told its rank, and if it has not.
+_RANKED_ROUNDS = 3
+_UNRANKED_ROUNDS = 6
 _YIELD_ROUNDS = 2
 #: How long an address stays contested. After a longer fault, the holders' repeated announcements reveal the rival.
 CONTESTED_SECONDS = 600.0
@@ -65,7 +66,10 @@ class _Conflict:
     address: IPAddress
     has_answered: bool = False
     """Whether the rival has claimed `address` in this round."""
-    is_lost: bool = False
+    is_ranked: bool = False
+    """Whether the rival has told its rank."""
+    is_due: bool = False
+    """Whether all rounds are counted, so that this node may yield."""
 
 
 class SecondHolders:
@@ -74,7 +78,7 @@ class SecondHolders:
     :param is_own: returns whether a MAC address belongs to this machine, which may have two interfaces in one network.
     :param find_served: returns the segment of an address that this node serves now; None for any other address.
     :param list_held: returns the addresses that this node holds.
-    :param give_up: withdraws an address, because of this announcement of a rival.
+    :param give_up: withdraws an address, because of this claim of a rival.
     """
 
     def __init__(
@@ -107,16 +111,23 @@ class SecondHolders:
         if claim.is_probe and not claim.marks:  # that machine waits for the address
             self._contest(address, is_latecomer=False)
             return
-        conflict = self._conflicts.get(segment)
-        if conflict is None and claim.marks:
+        has_rank = is_from_holder(claim)
+        is_outranked = has_rank and self._is_outranked(segment, claim)
+        if has_rank and not is_outranked:
+            self._send_probe(segment, address)
+        if segment not in self._conflicts and claim.marks:
             self._contest(address, is_latecomer=self._is_latecomer(address))
             self._conflicts[segment] = _Conflict(claim.hardware_address, address)
             self._tasks.start_soon(self._settle, segment)
-        elif conflict is not None and conflict.rival == claim.hardware_address and not claim.is_probe:
-            conflict.has_answered |= address == conflict.address
-            # The kernel of a hung node answers too, so only an announcement proves that the rival can serve.
-            if conflict.is_lost and claim.marks:
-                self._give_up(claim)
+        conflict = self._conflicts.get(segment)
+        if conflict is None or conflict.rival != claim.hardware_address:
+            return
+        conflict.has_answered |= address == conflict.address
+        conflict.is_ranked |= has_rank
+        # The kernel of a hung node answers too, so only a frame with marks proves that the rival can serve.
+        must_yield = is_outranked if conflict.is_ranked else bool(claim.marks)
+        if conflict.is_due and must_yield:
+            self._give_up(claim)
 
     async def run(self) -> None:
         """Look for rivals, and settle the conflicts with them, until cancelled."""
@@ -149,21 +160,25 @@ class SecondHolders:
     def _is_latecomer(self, address: IPAddress) -> bool:
         return address in self._contested and self._contested[address].is_latecomer
 
+    def _is_outranked(self, segment: Segment, claim: Claim) -> bool:
+        """Return whether the sender of a holder's probe has a higher rank than this node."""
+        own_rank = (not self._is_latecomer(claim.address), segment.device.hardware_address)
+        return (HOLDING in claim.marks, claim.hardware_address) > own_rank
+
     async def _settle(self, segment: Segment) -> None:
-        """Count the rounds of a segment's conflict, and yield if the rival has answered in all of them."""
+        """Count the rounds of a segment's conflict. If the rival has answered in all, ask it for every address."""
         conflict = self._conflicts[segment]
-        steps = 1 if self._is_latecomer(conflict.address) else 3
-        if segment.device.hardware_address > conflict.rival:
-            steps += 1
+        rounds = 0
         try:
-            for _ in range(steps * _STEP_ROUNDS):
+            while rounds < (_RANKED_ROUNDS if conflict.is_ranked else _UNRANKED_ROUNDS):
                 conflict.has_answered = False
                 await self._probe(segment, [conflict.address])
                 await sleep(ROUND_SECONDS)
                 await segment.catch_up()
                 if not conflict.has_answered:
                     return
-            conflict.is_lost = True
+                rounds += 1
+            conflict.is_due = True
             await self._probe(segment, [it for it in self._list_held() if self._find_served(it) is segment])
             await sleep(_YIELD_ROUNDS * ROUND_SECONDS)
             await segment.catch_up()
@@ -171,12 +186,20 @@ class SecondHolders:
             del self._conflicts[segment]
 
     async def _probe(self, segment: Segment, addresses: Sequence[IPAddress]) -> None:
-        """Ask any other holder of these addresses to announce them, within the interface's rate limit."""
+        """Ask any other holder of these addresses to answer, within the interface's rate limit."""
         for start in range(0, len(addresses), CHUNK_SIZE):
             chunk = addresses[start : start + CHUNK_SIZE]
             await sleep(segment.delay(len(chunk)))
-            try:
-                for address in filter(self._find_served, chunk):
-                    segment.send(address, probe(address, segment.device.hardware_address, mark=HOLDING))
-            except OSError as error:  # harmless: the link is down, so no rival can answer
-                _logger.debug("device=%s: cannot probe: %s", segment.device.name, error)
+            for address in filter(self._find_served, chunk):
+                self._send_probe(segment, address)
+
+    def _send_probe(self, segment: Segment, address: IPAddress) -> None:
+        """Send one probe. It tells this node's rank, unless this node is about to yield whatever its rank."""
+        mark = HOLDING_LATE if self._is_latecomer(address) else HOLDING
+        conflict = self._conflicts.get(segment)
+        if conflict is not None and conflict.is_due and not conflict.is_ranked:
+            mark = b""
+        try:
+            segment.send(address, probe(address, segment.device.hardware_address, mark=mark))
+        except OSError as error:  # harmless: the link is down, so no rival can answer
+            _logger.debug("device=%s: cannot probe: %s", segment.device.name, error)

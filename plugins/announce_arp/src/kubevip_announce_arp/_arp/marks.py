@@ -19,13 +19,21 @@ if TYPE_CHECKING:
     from collections.abc import Collection
 
     from kubevip import Host
+    from kubevip_netfilter.frames import Claim
 
 #: The marks by which kubevip nodes find each other on a link: a node sends HELLO, and the nodes that hear it send HERE.
 #: They name no cluster, because the reply of any such node proves that the link works.
 HELLO = mark_of("", "hello")
 HERE = mark_of("", "here")
-#: The mark of a probe whose sender holds the address itself, and looks for a second holder.
+#: The marks of a probe whose sender holds the address itself, and looks for a second holder. A sender that had found
+#: the address in use sends HOLDING_LATE.
 HOLDING = mark_of("", "holding")
+HOLDING_LATE = mark_of("", "holding-late")
+
+
+def is_from_holder(claim: Claim) -> bool:
+    """Return whether a frame is the probe of a holder that looks for a second holder."""
+    return claim.is_probe and (HOLDING in claim.marks or HOLDING_LATE in claim.marks)
 
 
 class Sender(enum.Enum):
