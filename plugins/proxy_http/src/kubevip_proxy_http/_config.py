@@ -28,7 +28,6 @@ from kubevip_dataplane.options import (
     wire_check,
 )
 from kubevip_dataplane.options import WorkerTls as FrontTls
-from kubevip_proxy_http._rerouting import Rerouting, list_flows
 from kubevip_proxy_http._route_config import Headers, RequestHeaders, Route, check_content, find_bad_cookie
 
 if TYPE_CHECKING:
@@ -273,6 +272,9 @@ class HttpOptions(RelayOptions):
 
 def wire_options(options: HttpOptions, workers: int, challenge_file: str = "") -> Message:
     """Return the options for each of `workers` processes; they share the connections evenly."""
+    # The entry module imports this one, and must stay light.
+    from kubevip_proxy_http._rerouting import Rerouting, list_flows
+
     answers_itself = options.redirect_to_https or options.acme_challenges or any(it.answer for it in options.routes)
     names = name_routes([(route.name, route.host + route.path) for route in options.routes])
     rerouting = Rerouting(options.routes, options.request_headers)

@@ -26,11 +26,11 @@ from kubevip_dataplane.options import (
     find_pem_files,
     wire_check,
 )
-from kubevip_dataplane.paths import Flow
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from kubevip_dataplane.paths import Flow
     from kubevip_dataplane.pem import PemFiles
     from kubevip_dataplane.pool import Message
 
@@ -170,6 +170,9 @@ def wire_options(options: TcpOptions, workers: int) -> Message:
 
 def _list_flows(options: TcpOptions) -> tuple[Flow, ...]:
     """Return the routes for the test for loops, including the default route."""
+    # The entry module imports this one, and must stay light.
+    from kubevip_dataplane.paths import Flow
+
     backend_name = None if options.tls is None else "*"  # the decrypted data may be anything
     backends: dict[str | None, tuple[str, ...] | None] = {None: None}
     backends |= {it.server_name and it.server_name.lower(): it.backends for it in options.routes}
