@@ -462,6 +462,21 @@ def test_each_right_is_narrow_and_says_why() -> None:
         assert right.why
 
 
+@pytest.mark.parametrize("kind", ["deployment --namespace shop", "per-namespace --pool shop=192.168.0.96/27"])
+@pytest.mark.parametrize(("option", "value"), [("", None), ("--no-only-service-ports", "false")])
+def test_deployment_can_opt_out_of_the_port_filter(kind: str, option: str, value: str | None) -> None:
+    from kubevip_control_plane._manifest import objects as _objects
+
+    parser = argparse.ArgumentParser()
+    configure(parser)
+    args = parser.parse_args(f"{kind} {option}".split())
+    *_, deployment = getattr(_objects, args.kind.replace("-", "_"))(read_options(args))
+    (container,) = deployment["spec"]["template"]["spec"]["containers"]
+    environment = {it["name"]: it.get("value") for it in container["env"]}
+    assert "vip_configmap" in environment
+    assert environment.get("enable_service_security") == value
+
+
 def test_deployment_has_one_pod_a_node() -> None:
     objects = manifest("deployment", "--namespace", "shop", "--configmap", "lb", "--replicas", "5")
     spec = pod_of(objects)

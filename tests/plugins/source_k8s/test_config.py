@@ -24,6 +24,14 @@ def test_pod_variables_are_a_configuration() -> None:
     assert config.announce == ("address", "arp")
 
 
+@pytest.mark.parametrize("selector", ["vip_configmap", "KUBECONFIG"])
+@pytest.mark.parametrize(("value", "is_filtered"), [("", True), ("true", True), ("false", False)])
+def test_variable_turns_the_port_filter_off(selector: str, value: str, is_filtered: bool) -> None:
+    section = from_environment({selector: "x", "enable_service_security": value})
+    assert section is not None
+    assert structure(section, K8S.config).only_service_ports is is_filtered
+
+
 def test_pod_variables_have_the_defaults_of_kube_vip() -> None:
     section = from_environment({"vip_interface": "eth1"})
     assert section is not None
@@ -45,6 +53,7 @@ def test_kubeconfig_stands_for_the_services_of_its_cluster(plugins: str, balance
         ({"vip_address": "10.0.0.9"}, "environment: vip_address: belongs to a configuration file, and there is none"),
         ({"vip_singlenode": "true"}, "environment: vip_singlenode: belongs to a configuration file"),
         ({"vip_arp": "maybe"}, 'environment: vip_arp: expected true or false, got "maybe"'),
+        ({"enable_service_security": "no"}, 'environment: enable_service_security: expected true or false, got "no"'),
         ({"vip_configmap": "a b"}, "environment: vip_configmap: expected the name of a ConfigMap"),
         ({"vip_interface": "a/b"}, "environment: vip_interface: expected the name of a network interface"),
     ],

@@ -40,7 +40,7 @@ def from_environment(environment: Mapping[str, str]) -> Section | None:
 
     `vip_interface`, `vip_configmap` and `vip_arp` are the variables of kube-vip's service Pods. If none of them is set,
     KUBECONFIG selects the Services of its cluster. kubevip balances those Services if `--plugins` names its TCP proxy.
-    Otherwise kube-proxy balances them.
+    Otherwise kube-proxy balances them. In both cases, `enable_service_security=false` turns the port filter off.
 
     :raises ConfigError: when a variable is invalid, or needs a configuration file.
     """
@@ -51,7 +51,7 @@ def from_environment(environment: Mapping[str, str]) -> Section | None:
         if not environment.get("KUBECONFIG"):
             return None
         balance = Balance.KUBEVIP if "tcp" in environment.get("KUBEVIP_PLUGINS", "").split(",") else Balance.KUBE_PROXY
-        data = {"mode": Mode.SERVICES.value, "balance": balance.value}
+        data = {"mode": Mode.SERVICES.value, "balance": balance.value, **_read_filter(environment)}
         return Section(provider="k8s", data=data, places=Places(root=Place(file="environment")))
     problems = [
         _problem(name, "belongs to a configuration file, and there is none: name one with --config, or leave it out")
@@ -74,9 +74,19 @@ def from_environment(environment: Mapping[str, str]) -> Section | None:
             "configMap": environment.get("vip_configmap") or CONFIG_MAP,
             "interface": environment.get("vip_interface") or "auto",
             "announce": ["address", "arp"] if arp in _TRUE else ["address"],
+            **_read_filter(environment),
         },
         places=Places(root=Place(file="environment"), inner=inner),
     )
+
+
+def _read_filter(environment: Mapping[str, str]) -> dict[str, bool]:
+    """Return the key that turns the port filter off, if the environment asks for that."""
+    name = "enable_service_security"
+    value = environment.get(name) or "true"
+    if value not in (*_TRUE, *_FALSE):
+        raise ConfigError([_problem(name, f'expected true or false, got "{value[:80]}"')])
+    return {} if value in _TRUE else {"onlyServicePorts": False}
 
 
 def _problem(name: str, message: str) -> Problem:

@@ -87,6 +87,19 @@ def configure(parser: argparse.ArgumentParser) -> None:
             _add_static_pod(kind_parser)
         if kind == "daemonset":
             _add_daemonset(kind_parser)
+        if kind in ("deployment", "per-namespace"):
+            _add_port_filter(kind_parser)
+
+
+def _add_port_filter(parser: argparse.ArgumentParser, condition: str = "") -> None:
+    parser.add_argument(
+        "--only-service-ports",
+        action=argparse.BooleanOptionalAction,
+        help=(
+            f"{condition}accept only a Service's own ports at its address, so that the node's servers, such as sshd, "
+            "do not answer there (default: on)"
+        ),
+    )
 
 
 def _add_deployment(parser: argparse.ArgumentParser) -> None:
@@ -280,14 +293,7 @@ def _add_daemonset(parser: argparse.ArgumentParser) -> None:
             "all addresses on one node (default: on with --metallb, otherwise off)"
         ),
     )
-    parser.add_argument(
-        "--only-service-ports",
-        action=argparse.BooleanOptionalAction,
-        help=(
-            "with --services: accept only a Service's own ports at its address, so that the node's servers, such as "
-            "sshd, do not answer there (default: on)"
-        ),
-    )
+    _add_port_filter(parser, "with --services: ")
     parser.add_argument(
         "--load-balancer-class",
         metavar="NAME",
@@ -405,6 +411,8 @@ def read_options(args: argparse.Namespace) -> ManifestOptions:
         raise ValueError(
             "--local-policy: leave it out; it grants permissions for Leases, and --election raft needs none"
         )
+    if args.kind == "daemonset" and args.only_service_ports is not None and not args.services:
+        raise ValueError("--only-service-ports: use it together with --services")
     vips = [_virtual_ip(text) for text in getattr(args, "vip", None) or ()]
     metrics = getattr(args, "metrics", None)
     if metrics is True:

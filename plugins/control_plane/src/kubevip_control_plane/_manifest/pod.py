@@ -143,6 +143,8 @@ def config_map_spec(options: ManifestOptions) -> Json:
     environment = {"vip_configmap": options.config_map, "vip_arp": "true"}
     if options.interface != "auto":
         environment["vip_interface"] = options.interface
+    if options.only_service_ports is False:
+        environment["enable_service_security"] = "false"
     arguments = ("--plugins", "k8s,arp,tcp")
     # The instance is named after the namespace, so that Pods of two namespaces on one node do not conflict.
     volumes = [_state(options.namespace)]

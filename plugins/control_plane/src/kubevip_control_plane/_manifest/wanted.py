@@ -170,8 +170,6 @@ class ManifestOptions:
 
         :raises ValueError: naming the option and the remedy.
         """
-        if self.only_service_ports is not None and not self.is_services:
-            raise ValueError("--only-service-ports: use it together with --services")
         name = self.load_balancer_class
         if name is not None and not self.is_services:
             raise ValueError("--load-balancer-class: use it together with --services")
