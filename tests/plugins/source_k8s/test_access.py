@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import cache
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_interface
 
 import pytest
 from anyio import sleep
@@ -11,7 +11,7 @@ from tests.plugins.source_k8s.config_maps import WEB, follow, put
 from tests.support.k8s.objects import endpoint_slice, service
 from tests.support.k8s.source import following
 
-from kubevip import Latest, Snapshot, structure
+from kubevip import Interface, Latest, Machine, Snapshot, structure
 from kubevip._contract.snapshot import VipStatus
 from kubevip._plugins.registry import PluginRegistry
 from kubevip_daemon._config.resolve import resolve
@@ -221,3 +221,69 @@ async def test_deployment_reports_a_role_that_hides_the_ranges(cluster):
     async with follow(cluster) as source:
         assert await read_ranges(source) == [[]]
         assert "source ranges" in source.source.status()["problems"][0]
+
+
+@pytest.mark.parametrize(
+    ("ingress", "ports"),
+    [({"ip": A}, ["tcp/22", "tcp/80"]), ({"ip": A, "ipMode": "Proxy"}, ["tcp/80"]), ({"ip": B}, ["tcp/80"])],
+)
+async def test_deployment_opens_the_unlisted_ports_that_kube_proxy_serves(cluster, ingress, ports):
+    put(cluster, WEB)
+    web = service(ports=[{"name": f"p{it}", "port": it, "protocol": "TCP"} for it in (80, 22)])
+    cluster.put(SERVICES, with_ranges(web, OFFICE) | {"status": {"loadBalancer": {"ingress": [ingress]}}})
+    async with follow(cluster, write_status=False) as source:
+        source.hold(A)
+        assert await read_filter(source) == ({A: ports}, [A])
+
+
+async def test_deployment_closes_node_ports_at_an_address_from_a_pool(cluster):
+    put(cluster, WEB)
+    allocated = {"type": "kubevip.io/Allocated", "status": "True", "message": A}
+    cluster.put(SERVICES, service() | {"status": {"conditions": [allocated]}})
+    async with follow(cluster) as source:
+        source.hold(A)
+        assert await read_filter(source) == ({A: ["tcp/80"]}, [A])
+
+
+@pytest.mark.parametrize(
+    ("announce", "device", "is_filtered"),
+    [
+        (("bgp",), "lo", False),
+        (("route",), "eth0", False),
+        (("bgp",), "kube-ipvs0", True),
+        (("address", "bgp"), "lo", True),
+    ],
+)
+async def test_service_cannot_close_an_address_that_another_program_assigns(
+    cluster, monkeypatch, announce, device, is_filtered
+):
+    """With only a route, each node holds the Service's address, although it may be the control plane's."""
+
+    async def run_at_once(function, limiter):  # virtual time does not wait for a thread
+        return function()
+
+    monkeypatch.setattr("anyio.to_thread.run_sync", run_at_once)
+    cluster.put(SERVICES, service())
+    interfaces = []
+    options = {"machine": lambda: Machine(interfaces=tuple(interfaces))}
+    async with following(cluster, announce=announce, source_options=options) as source:
+        await source.until_addresses(A)
+        source.hold(A)
+        await sleep(100)
+        assert await read_filter(source) == ({A: ["tcp/80"]}, [])
+        interfaces.append(Interface(name=device, addresses=(ip_interface(A),)))
+        ports, _ = await read_filter(source)
+        assert (A in ports) == is_filtered
+
+
+@pytest.mark.parametrize(
+    ("announcer", "has_pools", "is_filtered"), [("cloud", True, True), ("cloud", False, False), ("arp", True, False)]
+)
+async def test_new_address_is_filtered_while_the_cloud_moves_it(cluster, announcer, has_pools, is_filtered):
+    allocated = {"type": "kubevip.io/Allocated", "status": "True", "message": A}
+    cluster.put(SERVICES, service() | {"status": {"conditions": [allocated]}})
+    async with following(cluster, announce=("address", announcer), only_allocated=has_pools) as source:
+        await source.until_addresses(A)
+        source.status.set(Snapshot(vips=[VipStatus(name=A, address=ip_address(A), group="services")]))
+        ports, _ = await read_filter(source)
+        assert (A in ports) == is_filtered

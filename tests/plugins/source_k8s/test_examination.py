@@ -9,7 +9,8 @@ import pytest
 from kubevip import Interface, Machine, Outlook
 from kubevip_k8s import SERVICES
 from kubevip_k8s.testing import FakeCluster
-from kubevip_source_k8s._description import IPVS_DEVICE, examine
+from kubevip_source_k8s._description import examine
+from kubevip_source_k8s._objects.eligibility.subnets import IPVS_DEVICE
 
 pytestmark = pytest.mark.anyio
 

@@ -235,7 +235,7 @@ async def rate_groups(cluster, own, *states, **config):
     """Return the fitness of a healthy node for each group, after its Node has passed through `states`."""
     cluster.put(NODES, states[0])
     async with following(cluster, **STRICT, **config) as source:
-        source.source._on_subnets(Subnets(frozenset({ip_interface(own)})))
+        source.source._on_subnets(Subnets(frozenset({ip_interface(own)}), frozenset({("eth0", ip_interface(own))})))
         for state in states:
             cluster.put(NODES, state)
             await sleep(35)
@@ -291,3 +291,17 @@ async def test_cordoned_node_ranks_below_a_second_choice_in_the_subnet(cluster, 
     cluster.put(ENDPOINT_SLICES, endpoint_slice("db", "10.0.0.2", node="n2"))
     cluster.put(ENDPOINT_SLICES, endpoint_slice("www", "10.0.0.3", node="n2", name="second"))
     assert (await rate_groups(cluster, own, node_with(state)))[1] == fitness
+
+
+@pytest.mark.parametrize(
+    ("own", "interface", "state", "fitness"),
+    [
+        (NEAR, "eth0", "", 100),
+        (NEAR, "eth0", "cordoned", 26),
+        (FAR, "eth0", "", 25),
+        (FAR, "eth0", "cordoned", 2),
+        (FAR, "vlan7", "", 100),  # an interface without an address may be on any segment
+    ],
+)
+async def test_named_interface_in_another_subnet_ranks_below_a_cordoned_node(cluster, own, interface, state, fitness):
+    assert await rate_groups(cluster, own, node_with(state), interface=interface) == [fitness] * 2

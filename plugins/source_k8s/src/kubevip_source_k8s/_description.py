@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from kubevip import Description, Desired, Finding, LoadBalancer, Place, Problem, Severity, VirtualIP
 from kubevip_k8s import SERVICES, ApiError
 from kubevip_source_k8s._config import Mode
+from kubevip_source_k8s._objects.eligibility.subnets import IPVS_DEVICE
 from kubevip_source_k8s._objects.peers import make_announcer
 from kubevip_source_k8s._objects.settings import PLACES, make_settings
 
@@ -23,9 +24,6 @@ if TYPE_CHECKING:
     from kubevip import Outlook
     from kubevip_k8s import Api
     from kubevip_source_k8s._config import K8sSourceConfig
-
-#: The interface on which kube-proxy has the address of every Service, in its mode "ipvs".
-IPVS_DEVICE = "kube-ipvs0"
 
 #: With `strictARP` kube-proxy sets this to 1.
 ARP_IGNORE = Path("/proc/sys/net/ipv4/conf/all/arp_ignore")

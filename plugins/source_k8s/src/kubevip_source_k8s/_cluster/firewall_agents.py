@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, cast
 from anyio import create_task_group
 
 from kubevip import Latest, Level, Snapshot
+from kubevip_source_k8s._objects.advertising import ARP
 from kubevip_source_k8s._objects.firewall import (
     cluster_networks,
     egress_rules,
@@ -206,7 +207,9 @@ class FirewallAgents:
         requests = [self._translator.request(key) for key in self._translator.sharers(address)]
         if any(address in self._find_shown(it) for it in requests):
             self._shown.add(name)
-        is_here = name in self._held or (name in self._usable and name in self._shown)
+        # A cloud can deliver traffic for seconds before the address counts as held, and has no probe to wait for.
+        is_certain = ARP not in self._config.announce and any(it.is_from_pool for it in requests)
+        is_here = name in self._held or (name in self._usable and (name in self._shown or is_certain))
         if not is_here or self._is_anothers(address):
             return
         ports = open_ports((it, [address]) for it in requests).get(name)
@@ -215,14 +218,14 @@ class FirewallAgents:
         self._open[name] = [*ports, *self._probed_ports.value]
         # Without pools, another program's Service may use the same address, and needs its translation. But a NodePort
         # must never bypass source ranges.
-        if self._config.only_allocated or any(it.has_source_ranges for it in requests):
+        if any(it.is_from_pool or it.has_source_ranges for it in requests):
             self._before_nat.add(name)
 
     def _is_anothers(self, address: IPAddress) -> bool:
-        """Return whether the virtual IP that is named after `address` belongs to the file or to another source."""
+        """Return whether `address`, or the virtual IP of that name, belongs to the file or to someone else."""
         vip = self._translator.vip_of(address)
         is_name_taken = vip is not None and bool(self._refused) and vip.places.at("name") in self._refused
-        return is_name_taken or address in self._translator.held_elsewhere
+        return is_name_taken or address in self._translator.held_elsewhere or address in self._translator.subnets.hosts
 
     def update_networks(self) -> None:
         """Follow a change of the Nodes."""

@@ -40,16 +40,22 @@ CHECK_INTERVAL_SECONDS = 600.0
 
 
 async def follow_subnets(
-    read_machine: Callable[[], Machine], on_change: Callable[[Subnets], None], *, task_status: TaskStatus[None]
+    read_machine: Callable[[], Machine],
+    on_change: Callable[[Subnets], None],
+    with_hosts: bool,
+    *,
+    task_status: TaskStatus[None],
 ) -> None:
     """Call `on_change` with this node's subnets, now and after each change.
 
     The task is started after the first call.
+
+    :param with_hosts: also follow the host addresses. They can come with a failover, so the pause stays short.
     """
     limiter = CapacityLimiter(1)
 
     async def read() -> Subnets:
-        return await to_thread.run_sync(lambda: Subnets.of(read_machine()), limiter=limiter)
+        return await to_thread.run_sync(lambda: Subnets.of(read_machine(), with_hosts=with_hosts), limiter=limiter)
 
     known = await read()
     on_change(known)
@@ -57,7 +63,7 @@ async def follow_subnets(
     pause = FIRST_POLL_SECONDS
     while True:
         await sleep(pause)
-        pause = min(1.5 * pause, POLL_SECONDS)
+        pause = min(1.5 * pause, FIRST_POLL_SECONDS if with_hosts else POLL_SECONDS)
         found = await read()
         if found != known:
             known = found

@@ -167,7 +167,9 @@ class ServicesSource:
             await self._disk_cache.load()
         async with create_task_group() as tg:
             if self._machine is not None:
-                await tg.start(follow_subnets, self._machine, self._on_subnets)
+                # Only the announcer `address` notices that an address is another program's, which must stay unfiltered.
+                with_hosts = self._config.only_service_ports and "address" not in self._config.announce
+                await tg.start(follow_subnets, self._machine, self._on_subnets, with_hosts)
             reflectors = [it for scope in self._scopes for it in scope.reflectors]
             if self._former_leases is not None:
                 reflectors += self._former_leases.reflectors

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from kubevip import in_background
 from kubevip_netfilter.devices import read_devices
-from kubevip_source_k8s._description import IPVS_DEVICE
+from kubevip_source_k8s._objects.eligibility.subnets import IPVS_DEVICE
 
 
 async def choose_address(reported: str, previous: str) -> str:

@@ -101,10 +101,11 @@ class AddressRequest:
     :param owner: the object's name in problems, such as "Service shop/web".
     :param path: where the request is within the object.
     :param ports_at: where the ports are, below `path`.
-    :param further_ports: the ports after the first `MAX_PORTS`, as "tcp/443". Only kube-proxy serves them.
+    :param further_ports: ports, as "tcp/443", that kube-proxy serves although `ports` may lack them.
     :param only_local: only a node with an endpoint of the Service may hold the addresses.
     :param sources: only clients from these networks are admitted. Empty means all clients.
     :param has_source_ranges: the object restricts its clients, whether kubevip or kube-proxy enforces that.
+    :param is_from_pool: the cloud provider has allocated the addresses.
     :param has_affinity: sticky sessions: all connections from one client address go to the same endpoint.
     :param rank: the sort key, such as the creation time, that decides between requests for the same address. The
         smallest rank wins.
@@ -126,6 +127,7 @@ class AddressRequest:
     only_local: bool = False
     sources: tuple[Network, ...] = ()
     has_source_ranges: bool = False
+    is_from_pool: bool = False
     has_affinity: bool = False
     rank: tuple[str, ...] = ()
     shown: tuple[IPAddress, ...] = ()

@@ -157,14 +157,19 @@ def names_address(service: JsonObject) -> bool:
 
 
 def with_access_rules(request: AddressRequest, service: JsonObject, rules: Rules) -> AddressRequest:
-    """Return the request of a ConfigMap's entry with the source ranges of its Service, and its choice of filter."""
+    """Return the request of a ConfigMap's entry with the source ranges of its Service, and what its filter needs."""
     reader = _Reader(service, places_of(f"{OWNER}{request.name}"))
     sources = reader.sources(rules)
+    # An entry may lack ports of its Service, because kube-vip's cloud provider lists only the first one.
+    is_proxied = sources is not None and all(map(reader.is_served_by_kube_proxy, request.addresses))
+    allocated = allocated_addresses(service).split(",")
     return evolve(
         request,
         ports=() if sources is None else request.ports,  # fail closed: no client is let in
+        further_ports=reader.all_ports if is_proxied else (),
         sources=sources or (),
         has_source_ranges=reader.has_source_ranges,
+        is_from_pool=any(str(it) in allocated for it in request.addresses),
         is_unfiltered=reader.is_unfiltered,
         problems=tuple(reader.problems),
     )
@@ -203,11 +208,12 @@ def request_of(service: JsonObject, rules: Rules) -> AddressRequest | None:
         service=(namespace, name),
         addresses=addresses,
         ports=ports,
-        further_ports=() if rules.balances else tuple(filter(None, text(service, "spec", FURTHER_PORTS).split(","))),
+        further_ports=() if rules.balances else reader.further_ports,
         interface=interface,
         only_local=text(service, "spec", "externalTrafficPolicy") == "Local",
         sources=sources or (),
         has_source_ranges=reader.has_source_ranges,
+        is_from_pool=rules.only_allocated,
         has_affinity=rules.knows_clients and reader.wants_affinity,
         rank=(text(service, "metadata", "creationTimestamp"), namespace, name),
         shown=reader.shown,
@@ -306,6 +312,19 @@ class _Reader:
                 )
             elif 1 <= (value := number(port, "port")) <= 65535:
                 yield ServicePort(number=value, protocol=protocol, name=text(port, "name"))
+
+    @property
+    def further_ports(self) -> tuple[str, ...]:
+        return tuple(filter(None, text(self._service, "spec", FURTHER_PORTS).split(",")))
+
+    @property
+    def all_ports(self) -> tuple[str, ...]:
+        return (*(f"{it.protocol.lower()}/{it.number}" for it in self.ports(Rules())), *self.further_ports)
+
+    def is_served_by_kube_proxy(self, address: IPAddress) -> bool:
+        """Return whether the Service's status makes kube-proxy take the traffic to its ports at `address`."""
+        ingress = objects(self._service, "status", "loadBalancer", "ingress")
+        return any(text(it, "ip") == str(address) and text(it, "ipMode") != "Proxy" for it in ingress)
 
     def advice(self, rules: Rules) -> Iterator[tuple[str, str]]:
         """Yield reason and note of the Events that the Service's users should see."""

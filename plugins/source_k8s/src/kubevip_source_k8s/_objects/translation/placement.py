@@ -13,7 +13,7 @@ from attrs import evolve, frozen
 
 from kubevip import FitnessScale, Group, Place, VirtualIP
 from kubevip_k8s.leases import group_with_leases
-from kubevip_source_k8s._objects.advertising import ANYCAST, BGP, Advertising, as_last_choice
+from kubevip_source_k8s._objects.advertising import ANYCAST, ARP, BGP, Advertising, as_last_choice
 from kubevip_source_k8s._objects.eligibility.ban import DrainReason
 from kubevip_source_k8s._objects.eligibility.subnets import Subnets
 from kubevip_source_k8s._objects.endpoints import active
@@ -56,7 +56,7 @@ class AddressPlacement:
     :param vip: None if this node is not a candidate for the address.
     :param group: the address's own group, if it needs one.
     :param shared_group: the name of the group that the address shares with other addresses, if it does.
-    :param lacks_subnet: the address names no interface, and this node has no interface in the address's subnet.
+    :param lacks_subnet: this node has no interface in the address's subnet.
     :param only_interfaces: the interfaces that may answer for the address. Empty means all interfaces.
     :param remote_group: set instead of `vip` if only other nodes can hold the address.
     """
@@ -138,16 +138,23 @@ class Placer:
         placement = AddressPlacement(only_interfaces=announcement.interfaces)
         if announcement.is_anycast and not needs_own_group:
             return evolve(placement, vip=evolve(vip, group=ANYCAST, moves_group=False))
-        lacks_subnet = vip.interface == "auto" and self.subnets.lack(address)
+        lacks_subnet = self._lacks_subnet(vip)
         if needs_own_group or first.lease is not None:
             group = self._make_own_group(vip.name, first, local, announcement, lacks_subnet=lacks_subnet)
             return evolve(placement, vip=evolve(vip, group=group.name, places=first.places), group=group)
         vip = evolve(vip, group=self._name_shared_group(address, vip.interface))
         if settings.has_interface_groups and vip.interface != settings.interface:
-            return evolve(placement, vip=vip, shared_group=vip.group)
+            return evolve(placement, vip=vip, shared_group=vip.group, lacks_subnet=lacks_subnet)
         # The failure of an interface that one Service names must not move the addresses of other Services.
         vip = evolve(vip, moves_group=vip.interface == settings.interface)
         return evolve(placement, vip=vip, shared_group=vip.group, lacks_subnet=lacks_subnet)
+
+    def _lacks_subnet(self, vip: VirtualIP) -> bool:
+        """Return whether this node is outside the subnet of `vip`. A named interface without a subnet may be in any."""
+        if vip.interface == "auto":
+            return self.subnets.lack(vip.address)
+        is_by_neighbours = ARP in vip.announcers and BGP not in vip.announcers
+        return is_by_neighbours and self.subnets.is_elsewhere(vip.interface, vip.address)
 
     def make_shared_groups(self, in_use: Collection[tuple[str, bool]]) -> Iterator[Group]:
         """Yield the groups that several addresses share.

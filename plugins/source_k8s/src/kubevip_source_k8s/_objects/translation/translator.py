@@ -189,6 +189,11 @@ class Translator:
         )
 
     @property
+    def subnets(self) -> Subnets:
+        """The subnets of this node."""
+        return self._placer.subnets
+
+    @property
     def uses_bgp(self) -> bool:
         """Whether addresses may have BGP routes. A route is less preferred while its Services have no endpoints."""
         return BGP in self._settings.announcers or bool(self._placer.advertising.peers)
