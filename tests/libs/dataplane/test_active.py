@@ -24,8 +24,8 @@ class Node:
     def count(self):
         self.calls += 1
 
-    def active(self, failed="", unchecked="", *, is_serving=True):
-        keys = ([f"{it}:1" for it in letters] for letters in (failed, unchecked))
+    def active(self, failed="", unchecked="", unconfirmed="", *, is_serving=True):
+        keys = ([f"{it}:1" for it in letters] for letters in (failed, unchecked, unconfirmed))
         return "".join(it[0] for it in ALL - self.single.choose("db", BACKENDS, *keys, is_serving=is_serving).keys)
 
 
@@ -34,6 +34,18 @@ async def test_backend_stays_active_until_it_fails():
     assert node.active(unchecked="c") == ""
     steps = ["", "a", "", "c", "ac", "", "abc", "bc"]
     assert "".join(map(node.active, steps)) == "accabbba"
+
+
+async def test_node_that_is_cut_off_records_no_switch():
+    node = Node()
+    steps = [("", ""), ("a", "bc"), ("ac", "b"), ("abc", ""), ("", "")]
+    assert [node.active(failed, "", unconfirmed) for failed, unconfirmed in steps] == [*"aaaaa"]
+    assert node.records._unwritten == {}
+
+
+async def test_switch_waits_until_the_next_backend_has_passed():
+    node = Node()
+    assert [node.active(), node.active("a", "", "c"), node.active("a"), node.active("a", "", "c")] == [*"aacc"]
 
 
 async def test_new_holder_keeps_the_backend_of_the_old_one():

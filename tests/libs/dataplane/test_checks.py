@@ -111,6 +111,19 @@ def test_backend_that_answers_badly_is_down(make_bench: Callable[..., CheckBench
     assert bench.checker.down() == {}
 
 
+def test_backend_is_unconfirmed_until_it_passes_after_a_failure(make_bench: Callable[..., CheckBench]) -> None:
+    first, second = Server(), Server()
+    bench = make_bench(first, second, type="http", fall=1, timeoutSeconds=60.0)
+    bench.answer(first, GOOD)
+    bench.answer(second, GOOD)
+    assert bench.checker.list_unconfirmed() == []
+    bench.answer(first, BAD)
+    assert bench.checker.list_unconfirmed() == [second.target().key]
+    bench.checker.take_results()
+    bench.answer(second, GOOD)
+    assert (bench.checker.take_results(), bench.checker.list_unconfirmed()) == ({second.target().key: ""}, [])
+
+
 @pytest.mark.parametrize(
     ("kind", "status", "answer", "reason"),
     [

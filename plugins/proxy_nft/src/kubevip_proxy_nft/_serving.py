@@ -317,7 +317,8 @@ class KernelListener(ABC):
         options = options_of(self._listener)
         if options.single_backend:
             name = self._listener.name
-            return self._single.choose(name, self._backends, self._down, unchecked, is_serving=self._is_listening)
+            results = self._down, unchecked, self._watch.unconfirmed
+            return self._single.choose(name, self._backends, *results, is_serving=self._is_listening)
         self._single.leave()
         if options.close_backup_connections:
             return find_spare_backups(self._backends, self._down, unchecked, has_one_backup=False)

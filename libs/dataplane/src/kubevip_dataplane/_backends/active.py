@@ -100,10 +100,15 @@ class SingleBackend:
         backends: Sequence[Backend],
         failed: Collection[str],
         unchecked: Collection[str],
+        unconfirmed: Collection[str] = (),
         *,
         is_serving: bool,
     ) -> Inactive:
-        """Return all backends but the active one. `name` is that of the load balancer."""
+        """Return all backends but the active one. `name` is that of the load balancer.
+
+        :param unconfirmed: the backends that have not passed since another one began to fail. A switch to one waits for
+            its next result. A node that has lost its network would otherwise switch all nodes to the last to fail.
+        """
         key = blake2b(name.encode(), digest_size=6).hexdigest()  # short, because raft sends it with each ping
         self._records.followers[self] = key, self._changed
         ordered = {str(backend): backend for backend in sorted(backends, key=lambda backend: backend.is_backup)}
@@ -115,6 +120,8 @@ class SingleBackend:
             return Inactive(frozenset(ordered), is_undecided=True)
         preferred = [text for text in (recorded, self._current if decides else "") if text in usable]
         active = next(iter(preferred or usable), self._current)
+        if not preferred and active in unconfirmed:
+            active = self._current or active
         if active != self._current and is_serving:
             logger.info("active backend listener=%r backend=%s", name, active)
         if active != self._current or not decides:

@@ -145,6 +145,10 @@ class RouteWatches:
         """Return the backends whose first check or lookup is under way."""
         return {key for watch in self._watches.values() for key in watch.unchecked()}
 
+    def unconfirmed(self) -> set[str]:
+        """Return the backends that may be about to fail their check; see `BackendWatch.unconfirmed`."""
+        return {key for watch in self._watches.values() for key in watch.unconfirmed}
+
     def has_unchecked(self) -> bool:
         """Return whether the first check or lookup of a backend is under way."""
         return any(watch.unchecked() for watch in self._watches.values())

@@ -148,7 +148,8 @@ class Setup:
         if self.options.get("singleBackend"):
             name = self.listener.name
             is_serving = self.user is not None
-            return self._single.choose(name, watch.backends(), watch.failed(), watch.unchecked(), is_serving=is_serving)
+            results = watch.failed(), watch.unchecked(), watch.unconfirmed()
+            return self._single.choose(name, watch.backends(), *results, is_serving=is_serving)
         self._single.leave()
         if self.options.get("closeBackupConnections"):
             has_one = self.options["backups"] == "first"

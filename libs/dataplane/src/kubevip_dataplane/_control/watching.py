@@ -85,6 +85,8 @@ class BackendWatch:
         next `set_backends`."""
         self.problem = ""
         """Why no backend can be checked; "" if the checks run."""
+        self.unconfirmed: Collection[str] = ()
+        """The backends that are up, but have not passed since the last backend to go down began to fail."""
 
     # Calls from its owner
 
@@ -233,6 +235,7 @@ class BackendWatch:
         if message["do"] == "checked":
             self._record(message["found"])
             self.problem = str(message["problem"])
+            self.unconfirmed = frozenset(message.get("unconfirmed", ()))
             self._changed()
 
     def lost(self, index: int, reason: str) -> None:
@@ -346,6 +349,7 @@ class BackendWatch:
         if self._running is not None:
             self._running = None
             self.problem = ""
+            self.unconfirmed = ()
             self._pool.forget(self)
             self._pool.workers[0].send({"do": "close", "id": self.name, "drain": 0.0})
 

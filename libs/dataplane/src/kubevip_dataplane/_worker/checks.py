@@ -132,6 +132,8 @@ class Checker:
         self.problem = ""
         """Why no backend can be checked; "" if the checks run."""
         self._new_results: dict[str, str] = {}
+        self._failing_since = float("-inf")  # when the last backend to go down began to fail
+        self._unconfirmed: set[str] = set()  # as reported last
         self._is_report_due = False
         self._reported_at = float("-inf")
         self._settings = CheckSettings(wire)
@@ -173,7 +175,14 @@ class Checker:
         if self.problem != before:
             self._loop.call_soon(self._changed)
 
-    def _record_result(self, key: str, reason: str) -> None:
+    def _record_result(self, backend: _CheckedBackend, is_news: bool) -> None:
+        """Report the verdict after an answer, if it is news or the backend is unconfirmed."""
+        key = backend.target.key
+        reason = backend.verdict.reason
+        if not is_news and key not in self._unconfirmed:
+            return
+        if reason:
+            self._failing_since = max(self._failing_since, backend.failing_since)
         self._new_results[key] = reason
         if not self._is_report_due:
             self._is_report_due = True
@@ -190,6 +199,15 @@ class Checker:
         results = self._new_results
         self._new_results = {}
         return results
+
+    def list_unconfirmed(self) -> list[str]:
+        """Return the backends that are up, but have not passed since the last backend to go down began to fail.
+
+        They may be about to go down too, as when this node has lost its network. Their next answers are reported.
+        """
+        up = ((key, it) for key, it in self._backends.items() if not it.verdict.reason)
+        self._unconfirmed = {key for key, it in up if it.passed_at < self._failing_since}
+        return sorted(self._unconfirmed)
 
     def down(self) -> dict[str, str]:
         """Return the reason of each backend that is down, by key."""
@@ -211,13 +229,16 @@ class _CheckedBackend:
         rate_limiter: RateLimiter,
         settings: CheckSettings,
         target: Target,
-        changed: Callable[[str, str], None],
+        answered: Callable[[_CheckedBackend, bool], None],
     ) -> None:
         self._loop = loop
         self._rate_limiter = rate_limiter
         self._settings = settings
-        self._changed = changed
+        self._answered = answered
         self.target = target
+        self.passed_at = loop.now
+        self.failing_since = loop.now
+        """When the first of the last failures in a row was noticed."""
         self.verdict = Verdict(
             rise=settings.rise, fall=settings.fall, reason=target.illness, is_known=not target.is_unchecked
         )
@@ -257,8 +278,11 @@ class _CheckedBackend:
         self._probe = None
         if reason is None or self._is_stopped:
             return
-        if self.verdict.record_answer(reason):
-            self._changed(self.target.key, reason)
+        if not reason:
+            self.passed_at = self._loop.now
+        elif not (self.verdict.reason or self.verdict.is_changing):
+            self.failing_since = self._loop.now
+        self._answered(self, self.verdict.record_answer(reason))
         if self.verdict.is_changing:
             if self._settings.retry_seconds is not None:
                 self._schedule_check(self._settings.retry_seconds)

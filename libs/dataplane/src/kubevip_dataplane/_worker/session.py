@@ -273,7 +273,7 @@ class _Entry:
         checker = self.checker
         if checker is not None and self._session._listeners.get(self._name) is self:
             message = {"do": "checked", "id": self._name, "found": checker.take_results(), "problem": checker.problem}
-            self._session.send(message)
+            self._session.send(message | {"unconfirmed": checker.list_unconfirmed()})
 
     def _report(self) -> None:
         """Send the listener's health, or try again later if the control process is behind in reading."""
