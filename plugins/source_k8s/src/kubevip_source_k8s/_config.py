@@ -167,12 +167,12 @@ class K8sSourceConfig(ApiOptions):
     set `election` or `group`.
     """
 
-    mode: Mode = Mode.SERVICES
+    mode: Mode = field(default=Mode.SERVICES, metadata={"is_compared": True})
     """Which objects the source reads. With `services`, the source reads the Services of type LoadBalancer. With
     `configmap`, the source reads the entries of a ConfigMap in one namespace, in the format of kube-vip's first cloud
     provider.
     """
-    namespaces: tuple[str, ...] = field(default=(), validator=_check_namespaces)
+    namespaces: tuple[str, ...] = field(default=(), validator=_check_namespaces, metadata={"is_compared": True})
     """The namespaces that the source reads. The source needs permissions only in these namespaces. With
     `mode: services`, the default is all namespaces. With `mode: configmap`, you can name only one namespace, and the
     default is the namespace of kubevip's Pod.
@@ -181,7 +181,7 @@ class K8sSourceConfig(ApiOptions):
     """The name of the ConfigMap to read. The source finds the entries under `plndr-services` in that ConfigMap. This
     key applies only with `mode: configmap`.
     """
-    balance: Balance | None = None
+    balance: Balance | None = field(default=None, metadata={"is_compared": True})
     """Who distributes the traffic of a Service over its endpoints. With `kube-proxy`, kubevip only holds the address,
     and the cluster's own rules balance. With `kubevip`, the holder runs a load balancer in front of the ready
     endpoints. The default is `kube-proxy`, but `mode: configmap` always uses `kubevip`.
@@ -191,19 +191,19 @@ class K8sSourceConfig(ApiOptions):
     sockets. By default TCP ports use `tcp`, and UDP ports use `nft`. This key applies only with `balance: kubevip`,
     which `mode: configmap` always uses.
     """
-    load_balancer_class: str = KUBE_VIP_CLASS
+    load_balancer_class: str = field(default=KUBE_VIP_CLASS, metadata={"is_compared": True})
     """The source serves Services that have this `spec.loadBalancerClass`, and ignores Services of any other class."""
-    only_class: bool = False
+    only_class: bool = field(default=False, metadata={"is_compared": True})
     """If true, the source ignores Services that have no `spec.loadBalancerClass`. If false, the source serves these
     Services too.
     """
-    addresses: tuple[IPv4Network | IPv6Network, ...] = ()
+    addresses: tuple[IPv4Network | IPv6Network, ...] = field(default=(), metadata={"is_compared": True})
     """The networks in which the addresses of Services must lie. The limit applies to an address that a Service asks
     for, and to an address that another load balancer has written into the Service's status. Anybody who can write a
     Service can take any allowed address, so leave out the addresses of nodes, gateways and other kubevip instances. By
     default every address is allowed.
     """
-    only_allocated: bool = False
+    only_allocated: bool = field(default=False, metadata={"is_compared": True})
     """If true, the source serves only addresses that the agent `cloud-provider` has allocated. A user who can write
     Services then cannot take any other address.
     """
@@ -226,7 +226,7 @@ class K8sSourceConfig(ApiOptions):
     """Lets Services use the free ports of an address that this source does not manage, such as the virtual IP of the
     control plane. This key needs `mode: services` and `balance: kube-proxy`. By default no such address is shared.
     """
-    announce: tuple[str, ...] = ("address", "arp")
+    announce: tuple[str, ...] = field(default=("address", "arp"), metadata={"is_compared": True})
     """The names of the announcers that make each address reachable on its holder, in the order in which they run. For
     BGP, use `[address, bgp]`.
     """
@@ -325,7 +325,7 @@ class K8sSourceConfig(ApiOptions):
     their usual source address. If this list is empty and the Nodes have no `podCIDRs`, kubevip assumes 10.0.0.0/16.
     This key applies only with `egress: true`.
     """
-    only_service_ports: bool = True
+    only_service_ports: bool = field(default=True, metadata={"is_compared": True})
     """If true, a Service's address leads only to the ports of that Service, and not to the node's own servers, such as
     sshd. Pings, the port of the announcer `probe`, and UDP port 68, where a DHCP server answers a renewal, stay open.
     If several Services share the address, the ports of all these Services stay open. A Service can opt out with the
