@@ -274,6 +274,7 @@ async def test_service_cannot_close_an_address_that_another_program_assigns(
         interfaces.append(Interface(name=device, addresses=(ip_interface(A),)))
         ports, _ = await read_filter(source)
         assert (A in ports) == is_filtered
+        assert any(A in it for it in source.source.status()["problems"]) != is_filtered
 
 
 @pytest.mark.parametrize(

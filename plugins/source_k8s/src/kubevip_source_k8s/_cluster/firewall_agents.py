@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, cast
 from anyio import create_task_group
 
 from kubevip import Latest, Level, Snapshot
+from kubevip.status import list_some
 from kubevip_source_k8s._objects.advertising import ARP
 from kubevip_source_k8s._objects.firewall import (
     cluster_networks,
@@ -77,11 +78,23 @@ class FirewallAgents:
         self._shown: set[str] = set()  # the addresses that are in the status of a Service
         self._open: dict[str, list[str]] = {}  # the open ports of each filtered address
         self._before_nat: set[str] = set()  # those of `_open` that are filtered before NAT too
+        self._spared: set[str] = set()  # those that are not filtered, because another program has assigned them
         self._cluster_networks: list[str] | None = None  # exempt from egress; None until the Nodes are listed
         #: The last assignment of addresses to Services, and the sorted addresses in it.
         self._resets: tuple[object, list[str]] | None = None
         if config.only_service_ports:
             translator.on_address_updated = self._update_filter
+
+    @property
+    def problem(self) -> str:
+        """Names the addresses that lead to the node's own servers, although their Services want a filter."""
+        if not self._spared:
+            return ""
+        return (
+            f"the node's own ports are open at {list_some(sorted(self._spared))}, which another program has assigned "
+            "to an interface; remove that assignment, or if it is intended, give the Service the annotation "
+            'kube-vip.io/ignore-service-security: "true"'
+        )
 
     def set_request(self, key: Key, request: AddressRequest | None) -> None:
         """Note a changed Service, and whether it asks for egress."""
@@ -204,6 +217,7 @@ class FirewallAgents:
         self._open.pop(name, None)
         self._before_nat.discard(name)
         self._shown.discard(name)
+        self._spared.discard(name)
         requests = [self._translator.request(key) for key in self._translator.sharers(address)]
         if any(address in self._find_shown(it) for it in requests):
             self._shown.add(name)
@@ -215,6 +229,9 @@ class FirewallAgents:
         ports = open_ports((it, [address]) for it in requests).get(name)
         if ports is None:
             return
+        if address in self._translator.subnets.hosts:  # it may be the control plane's, in another Pod
+            self._spared.add(name)
+            return
         self._open[name] = [*ports, *self._probed_ports.value]
         # Without pools, another program's Service may use the same address, and needs its translation. But a NodePort
         # must never bypass source ranges.
@@ -225,7 +242,7 @@ class FirewallAgents:
         """Return whether `address`, or the virtual IP of that name, belongs to the file or to someone else."""
         vip = self._translator.vip_of(address)
         is_name_taken = vip is not None and bool(self._refused) and vip.places.at("name") in self._refused
-        return is_name_taken or address in self._translator.held_elsewhere or address in self._translator.subnets.hosts
+        return is_name_taken or address in self._translator.held_elsewhere
 
     def update_networks(self) -> None:
         """Follow a change of the Nodes."""

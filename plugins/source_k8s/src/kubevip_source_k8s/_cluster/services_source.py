@@ -232,6 +232,7 @@ class ServicesSource:
         own = (
             self._own_node.problem,
             self._drain.problem,
+            self._firewall.problem,
             former,
             *self._bgp.problems,
             *self._writer.retries.problems,
