@@ -133,6 +133,7 @@ def test_agent_says_once_that_it_has_no_right() -> None:
 
     async def scene(agent: Starboard, cluster: FakeCluster, said: list[Health]) -> None:
         hold("10.1.0.9")
+        read_machine()  # imports modules that an ordinary user may be unable to read
         os.seteuid(65534)
         put(cluster, "plndr", cidr_default="10.1.0.8/29")
         reason = "no permission to change the packet filter: give kubevip the capability CAP_NET_ADMIN"
