@@ -76,11 +76,23 @@ class SharedSettings:
 
 def resolve(snapshots: Sequence[Desired], registry: PluginRegistry) -> Resolved:
     """Merge `snapshots` (the first wins on equal names), look up every reference and structure every section."""
-    return resolve_shared(snapshots, registry).resolved
+    return _make_resolver(snapshots, registry).resolved()
 
 
 def resolve_shared(snapshots: Sequence[Desired], registry: PluginRegistry) -> SharedSettings:
-    """Resolve `snapshots`, and return the result together with the settings that `resolve_part` needs."""
+    """Resolve `snapshots` for a running node: with the hash of the settings, and with what `resolve_part` needs."""
+    resolver = _make_resolver(snapshots, registry)
+    resolved = resolver.resolved()
+    file = next((it for it in snapshots if it.digest), None)
+    if file is not None:
+        digits = hash_settings(file, resolver.groups.values(), resolver.proxied, resolver.shared.instances.found)
+        resolved = evolve(resolved, digest=file.digest + digits)
+    left_out = dict.fromkeys(resolver.named_groups)
+    return evolve(resolver.shared, groups={**left_out, **resolver.groups}, resolved=resolved)
+
+
+def _make_resolver(snapshots: Sequence[Desired], registry: PluginRegistry) -> _Resolver:
+    """Return a resolver for the merged `snapshots`, which already uses the instances that need no item."""
     desired, problems = merge(snapshots)
     instances = Instances(desired.instances, registry, desired.agents)
     resolver = _Resolver(desired, SharedSettings(instances=instances, members=desired.members), problems)
@@ -92,15 +104,7 @@ def resolve_shared(snapshots: Sequence[Desired], registry: PluginRegistry) -> Sh
     for name, provider in registry.providers(Kind.OBSERVER).items():
         if provider.is_on_by_default and name not in configured and resolver.instance(Kind.OBSERVER, name, Places()):
             resolver.use(Kind.OBSERVER, name)
-    resolved = resolver.resolved()
-    file = next((it for it in snapshots if it.digest), None)
-    if file is not None:
-        digits = hash_settings(file, resolver.groups.values(), resolver.proxied, instances.found)
-        resolved = evolve(resolved, digest=file.digest + digits)
-    left_out = dict.fromkeys(resolver.named_groups)
-    return SharedSettings(
-        instances=instances, groups={**left_out, **resolver.groups}, members=desired.members, resolved=resolved
-    )
+    return resolver
 
 
 def resolve_part(part: Desired, shared: SharedSettings) -> Resolved:
