@@ -39,12 +39,12 @@ def list_rules(provider):
     return {name: rule | {"routeOrder": "written"} for name, rule in RULES.items()}
 
 
-def check(folder, provider, options):
+def check(directory, provider, options):
     """Return the keys that `kubevip check` refuses. A node has to start with the file all the same."""
     balancer = {"name": "site", "type": provider.name, "port": 80, "bindTo": "all", "backends": ["192.0.2.81:8080"]}
     balancer[provider.name] = options
-    (folder / "config.yaml").write_text(yaml.safe_dump({"apiVersion": "kubevip/v1", "loadBalancers": [balancer]}))
-    result = survey(Options(config=folder / "config.yaml"), is_about_file=True)
+    (directory / "config.yaml").write_text(yaml.safe_dump({"apiVersion": "kubevip/v1", "loadBalancers": [balancer]}))
+    result = survey(Options(config=directory / "config.yaml"), is_about_file=True)
     assert not result.is_refused
     return [it.place.path[-1] for it in result.errors]
 

@@ -81,7 +81,7 @@ async def ask(connection, path="/shop"):
 
 
 @asynccontextmanager
-async def open_rig(provider, folder, host=None):
+async def open_rig(provider, directory, host=None):
     with ExitStack() as stack:
-        async with provider.open(provider.config(), host or make_host(folder)) as proxy:
+        async with provider.open(provider.config(), host or make_host(directory)) as proxy:
             yield Rig(provider, proxy, stack)
