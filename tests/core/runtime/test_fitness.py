@@ -418,6 +418,32 @@ async def test_raised_last_choice_lies_between_near_and_far_nodes() -> None:
     assert rate(150) > rate(150, **cordoned) > rate(150, is_second=True)
 
 
+async def test_subnet_that_all_nodes_lack_never_favours_a_standby() -> None:
+    holder = Fitness(Latest(Tenure("api", 1, current_time() + 60)))
+    standby = Fitness()
+    seen = []
+    async with create_task_group() as tg:
+        tg.start_soon(holder.run)
+        tg.start_soon(standby.run)
+        for missing, first, second in ((1, holder, standby), (0, standby, holder)):  # the worst order
+            for fitness, seconds in ((first, 2), (second, 10)):
+                fitness.set_choice(missing_subnets=missing)
+                await sleep(seconds)
+                seen.append((holder.value.value, standby.value.value))
+        tg.cancel_scope.cancel()
+    assert seen == [(100, 100), (PARTLY_FIT, PARTLY_FIT), (PARTLY_FIT, PARTLY_FIT), (100, 100)]
+
+
+async def test_missing_subnets_hide_no_fault() -> None:
+    healthy = with_ports(0, 2)
+    faulty = with_ports(1, 2)
+    reason = faulty.reason
+    healthy.set_choice(missing_subnets=1000)
+    faulty.set_choice(missing_subnets=1000)
+    assert healthy.value.value > faulty.value.value > 25
+    assert (healthy.reason, faulty.reason) == ("", reason)
+
+
 async def test_holder_counts_a_fall_late_and_a_rise_at_once() -> None:
     tenure: Any = Latest(Tenure("api", 1, current_time() + 60))
     fitness = with_ports(1, 2, tenure)

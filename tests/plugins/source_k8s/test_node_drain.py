@@ -235,7 +235,8 @@ async def rate_groups(cluster, own, *states, **config):
     """Return the fitness of a healthy node for each group, after its Node has passed through `states`."""
     cluster.put(NODES, states[0])
     async with following(cluster, **STRICT, **config) as source:
-        source.source._on_subnets(Subnets(frozenset({ip_interface(own)}), frozenset({("eth0", ip_interface(own))})))
+        addresses = frozenset(map(ip_interface, own.split()))
+        source.source._on_subnets(Subnets(addresses, frozenset(("eth0", it) for it in addresses)))
         for state in states:
             cluster.put(NODES, state)
             await sleep(35)
@@ -251,6 +252,7 @@ def rate(group):
         is_last=group.is_last_choice,
         yields_to_equals=group.yields_to_equals,
         max_fitness=group.max_fitness,
+        missing_subnets=group.missing_subnets,
     )
     return fitness.value.value
 
@@ -277,6 +279,32 @@ CORDONED = node_with("cordoned", Ready="True")
 )
 async def test_cordoned_node_ranks_above_nodes_outside_the_subnet(cluster, own, states, fitness):
     assert await rate_groups(cluster, own, *states) == [fitness] * 2
+
+
+@pytest.mark.parametrize("routed", [[], ["203.0.113.1"], ["203.0.113.1", "203.0.113.2", "2001:db8:7::1"]])
+@pytest.mark.parametrize(("second", "address"), [(FAR, "10.9.0.80"), ("2001:db8::11/64", "2001:db8::80")])
+async def test_cordoned_node_ranks_above_nodes_with_fewer_subnets(cluster, second, address, routed):
+    """No node is in the subnets of the routed addresses."""
+    for number, ip in enumerate((address, *routed)):
+        wanted = service(f"s{number}", ip=ip)
+        wanted["spec"]["ipFamilies"] = ["IPv6" if ":" in ip else "IPv4"]
+        cluster.put(SERVICES, wanted)
+    both = f"{NEAR} {second}"
+    nodes = [
+        (both, node_with()),
+        (both, CORDONED),
+        (NEAR, node_with()),
+        (NEAR, CORDONED),
+        ("172.16.0.1/24", node_with()),
+    ]
+    ranks = [min((await rate_groups(cluster, own, state))[0], 50) for own, state in nodes]
+    assert ranks == sorted(ranks, reverse=True)
+    assert ranks[0] > ranks[1] > ranks[3] > ranks[4]
+
+
+async def test_service_with_its_own_interface_ranks_no_other_address(cluster):
+    cluster.put(SERVICES, service("far", ip="10.9.0.80", annotations={"serviceInterface": "eth0"}))
+    assert (await rate_groups(cluster, NEAR, node_with()))[0] == 100
 
 
 async def test_cordoned_node_is_the_last_choice_with_bgp(cluster):

@@ -6,13 +6,14 @@ Service's address, a node that has an interface in the subnet of that address.
 
 from __future__ import annotations
 
+from ipaddress import ip_network
 from typing import TYPE_CHECKING
 
 from attrs import frozen
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
-    from ipaddress import IPv4Interface, IPv6Interface
+    from ipaddress import IPv4Interface, IPv4Network, IPv6Interface, IPv6Network
 
     from kubevip import IPAddress, Machine
 
@@ -46,6 +47,11 @@ class Subnets:
         near = {name for name, it in self.interfaces if address in it.network}
         present = {name for name, _ in self.interfaces}
         return min(names, key=lambda name: (name not in near, name not in present))
+
+    def find(self, address: IPAddress) -> IPv4Network | IPv6Network:
+        """Return this node's largest subnet that has `address`, or else the subnet of the usual size around it."""
+        usual = ip_network((address.packed, 24 if address.version == 4 else 64), strict=False)
+        return min((it.network for it in self.own if address in it.network), key=lambda it: it.prefixlen, default=usual)
 
     def is_own(self, address: IPAddress) -> bool:
         """Return whether `address` is an address of the node itself."""

@@ -7,7 +7,8 @@ its Service has its own Lease.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections import defaultdict
+from typing import TYPE_CHECKING, NamedTuple
 
 from attrs import evolve, frozen
 
@@ -21,6 +22,7 @@ from kubevip_source_k8s._objects.settings import SUBGROUP
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator, Sequence
+    from ipaddress import IPv4Network, IPv6Network
 
     from kubevip import IPAddress
     from kubevip_k8s.leases import LeaseName
@@ -49,22 +51,32 @@ class RemoteGroup:
     nodes: frozenset[str] | None
 
 
+class Membership(NamedTuple):
+    """What an address means for the group that it shares with other addresses.
+
+    :param lacks_subnet: this node has no interface in the address's subnet.
+    :param subnet: that subnet; None if it must not decide which node holds the other addresses.
+    """
+
+    group: str
+    lacks_subnet: bool
+    subnet: IPv4Network | IPv6Network | None
+
+
 @frozen(kw_only=True)
 class AddressPlacement:
     """How this node would hold one address.
 
     :param vip: None if this node is not a candidate for the address.
     :param group: the address's own group, if it needs one.
-    :param shared_group: the name of the group that the address shares with other addresses, if it does.
-    :param lacks_subnet: this node has no interface in the address's subnet.
+    :param membership: set if the address shares a group with other addresses.
     :param only_interfaces: the interfaces that may answer for the address. Empty means all interfaces.
     :param remote_group: set instead of `vip` if only other nodes can hold the address.
     """
 
     vip: VirtualIP | None = None
     group: Group | None = None
-    shared_group: str = ""
-    lacks_subnet: bool = False
+    membership: Membership | None = None
     only_interfaces: tuple[str, ...] = ()
     remote_group: RemoteGroup | None = None
 
@@ -143,11 +155,10 @@ class Placer:
             group = self._make_own_group(vip.name, first, local, announcement, lacks_subnet=lacks_subnet)
             return evolve(placement, vip=evolve(vip, group=group.name, places=first.places), group=group)
         vip = evolve(vip, group=self._name_shared_group(address, vip.interface))
-        if settings.has_interface_groups and vip.interface != settings.interface:
-            return evolve(placement, vip=vip, shared_group=vip.group, lacks_subnet=lacks_subnet)
         # The failure of an interface that one Service names must not move the addresses of other Services.
-        vip = evolve(vip, moves_group=vip.interface == settings.interface)
-        return evolve(placement, vip=vip, shared_group=vip.group, lacks_subnet=lacks_subnet)
+        vip = evolve(vip, moves_group=settings.has_interface_groups or vip.interface == settings.interface)
+        subnet = self.subnets.find(address) if vip.moves_group and BGP not in vip.announcers else None
+        return evolve(placement, vip=vip, membership=Membership(vip.group, lacks_subnet, subnet))
 
     def _lacks_subnet(self, vip: VirtualIP) -> bool:
         """Return whether this node is outside the subnet of `vip`. A named interface without a subnet may be in any."""
@@ -156,21 +167,33 @@ class Placer:
         is_by_neighbours = ARP in vip.announcers and BGP not in vip.announcers
         return is_by_neighbours and self.subnets.is_elsewhere(vip.interface, vip.address)
 
-    def make_shared_groups(self, in_use: Collection[tuple[str, bool]]) -> Iterator[Group]:
-        """Yield the groups that several addresses share.
-
-        :param in_use: the pairs of `shared_group` and `lacks_subnet` that occur in the current placements.
-        """
+    def make_shared_groups(self, memberships: Collection[Membership]) -> Iterator[Group]:
+        """Yield the groups that several addresses share, given the memberships of the current placements."""
         yield from (self._as_drained(it) for it in self.advertising.groups)
+        by_group = defaultdict[str, list[Membership]](list)
+        for membership in memberships:
+            by_group[membership.group].append(membership)
         for group in self._settings.groups:
-            for name in sorted({group.name, *(name for name, _ in in_use if name)}):
-                # This node is the second choice only if it lacks the subnet of every address in the group. Otherwise a
-                # single object could move all other addresses away.
-                lacks_subnets = (name, True) in in_use and (name, False) not in in_use
-                yield self._with_node_state(evolve(group, name=name), lacks_subnet=lacks_subnets)
+            for name in sorted({group.name, *by_group}):
+                yield self._rank_by_subnets(evolve(group, name=name), by_group[name])
+
+    def _rank_by_subnets(self, group: Group, memberships: Sequence[Membership]) -> Group:
+        """Return a shared group, for which this node ranks the lower, the more subnets of the addresses it lacks."""
+        if memberships and all(it.lacks_subnet for it in memberships):
+            return self._with_node_state(group, lacks_subnet=True)
+        subnets = {it.subnet for it in memberships if it.subnet is not None}
+        missing = {it.subnet for it in memberships if it.subnet is not None and it.lacks_subnet}
+        group = evolve(group, missing_subnets=len(missing))
+        return self._with_node_state(group, lacks_subnet=False, has_several_subnets=len(subnets) > 1)
 
     def _with_node_state(
-        self, group: Group, *, lacks_subnet: bool, is_open_to_all: bool = True, is_ranked: bool = False
+        self,
+        group: Group,
+        *,
+        lacks_subnet: bool,
+        is_open_to_all: bool = True,
+        is_ranked: bool = False,
+        has_several_subnets: bool = False,
     ) -> Group:
         """Return a group with the flags that follow from this node's subnets, and from the state of its Node.
 
@@ -179,6 +202,7 @@ class Placer:
 
         :param is_open_to_all: False if the pool selects or prefers nodes.
         :param is_ranked: nodes in the subnet can be the second choice too, so nodes outside it need a lower rank.
+        :param has_several_subnets: other nodes may lack only some of the subnets, so this node yields only to equals.
         """
         if lacks_subnet:
             group = evolve(group, is_second_choice=True)
@@ -187,6 +211,8 @@ class Placer:
             group = evolve(group, yields_to_equals=True)
         elif is_serving and self.subnets.own and not lacks_subnet and BGP not in self._settings.announcers:
             max_fitness = _SECOND_CHOICE - 1 if is_ranked else _SECOND_CHOICE + 1
+            if has_several_subnets:
+                max_fitness = FitnessScale.SERVES_ALL
             return evolve(group, is_last_choice=True, yields_to_equals=True, max_fitness=max_fitness)
         else:
             group = self._as_drained(group)

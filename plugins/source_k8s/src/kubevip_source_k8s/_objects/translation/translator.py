@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from kubevip_source_k8s._objects.endpoints import Endpoint
     from kubevip_source_k8s._objects.request import AddressRequest
     from kubevip_source_k8s._objects.settings import SourceSettings
-    from kubevip_source_k8s._objects.translation.placement import AddressPlacement, RemoteGroup
+    from kubevip_source_k8s._objects.translation.placement import AddressPlacement, Membership, RemoteGroup
     from kubevip_source_k8s._objects.translation.sharing import Sharing
 
 T = TypeVar("T")
@@ -93,7 +93,7 @@ class Translator:
         self._placer = Placer(settings, self._index, may_hold)
         self._sharings: dict[IPAddress, Sharing] = {}
         self._placements: dict[IPAddress, AddressPlacement] = {}
-        self._shared_groups: Counter[tuple[str, bool]] = Counter()  # counts placements by shared_group and lacks_subnet
+        self._shared_groups: Counter[Membership] = Counter()
         self._results: dict[Hashable, _RequestResult] = {}
         self._problems: PersistentMap[Hashable, tuple[Problem, ...]] = PersistentMap()
         self._assigned: PersistentMap[Hashable, tuple[IPAddress, ...]] = PersistentMap()
@@ -281,8 +281,8 @@ class Translator:
         self._parts.touch((address,))
         self._sharings.pop(address, None)
         before = self._placements.pop(address, None)
-        if before is not None:
-            self._shared_groups -= Counter([(before.shared_group, before.lacks_subnet)])
+        if before is not None and before.membership is not None:
+            self._shared_groups -= Counter([before.membership])
         if not requesters:
             self._index.by_address.pop(address, None)
             return
@@ -301,7 +301,8 @@ class Translator:
             placement = self._placer.place_address(address, requests, self.knows_endpoints)
         self._sharings[address] = sharing
         self._placements[address] = placement
-        self._shared_groups[placement.shared_group, placement.lacks_subnet] += 1
+        if placement.membership is not None:
+            self._shared_groups[placement.membership] += 1
 
     def _update_request(self, key: Hashable) -> None:
         request = self._index.requests.get(key)
