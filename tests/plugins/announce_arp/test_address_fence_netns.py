@@ -204,7 +204,7 @@ async def test_status_tells_whether_there_is_a_fence(wire: Wire, tmp_path: Path)
             **quiet,
         }
         assert isinstance(announcer, SupportsTakeover)
-        assert (announcer.soonest_takeover_seconds, announcer.soonest_probed_takeover_seconds) == (4, 0.5)
+        assert (announcer.soonest_takeover_seconds, announcer.soonest_probed_takeover_seconds) == (4.5, 0.5)
 
 
 async def test_unfenced_address_lives_two_seconds_and_health_says_so(wire: Wire, shell: Shell, tmp_path: Path) -> None:

@@ -38,7 +38,7 @@ async def test_traffic_is_fenced_without_the_arp_family(
     recorded = Recorded(tmp_path)
     async with ADDRESS.open(QUIET, recorded.host) as announcer:
         reason = "the kernel lacks CONFIG_NF_TABLES_ARP, so the fence stops IP traffic but not ARP"
-        assert (announcer.status()["unfenced"], announcer.soonest_takeover_seconds) == (reason, 4)
+        assert (announcer.status()["unfenced"], announcer.soonest_takeover_seconds) == (reason, 4.5)
         async with announcer.announce(VIP4, make_tenure(group="api"), recorded.report):
             assert await run_sync(wire.answers, "10.9.0.100") == {"arp", "ping"}
             assert (await addresses(shell))["10.9.0.100"]["valid_life_time"] <= 2

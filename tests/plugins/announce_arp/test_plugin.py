@@ -48,7 +48,7 @@ def test_plan_names_device_addresses_lifetime_and_fence() -> None:
     assert found.problems == ()
     found = describe_address(AddressConfig(fence=FencePolicy.OFF), outlook(*VIPS, api4="ens18", api6="ens19"))
     addresses = "ens18 += 192.168.0.75/32, ens19 += 2001:db8::75/128"
-    assert found.lines == (f"{addresses} (lifetime 2 s, not fenced: raft waits 4 s before a failover)",)
+    assert found.lines == (f"{addresses} (lifetime 2 s, not fenced: raft waits 4.5 s before a failover)",)
 
 
 @pytest.mark.parametrize(

@@ -17,8 +17,8 @@ from kubevip import Duration, IPAddress
 UNFENCED_LIFETIME_SECONDS = 2
 UNFENCED_RENEW_SECONDS = 0.5
 #: Without a fence: how long another node waits before it takes over. The addresses of a hung process have expired by
-#: then, although it may renew them after its last heartbeat, and although the kernel may remove them a second late.
-UNFENCED_FAILOVER_SECONDS = 4.0
+#: then: it may extend them to 0.5 s beyond its lease of 2.4 s, and the kernel may remove them 1.25 s late.
+UNFENCED_FAILOVER_SECONDS = 4.5
 #: Without a fence: the time within which a process that is only late removes its addresses itself.
 UNFENCED_WITHDRAWAL_SECONDS = 0.5
 
@@ -53,7 +53,7 @@ class AddressConfig:
     """Whether to use the fence, which blocks the virtual IP in the kernel when the holder's lease expires. `auto` uses
     the fence if the kernel has nf_tables. With `required`, a node without nf_tables holds no addresses. With `off`, the
     node has no fence. If kubevip hangs on a node without the fence, the address stays until the kernel removes it, 2
-    to 3 seconds later. With `raft`, a failover from such a node therefore waits until 4 seconds after the holder last
+    to 3 seconds later. With `raft`, a failover from such a node therefore waits until 4.5 seconds after the holder last
     renewed its lease. With `vrrp`, the next holder waits for as long as its `probes` are answered.
     """
     lifetime: Duration = field(default=Duration(10.0))
