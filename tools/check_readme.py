@@ -103,8 +103,9 @@ def make_root(root: Path, system: System, packages: list[str], log: TextIO) -> N
     def run(*command: str | Path) -> None:
         subprocess.run(command, stdout=log, stderr=log, check=True)
 
+    packages = [*packages, "ca-certificates"]  # whoever has cloned by HTTPS has these
     if system.is_restricted:
-        packages = [*packages, "sudo"]
+        packages.append("sudo")
     settings = subprocess.check_output(["apt-config", "dump", *APT_SETTINGS], text=True).splitlines()
     options = ["--variant=minbase", "--dpkgopt=force-unsafe-io", *(f"--aptopt={it}" for it in settings)]
     run(*UNSHARE, "--mount-proc", "mmdebstrap", *options, f"--include={','.join(packages)}", system.release, root)

@@ -6,7 +6,6 @@ image's base system is not listed.
 """
 
 import json
-import platform
 import re
 import subprocess
 import sys
@@ -44,7 +43,6 @@ def describe(metadata: dict[str, Any]) -> dict[str, Any]:
 def describe_runtime(archive: Path) -> list[dict[str, Any]]:
     """Return a component for each of Debian's packages of which an archive of packages.py has files."""
     architecture = archive.name.removesuffix(".tar.gz").rpartition("-")[2]
-    system = platform.freedesktop_os_release()["ID"]
     with tarfile.open(archive) as files:
         listing = files.extractfile(next(it for it in files if it.name.endswith("/licenses/packages.json")))
         assert listing is not None
@@ -54,7 +52,7 @@ def describe_runtime(archive: Path) -> list[dict[str, Any]]:
             "type": "library",
             "name": it["name"],
             "version": it["version"],
-            "purl": f"pkg:deb/{system}/{quote(it['name'])}@{quote(it['version'])}?arch={architecture}",
+            "purl": f"pkg:deb/debian/{quote(it['name'])}@{quote(it['version'])}?arch={architecture}",
             "licenses": [{"expression": it["license"]}],
         }
         for it in packages

@@ -1,8 +1,7 @@
 """Build the packages that bring their own Python, from kubevip's wheels.
 
-It runs on Debian or Ubuntu, without root, and bundles the Python of that machine's apt sources. Other architectures
-need Debian, because Ubuntu keeps them on another server. DEBFULLNAME and DEBEMAIL name the maintainer, and COMPRESSION
-is gzip's level.
+It runs on Debian or Ubuntu, without root, and bundles the Python of one suite of Debian. DEBIAN_SUITE and DEBIAN_MIRROR
+name another suite and mirror. DEBFULLNAME and DEBEMAIL name the maintainer, and COMPRESSION is gzip's level.
 """
 
 import argparse
@@ -13,10 +12,10 @@ import sys
 import tempfile
 from pathlib import Path
 
-from package.debian import Apt, run
+from package.debian import MachineApt, SuiteApt
 from package.formats import Formats, write_shared_files
 from package.runtime import Runtime
-from package.wheels import install_foreign, install_native
+from package.wheels import install_foreign, install_native, parse_extras, unpack_runtime
 
 ARCHITECTURES = ("amd64", "arm64", "armhf")
 FORMATS = ("deb", "rpm", "tar")
@@ -27,18 +26,24 @@ def build_packages(given: argparse.Namespace, work: Path) -> None:
     out = given.directory.resolve()
     out.mkdir(parents=True, exist_ok=True)
     formats = given.formats
-    apt = Apt(run("dpkg", "--print-architecture").strip(), work / "apt")
-    patchelf = apt.provide_program("patchelf", "patchelf")
-    rpmbuild = apt.provide_program("rpmbuild", "rpm") if "rpm" in formats else {}
-    native = Runtime(apt, work / "native", patchelf)
-    install_native(native, (given.wheels or out).resolve(), given.extras)
+    extras = parse_extras(given.extras)
+    machine = MachineApt(work / "apt")
+    patchelf = machine.provide_program("patchelf", "patchelf")
+    rpmbuild = machine.provide_program("rpmbuild", "rpm") if "rpm" in formats else {}
+
+    def unpack(architecture: str) -> Runtime:
+        apt = SuiteApt(architecture, work / f"apt-{architecture}", machine)
+        return unpack_runtime(apt, work / architecture, patchelf)
+
+    native = unpack(machine.architecture)
+    install_native(native, (given.wheels or out).resolve(), extras)
     write_shared_files(native, work / "share")
     for architecture in dict.fromkeys(given.architectures or [native.architecture]):
         runtime = native
         if architecture != native.architecture:
-            runtime = Runtime(Apt(architecture, work / f"apt-{architecture}"), work / architecture, patchelf)
+            runtime = unpack(architecture)
             install_foreign(runtime, native)
-        writer = Formats(runtime, work / "share", out)
+        writer = Formats(runtime, work / "share", out, extras)
         if "deb" in formats:
             print(writer.write_deb())
         if "rpm" in formats:

@@ -16,9 +16,8 @@ jobs:
     permissions:
       contents: write
     runs-on: ubuntu-24.04
-    # The packages bundle the Python of the system that builds them, which is to be Debian 12.
     container:
-      image: python:3.11-bookworm
+      image: python:3.15-bookworm
       volumes:
         - /usr/bin/docker:/usr/bin/docker:ro
         - /usr/libexec/docker:/usr/libexec/docker:ro

@@ -11,21 +11,16 @@ permissions:
 
 jobs:
   test:
-    name: ${{ matrix.target }} (${{ matrix.python }})
+    name: ${{ matrix.target }}
     runs-on: ubuntu-24.04
     timeout-minutes: 60 # without the cache, Go first builds the Kubernetes API server
     strategy:
       fail-fast: false
       matrix:
         target: [lint, test, test-computing, test-packaging, test-realtime, test-timed]
-        python: ["3.15"]
-        include:
-          # The packages bundle Debian 12's Python.
-          - {target: test, python: "3.11"}
-          - {target: test-realtime, python: "3.11"}
     # The tests use the programs of Debian 12, and make network namespaces.
     container:
-      image: python:${{ matrix.python }}-bookworm
+      image: python:3.15-bookworm
       options: --privileged --init --shm-size 1g
     env: # the checkout belongs to another user than the container's
       GIT_CONFIG_COUNT: 1
@@ -42,5 +37,5 @@ jobs:
       - uses: actions/cache@v4
         with:
           path: ~/.cache/kubevip
-          key: programs-${{ hashFiles('tests/apiserver/**', 'tools/apiserver', 'tools/armhf', '.ci/run') }}
+          key: programs-${{ hashFiles('tests/apiserver/**', 'tools/apiserver', 'tools/armhf', '.python-version', '.ci/run') }}
       - run: .ci/run ${{ matrix.target }}

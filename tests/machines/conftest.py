@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 from tests.machines.fleet import LATER, Fleet, build_copy, build_packages, build_released_package, only
 from tests.machines.machines import MEMBERS, Machines, fresh
-from tests.support.builds import copy_as_release
+from tests.support.builds import copy_as_release, run
+from tests.support.checkout import ROOT
 
 from kubevip import __version__
 
@@ -43,8 +44,8 @@ def packages(tmp_path_factory):
 
 @pytest.fixture(scope="session")
 def later_packages(tmp_path_factory):
-    """The packages of a later release, which has another Python, C library and OpenSSL."""
-    return build_packages(tmp_path_factory.mktemp("packages"), LATER, debian="trixie")
+    """The packages of a later release."""
+    return build_packages(tmp_path_factory.mktemp("packages"), LATER)
 
 
 @pytest.fixture(scope="session")
@@ -69,6 +70,18 @@ def later_package(later_packages):
 @pytest.fixture(scope="session")
 def released_package(tmp_path_factory):
     return build_released_package(tmp_path_factory.mktemp("released"))
+
+
+@pytest.fixture(scope="session")
+def python_archive(tmp_path_factory):
+    """The Python that wheels need and Debian 12 lacks, as an archive to unpack in /."""
+    root = tmp_path_factory.mktemp("python")
+    run(ROOT / "tools/unpack_python.py", root / "opt/python", "--prefix", "/opt/python")
+    (root / "usr/local/bin").mkdir(parents=True)
+    command = "usr/local/bin/python3.15"
+    (root / command).symlink_to("/opt/python/bin/python")
+    run("tar", "cf", "python.tar", "opt/python", command, cwd=root)
+    return root / "python.tar"
 
 
 def pytest_exception_interact(node, report):

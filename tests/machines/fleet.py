@@ -135,21 +135,14 @@ class Fleet(Machines):
         print(f"the client made {log.read_text().split()[-1]} connections, and lost none")
 
 
-def build_packages(folder, version: str, options: str = "", debian: str = ""):
+def build_packages(folder, version: str, options: str = ""):
     """Return a directory with the packages of this checkout, under that version."""
-    return build_copy(copy_as_release(folder, version), options, debian)
+    return build_copy(copy_as_release(folder, version), options)
 
 
-def build_copy(folder, options: str, debian: str = ""):
-    """Return a directory with the packages of the checkout in `folder`.
-
-    :param debian: the release whose Python they get; by default that of this machine.
-    """
+def build_copy(folder, options: str):
+    """Return a directory with the packages of the checkout in `folder`."""
     variables = os.environ | {"COMPRESSION": "1"}
-    if debian:
-        (folder / "sources.list").write_text(f"deb {find_mirror()} {debian} main\n")
-        (folder / "apt.conf").write_text(f'Dir::Etc::sourcelist "{folder}/sources.list"; Dir::Etc::sourceparts "-";\n')
-        variables["APT_CONFIG"] = str(folder / "apt.conf")
     command = f"tools/wheels dist >/dev/null && .venv/bin/python tools/packages.py dist {options}"
     subprocess.run(command, shell=True, cwd=folder, env=variables, check=True)
     return folder / "dist"

@@ -58,14 +58,16 @@ def assert_all_is_well(machines, *ports):
     machines.wait_until_served(*ports)
 
 
-def test_manual_installs_configures_and_makes_keys(machines):
+def test_manual_installs_configures_and_makes_keys(machines, python_archive):
     (build,) = documented("1. Build the wheels")
     at_desk(machines, f"rm -rf dist\n{build}\nmv kubevip.tar {machines.folder}", ROOT)
     download = "pip download -q -d wheelhouse --only-binary :all: -c dist/constraints.txt --find-links dist"
-    wanted = f"--python-version 3.11 pip 'kubevip[raft,arp,tcp,cluster,{MORE_EXTRAS}]'"
+    wanted = f"pip 'kubevip[raft,arp,tcp,cluster,{MORE_EXTRAS}]'"
     at_desk(machines, f"tar xf kubevip.tar; {sys.executable} -m {download} {wanted}")
     machines.start("client", f"{sys.executable} -m http.server 8000", "files.log")
     eventually(lambda: machines.sh("n1", f"curl -sfO http://{CLIENT}:8000/kubevip.tar; echo done"), "the wheels")
+    (machines.folder / "python.tar").symlink_to(python_archive)
+    machines.sh("n1", f"curl -sf http://{CLIENT}:8000/python.tar | tar -C / -x")
     machines.sh("n1", "cat >/etc/pip.conf", PIP_CONF)  # the guest reaches no package index
     machines.sh("n1", *documented("2. Install kubevip on each machine"))
     machines.configure(LISTED + API_SERVERS)

@@ -27,6 +27,10 @@ def builds(fleet, node):
     return [it.partition("-")[0] for it in fleet.sh(node, "ls /usr/lib/kubevip").split() if it[0].isdigit()]
 
 
+def wait_for_python(fleet, node, version):
+    eventually(lambda: f"Python {version}." in fleet.sh(node, f"$({KEEPER_PYTHON}) -V"), f"a keeper on {version}")
+
+
 def test_lintian_accepts_the_package(package):
     subprocess.run(["lintian", "--allow-root", "--fail-on", "error,warning", package], check=True)
 
@@ -56,7 +60,7 @@ def test_package_upgrades_under_a_client_that_loses_nothing(fleet, later_package
             assert "NOT upgraded" not in install(fleet, node, later_package)
             assert fleet.status(node)["version"] == LATER
             assert fleet.holders() == ["n1"]
-            eventually(lambda: LATER in fleet.sh(node, KEEPER_PYTHON), "the keeper on the new Python")  # noqa: B023
+            eventually(lambda: LATER in fleet.sh(node, KEEPER_PYTHON), "the keeper of the later release")  # noqa: B023
         assert builds(fleet, "n1") == [__version__, LATER]  # the old worker still has the client's connection
 
 
@@ -131,7 +135,9 @@ def test_package_replaces_the_released_one_under_a_client(fleet, released_packag
         for node in NODES:
             assert "NOT upgraded" not in install(fleet, node, package)
             assert (fleet.status(node)["version"], fleet.holders()) == (__version__, ["n1"])
+        wait_for_python(fleet, "n1", "3.15")
         assert "NOT upgraded" not in install(fleet, "n1", released_package)
+        wait_for_python(fleet, "n1", "3.11")
         assert fleet.status("n1")["version"] != __version__
         assert fleet.holders() == ["n1"]
     for node in NODES:

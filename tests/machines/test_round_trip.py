@@ -61,12 +61,11 @@ def check_round_trip(fleet, upgrade, go_back):
     check_failover(fleet, "n3")
 
 
-def pack_wheels(checkout):
+def pack_wheels(checkout, python):
     """Return an archive with the wheels of a checkout and their dependencies, because the nodes reach no index."""
     download = documented("Install without a package index")[0]
-    script = (
-        f"tools/wheels dist\n{sys.executable} -m {download} --python-version 3.11\ntar cf kubevip.tar dist wheelhouse"
-    )
+    pip = f"{sys.executable} -m {download} --python-version {python}"
+    script = f"tools/wheels dist\n{pip}\ntar cf kubevip.tar dist wheelhouse"
     subprocess.run(["sh", "-ec", script], cwd=checkout, stdout=subprocess.DEVNULL, check=True)
     return checkout / "kubevip.tar"
 
@@ -78,9 +77,10 @@ def test_deb_upgrades_all_nodes_and_goes_back(fleet, released_package, package):
     check_round_trip(fleet, partial(install, fleet, package=package), install_released)
 
 
-def test_wheels_upgrade_all_nodes_and_go_back(fleet, tmp_path_factory):
-    released = pack_wheels(copy_last_release(tmp_path_factory.mktemp("released")))
-    current = pack_wheels(copy_as_release(tmp_path_factory.mktemp("current"), __version__))
+def test_wheels_upgrade_all_nodes_and_go_back(fleet, python_archive, tmp_path_factory):
+    """The release runs on Debian 12's Python."""
+    released = pack_wheels(copy_last_release(tmp_path_factory.mktemp("released")), "3.11")
+    current = pack_wheels(copy_as_release(tmp_path_factory.mktemp("current"), __version__), "3.15")
     (installation,) = documented("2. Install kubevip on each machine")
     install_beside, *switch, verify = documented("With wheels", page="upgrade")[0].splitlines()
     for node in NODES:
@@ -89,8 +89,8 @@ def test_wheels_upgrade_all_nodes_and_go_back(fleet, tmp_path_factory):
         fleet.sh(node, installation.replace(__version__, "released"))
         fleet.sh(node, *documented("3. Install the systemd unit"))
         # pip runs before the daemon starts, because it stalls an emulated machine for longer than a lease lasts.
-        fleet.at_desk(f"scp {current} root@{node}:")
-        fleet.sh(node, f"rm -r dist; tar xf kubevip.tar; {install_beside}")
+        fleet.at_desk(f"scp {current} {python_archive} root@{node}:")
+        fleet.sh(node, f"tar -C / -xf python.tar; rm -r dist; tar xf kubevip.tar; {install_beside}")
 
     def upgrade(node):
         fleet.sh(node, "\n".join(switch))

@@ -36,7 +36,6 @@ def test_rpm_upgrades_and_goes_back_under_a_client(fleet, packages, later_packag
     with fleet.under_a_client():
         play(fleet, later_packages)
         assert [fleet.status(node)["version"] for node in NODES] == [LATER] * 3
-        assert "python3.11" not in fleet.sh("n1", "ls /usr/lib/kubevip/current/lib")
         fleet.offer(only(packages, "*.rpm"))
         fleet.at_desk("scp dist/*.rpm root@n1:; ssh root@n1 rpm --upgrade --oldpackage 'kubevip-*.rpm'")
     assert (fleet.status("n1")["version"], fleet.holders()) == (__version__, ["n1"])

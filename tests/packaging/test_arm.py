@@ -15,6 +15,7 @@ from tests.support.checkout import ROOT
 pytestmark = pytest.mark.packaging
 
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "kubevip" / "armhf"
+PYTHON = CACHE / f"python{(ROOT / '.python-version').read_text().strip()}" / "bin/python"
 
 #: Every native structure and wire format, as hexadecimal digits: they are the same bytes for every word size.
 STRUCTURES = """
@@ -49,12 +50,9 @@ assert main(["check", sys.argv[2]]) == 0
 def test_kubevip_checks_a_file_on_32_bit_arm(tmp_path: Path) -> None:
     """The machine's devices are read on the way, and every plugin is loaded."""
     emulator = shutil.which("qemu-arm") or shutil.which("qemu-arm", path=str(CACHE))
-    if emulator is None or not (CACHE / "root").is_dir():
+    if emulator is None or not PYTHON.exists():
         pytest.skip("there is no Python for 32-bit ARM: make armhf")
-    root = CACHE / "root"
-    python = next(path for path in sorted(root.glob("usr/bin/python3.*")) if path.name[8:].isdigit())
-    libraries = ":".join(str(path) for path in root.glob("**/arm-linux-gnueabihf") if path.parent.name == "lib")
-    command = [emulator, "-L", str(root), "-E", f"LD_LIBRARY_PATH={libraries}", str(python)]
+    command = [emulator, str(PYTHON)]
     packages, file = site.getsitepackages()[0], ROOT / "examples" / "config.yaml"
     begin = "import site, sys; site.addsitedir(sys.argv[1])\n"
     found = run([*command, "-c", begin + STRUCTURES + COMMANDS, packages, str(file)])

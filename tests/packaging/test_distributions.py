@@ -82,7 +82,7 @@ def test_core_version_rises_with_each_release() -> None:
 
 def test_all_distributions_want_the_same_python_and_licence() -> None:
     said = {(p["project"]["requires-python"], p["project"]["license"]) for p in PYPROJECTS.values()}
-    assert said == {(">=3.11", "MIT")}
+    assert said == {(">=3.15", "MIT")}
 
 
 @parts
@@ -160,7 +160,7 @@ def test_constraints_pin_every_requirement_within_its_range() -> None:
 
 
 def test_constraints_pin_what_the_oldest_python_can_install() -> None:
-    """Debian 12 has Python 3.11.2, and a package may ask for a later 3.11."""
+    """A package may ask for a later patch release than kubevip does."""
     oldest = PYPROJECTS[ROOT]["project"]["requires-python"].removeprefix(">=")
     pinned = pins()
     asked = {

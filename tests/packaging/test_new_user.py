@@ -44,7 +44,7 @@ def test_make_as_root_gives_built_files_to_the_owner(ending, tmp_path):
 def test_setup_names_the_remedy_for_a_foreign_environment(tmp_path):
     for name in ("tools", "core", "libs", "plugins"):
         shutil.copytree(ROOT / name, tmp_path / name, ignore=shutil.ignore_patterns("kubevip_*"))
-    for name in ("constraints.txt", "requirements-dev.txt", "pyproject.toml"):
+    for name in (".python-version", "constraints.txt", "requirements-dev.txt", "pyproject.toml"):
         shutil.copy(ROOT / name, tmp_path)
     (tmp_path / ".venv").mkdir()
     os.chown(tmp_path / ".venv", USER, USER)
@@ -65,7 +65,7 @@ def test_tests_stay_out_of_a_restricted_user_namespace():
 
 
 def test_check_finds_the_packages_and_commands_of_the_readme():
-    assert CHECK_README["read_readme"]() == (["git", "make", "python3-venv"], ["make demo", "make test", "make deb"])
+    assert CHECK_README["read_readme"]() == (["git", "make", "python3"], ["make demo", "make test", "make deb"])
 
 
 def test_check_reports_the_reasons_of_skipped_tests(tmp_path):

@@ -52,9 +52,7 @@ def release(offline, tmp_path_factory: pytest.TempPathFactory) -> Path:
     variables = {"BUILDER": str(copy / "builder"), "TAG": f"v{VERSION}", "PYTHONPATH": str(copy / "core/src")}
     path = {"PATH": f"{Path(sys.executable).parent}:{offline['PATH']}"}
     variables |= {"ARCHITECTURES": "", "COMPRESSION": "1"}  # tests/machines builds the other architectures
-    # The wheelhouse is for this Python, and the packages have that of apt.
-    is_same_python = f"Depends: python3.{sys.version_info.minor}\n" in run("apt-cache", "depends", "python3").stdout
-    run(copy / "tools/release", "dist/release", env=(offline if is_same_python else os.environ) | variables | path)
+    run(copy / "tools/release", "dist/release", env=offline | variables | path)
     return copy / "dist/release"
 
 

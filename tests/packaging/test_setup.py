@@ -140,7 +140,7 @@ def test_setup_refuses_an_old_python_by_name(small: Path, tmp_path: Path) -> Non
     old.chmod(0o755)
     result = set_up(small, environment(PYTHON=str(old)))
     assert result.returncode == 1
-    assert "Python 3.11 or later" in result.stderr
+    assert "Python 3.15 or later" in result.stderr
     assert not (small / ".venv").exists()
 
 

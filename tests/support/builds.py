@@ -30,12 +30,10 @@ def run(*command: str | Path, **options: Any) -> subprocess.CompletedProcess[str
     return result
 
 
-def install_by_uv(
-    place: Path, variables: Mapping[str, str], *arguments: str | Path, interpreter=sys.executable
-) -> Path:
+def install_by_uv(place: Path, variables: Mapping[str, str], *arguments: str | Path) -> Path:
     """Make an environment, install into it, and return its bin directory."""
     uv, python = Path(sys.executable).with_name("uv"), place / "bin" / "python"
-    run(uv, "venv", "-q", "--allow-existing", "--python", interpreter, place, env=variables)
+    run(uv, "venv", "-q", "--allow-existing", "--python", sys.executable, place, env=variables)
     run(uv, "pip", "install", "-q", "--python", python, *arguments, env=variables)
     run(uv, "pip", "check", "--python", python, env=variables)
     return place / "bin"

@@ -2,7 +2,9 @@
 
 STAGE=$CLUSTER_DIR/stage # the files of the next image
 NODE_PACKAGES=containerd,runc,containernetworking-plugins,iptables,nftables,conntrack,iproute2,procps,mount,netbase
-NODE_PACKAGES+=,python3,python-is-python3,curl,socat,busybox-static,netcat-openbsd,wget
+NODE_PACKAGES+=,python3,curl,socat,busybox-static,netcat-openbsd,wget
+PYTHON_VERSION=$(cat "$CHECKOUT/.python-version")
+PYTHON_HOME=/opt/python$PYTHON_VERSION BASE_IMAGE=$REPOSITORY/python:$PYTHON_VERSION
 
 export CONTAINERS_STORAGE_CONF=$CLUSTER_DIR/storage.conf BUILDAH_ISOLATION=chroot
 
@@ -17,8 +19,10 @@ prepare() { # [COMMIT]
     [ -x "$CLUSTER_DIR/conda/bin/kubeadm" ] ||
         micromamba create --yes --quiet --prefix "$CLUSTER_DIR/conda" --override-channels -c conda-forge \
             "kubernetes-server=$KUBERNETES" "kubernetes-client=$KUBERNETES" "etcd=$ETCD" "coredns=$COREDNS" >/dev/null
-    make_debian "$CLUSTER_DIR/python" python3,python3-venv,python-is-python3,ca-certificates
+    make_debian "$CLUSTER_DIR/python" ca-certificates,netbase
     make_debian "$ROOT" "$NODE_PACKAGES"
+    add_python "$CLUSTER_DIR/python"
+    add_python "$ROOT" # the nodes run the image's environment, too
     say "Debian is there"
     [ -f "$IMAGES/pause.tar" ] || make_kubernetes_images
     [ -f "$IMAGES/shop.tar" ] || make_shop_image
@@ -33,6 +37,11 @@ make_debian() { # FOLDER PACKAGES
     mmdebstrap --quiet --variant=apt --include="$2" --dpkgopt='path-exclude=/usr/share/man/*' \
         --dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-exclude=/usr/share/locale/*' bookworm "$1.new"
     mv "$1.new" "$1"
+}
+
+add_python() { # FOLDER: the packages' Python, at the place of the official image's
+    [ -d "$1$PYTHON_HOME" ] || "$CHECKOUT/tools/unpack_python.py" "$1$PYTHON_HOME" --prefix "$PYTHON_HOME"
+    ln -sf "$PYTHON_HOME/bin/python" "$1/usr/local/bin/python"
 }
 
 stage() { # FILE... of the nodes' Debian, with their libraries
@@ -100,11 +109,11 @@ make_shop_image() {
 
 make_kubevip_images() { # [COMMIT]
     local certificates=/etc/ssl/certs/ca-certificates.crt options container commit
-    buildah inspect --type image "$REPOSITORY/python" >/dev/null 2>&1 ||
-        commit_folder "$CLUSTER_DIR/python" "$REPOSITORY/python"
+    buildah inspect --type image "$BASE_IMAGE" >/dev/null 2>&1 ||
+        commit_folder "$CLUSTER_DIR/python" "$BASE_IMAGE"
     # The build trusts what this machine trusts, as an index behind a proxy needs it. The image keeps nothing of that.
     printf '[global]\ncert = %s\n' "$certificates" >"$CLUSTER_DIR/pip.conf"
-    options=(--layers --pull-never --build-arg "BASE=$REPOSITORY/python")
+    options=(--layers --pull-never --build-arg "BASE=$BASE_IMAGE")
     options+=(--volume "$certificates:$certificates:ro" --volume "$CLUSTER_DIR/pip.conf:/etc/pip.conf:ro")
 
     BUILDER=buildah make -C "$CHECKOUT" image IMAGE= PLATFORM= ARGS="${options[*]} --iidfile $CLUSTER_DIR/image-id" \

@@ -1,15 +1,29 @@
-"""Downloads and unpacks packages from this machine's apt sources. It installs nothing, and needs no root."""
+"""Downloads and unpacks Debian packages. It installs nothing, and needs no root.
+
+`make setup` runs this module with the machine's own Python, so it keeps the syntax of Python 3.9.
+"""
+
+from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
+from collections.abc import Iterator
 from dataclasses import dataclass
-from functools import cached_property
 from pathlib import Path
+
+#: The most stable suite of Debian that has the bundled Python, and cffi's module for it. A suite that Debian has
+#: released would also need the source of its security updates.
+SUITE = "sid"
+#: The keys with which Debian signs its suites, and apt's description of Debian. Ubuntu has packages of both, too.
+KEYRING = Path("/usr/share/keyrings/debian-archive-keyring.gpg")
+TEMPLATE = Path("/usr/share/python-apt/templates/Debian.info")
 
 #: Separate lists, because this machine may have another architecture. The machine's hooks are for its own lists.
 _SETTINGS = """\
+#clear APT::Update::Pre-Invoke;
 #clear APT::Update::Post-Invoke;
 #clear APT::Update::Post-Invoke-Success;
 #clear APT::Architectures;
@@ -23,6 +37,17 @@ Debug::NoLocking "true";
 Dir::State "{work}";
 Dir::State::status "/dev/null";
 Dir::Cache "{work}";
+"""
+#: The machine's proxies apply to the suite. Its sources, its pins and its exceptions from signatures do not.
+_SETTINGS_OF_SUITE = """\
+#clear APT::Default-Release;
+APT::Get::AllowUnauthenticated "false";
+Acquire::AllowInsecureRepositories "false";
+Acquire::AllowWeakRepositories "false";
+Dir::Etc::SourceList "{work}/sources.list";
+Dir::Etc::SourceParts "/dev/null";
+Dir::Etc::Preferences "/dev/null";
+Dir::Etc::PreferencesParts "/dev/null";
 """
 
 
@@ -47,14 +72,33 @@ class Apt:
     def __init__(self, architecture: str, work: Path) -> None:
         self.architecture = architecture
         self._work = work
+        self._apt_get = ("apt-get", "-qq", "--config-file", work / "apt.conf")
 
     def unpack(self, names: list[str], root: Path, *options: str) -> list[Package]:
         """Unpack packages and their dependencies into `root`."""
+        if not self._work.exists():
+            (self._work / "lists/partial").mkdir(parents=True)
+            (self._work / "archives/partial").mkdir(parents=True)
+            self._download_lists()
         archives = self._work / root.name
         (archives / "partial").mkdir(parents=True)
         root.mkdir(parents=True, exist_ok=True)
         run(*self._apt_get, f"-oDir::Cache::archives={archives}", *options, "--download-only", "install", *names)
         return [_unpack_file(it, root) for it in sorted(archives.glob("*.deb"))]
+
+    def _download_lists(self) -> None:
+        raise NotImplementedError
+
+    def _try_update(self, settings: str) -> bool:
+        (self._work / "apt.conf").write_text(settings.format(architecture=self.architecture, work=self._work))
+        return subprocess.call((*self._apt_get, "update")) == 0
+
+
+class MachineApt(Apt):
+    """This machine's own sources. They provide what a build needs, and nothing that is bundled."""
+
+    def __init__(self, work: Path) -> None:
+        super().__init__(run("dpkg", "--print-architecture").strip(), work)
 
     def provide_program(self, program: str, package: str) -> dict[str, str]:
         """Return an environment that has `program` in its PATH, after unpacking `package` if the machine lacks it."""
@@ -68,30 +112,53 @@ class Apt:
             "RPM_CONFIGDIR": f"{root}/usr/lib/rpm",
         }
 
-    @cached_property
-    def _apt_get(self) -> tuple[str | Path, ...]:
-        """The command, after it has downloaded the lists."""
-        (self._work / "lists/partial").mkdir(parents=True)
-        (self._work / "archives/partial").mkdir(parents=True)
-        settings = self._work / "apt.conf"
-        settings.write_text(_SETTINGS.format(architecture=self.architecture, work=self._work))
-        command = ("apt-get", "-qq", "--config-file", settings)
-        if subprocess.call((*command, "update")) != 0:
-            _require_security_updates(command)
+    def provide_file(self, file: Path, package: str) -> Path:
+        """Return `file`, or its copy from `package` if the machine lacks it."""
+        if file.exists():
+            return file
+        root = self._work / "programs" / package
+        if not root.exists():
+            self.unpack([package], root)
+        return root / file.relative_to("/")
+
+    def _download_lists(self) -> None:
+        if not self._try_update(_SETTINGS):
             print("The build continues without the apt sources that have failed.", file=sys.stderr)
-        return command
 
 
-def _require_security_updates(apt_get: tuple[str | Path, ...]) -> None:
-    """Exit if the machine has sources of security updates, and all have failed. The package would lack the fixes."""
-    query = (*apt_get, "indextargets", "--format", "$(RELEASE)", "Created-By: Packages")
-    configured = {it for it in run(*query, "--no-release-info").split() if it.endswith("-security")}
-    downloaded = run(*query).split()
-    if configured and configured.isdisjoint(downloaded):
+class SuiteApt(Apt):
+    """One suite of Debian, with verified signatures. DEBIAN_SUITE and DEBIAN_MIRROR override the defaults."""
+
+    def __init__(self, architecture: str, work: Path, machine: MachineApt) -> None:
+        super().__init__(architecture, work)
+        self._machine = machine
+
+    def _download_lists(self) -> None:
+        suite = os.getenv("DEBIAN_SUITE") or SUITE
+        keyring = self._machine.provide_file(KEYRING, "debian-archive-keyring")
+        for number, mirror in enumerate(self._list_mirrors()):
+            if number:
+                print(f"This machine's mirror has failed, so the build tries {mirror}.", file=sys.stderr)
+            options = f"signed-by={keyring} target=Packages"
+            if re.search(r"/\d{8}T\d{6}Z/?$", mirror):  # the lists of a dated snapshot expire a week after that date
+                options += " check-valid-until=no"
+            (self._work / "sources.list").write_text(f"deb [{options}] {mirror} {suite} main\n")
+            if self._try_update(_SETTINGS + _SETTINGS_OF_SUITE):
+                return
         sys.exit(
-            f"apt cannot download {', '.join(sorted(configured))}, so the bundled Python and OpenSSL would lack "
-            "security updates; try again, or fix that source in /etc/apt. A build for another CPU needs Debian"
+            f"apt cannot download and verify Debian's {suite} for {self.architecture}, for the reason above; "
+            "try again, or name another mirror in DEBIAN_MIRROR"
         )
+
+    def _list_mirrors(self) -> Iterator[str]:
+        """Yield the mirrors to try. The machine's own may have only one release, so the public one follows."""
+        if chosen := os.getenv("DEBIAN_MIRROR"):
+            yield chosen
+            return
+        query = ("apt-get", "indextargets", "--format", "$(REPO_URI)", "Created-By: Packages", "Label: Debian")
+        yield from run(*query).split()[:1]
+        template = self._machine.provide_file(TEMPLATE, "python-apt-common").read_text()
+        yield from re.findall(r"^BaseURI: (\S+/debian)/?$", template, re.MULTILINE)[:1]
 
 
 def find_library_directories(root: Path) -> list[Path]:
@@ -100,8 +167,7 @@ def find_library_directories(root: Path) -> list[Path]:
 
 
 def _unpack_file(file: Path, root: Path) -> Package:
-    name, version, source = run("dpkg-deb", "--show", "--showformat=${Package}\n${Version}\n${Source}", file).split(
-        "\n"
-    )
+    fields = run("dpkg-deb", "--show", "--showformat=${Package}\n${Version}\n${Source}", file)
+    name, version, source = fields.split("\n")
     files = run("dpkg-deb", "--vextract", file, root).splitlines()
     return Package(name, version, source.partition(" ")[0] or name, frozenset(root / it for it in files))

@@ -31,6 +31,7 @@ _DESCRIPTION = (
     "that machine fails. The machines elect the holder by raft, VRRP or etcd, and",
     "announce the address by ARP, NDP or BGP. It balances TCP, UDP and HTTP.",
 )
+_COMMAND = "from kubevip_keeper.__main__ import main\nraise SystemExit(main())\n"
 _THIRD_PARTIES = f"""
 The directory of this program also has Python and C libraries, whose licences
 are in licenses/. Each Python library has its licence in
@@ -60,12 +61,14 @@ class Formats:
     """Writes the packages of one architecture into `out`.
 
     :param share: the files of `write_shared_files`.
+    :param more_extras: the extras that the default package lacks. They are part of each file's name.
     """
 
-    def __init__(self, runtime: Runtime, share: Path, out: Path) -> None:
+    def __init__(self, runtime: Runtime, share: Path, out: Path, more_extras: list[str]) -> None:
         self._runtime = runtime
         self._share = share
         self._out = out
+        self._variant = "+".join([VERSION, *more_extras])
         self._work = runtime.directory.parent
         #: The name of the installed directory. Two builds with different files never share it.
         self._build = f"{VERSION}-{_digest(runtime.directory / 'lib', runtime.directory / 'licenses', share, FILES)}"
@@ -96,7 +99,7 @@ class Formats:
             "Description": "\n ".join((_SUMMARY, *_DESCRIPTION)),
         }
         _write(root / "DEBIAN/control", "".join(f"{key}: {value}\n" for key, value in fields.items() if value))
-        package = self._make_room(f"kubevip_{VERSION}_{self._runtime.architecture}.deb")
+        package = self._make_room(f"kubevip_{self._variant}_{self._runtime.architecture}.deb")
         run("dpkg-deb", "--root-owner-group", "-Zgzip", f"-z{COMPRESSION}", "--build", root, package)
         return package
 
@@ -120,7 +123,7 @@ class Formats:
         )
         _write(self._work / "kubevip.spec", spec)
         architecture = _RPM_ARCHITECTURES[self._runtime.architecture]
-        package = self._make_room(f"kubevip-{VERSION}.{architecture}.rpm")
+        package = self._make_room(f"kubevip-{self._variant}.{architecture}.rpm")
         macros = {
             "_topdir": self._work,
             "_dbpath": self._work / "rpmdb",
@@ -151,7 +154,7 @@ class Formats:
         _write(directory / "share/kubevip.openrc", (FILES / "kubevip.openrc").read_text(), 0o755)
         _write(directory / "share/kubevip.logrotate", (FILES / "kubevip.logrotate").read_text())
         (root / "kubevip/current").symlink_to(self._build)
-        package = self._make_room(f"kubevip-{VERSION}-linux-{self._runtime.architecture}.tar.gz")
+        package = self._make_room(f"kubevip-{self._variant}-linux-{self._runtime.architecture}.tar.gz")
         options = ("--owner=0", "--group=0", "--numeric-owner", "--sort=name", f"-Igzip -n{COMPRESSION}")
         # `current` comes last, so that it never names an incomplete directory.
         run("tar", "-cf", package, *options, "-C", root, f"kubevip/{self._build}", "kubevip/current")
@@ -171,7 +174,8 @@ class Formats:
     def _copy_directory(self, copy: Path, home: Path, installer: str) -> None:
         """Copy the directory so that it runs below `home`."""
         shutil.copytree(self._runtime.directory, copy, ignore=shutil.ignore_patterns("RECORD"), copy_function=os.link)
-        self._runtime.write_programs(copy, home / self._build)
+        self._runtime.write_interpreter(copy, home / self._build)
+        _write(copy / "bin/kubevip", f"#!{home}/{self._build}/bin/python -P\n{_COMMAND}", 0o755)
         for file in (copy / SITE).glob("*.dist-info/INSTALLER"):  # kubevip.errors.how_to_install reads it
             file.unlink()
             file.write_text(f"{installer}\n")
@@ -181,9 +185,10 @@ class Formats:
         return f"#!/bin/sh\n{functions}\n{(FILES / name).read_text()}"
 
     def _make_room(self, name: str) -> Path:
-        """Remove the packages of this kind that have another version, and return the path for the new one."""
+        """Remove the packages that differ only in their version, and return the path for the new one."""
         for older in self._out.glob(name.replace(VERSION, "*")):
-            older.unlink()
+            if older.name.count("+") == name.count("+"):  # the pattern also matches further extras
+                older.unlink()
         return self._out / name
 
 
