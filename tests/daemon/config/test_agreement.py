@@ -8,7 +8,7 @@ from kubevip import DrainedBackends
 from kubevip._plugins.registry import PluginRegistry
 from kubevip_daemon._config.backends.drained import DrainedWeights
 from kubevip_daemon._config.backends.edits import BackendEdits
-from kubevip_daemon._config.resolve import resolve_shared
+from kubevip_daemon._config.resolve import resolve
 from kubevip_source_file._reading import read_configuration
 
 FILE = """\
@@ -59,7 +59,7 @@ def read(text):
 
 
 def digest(desired):
-    resolved = resolve_shared([desired], load_registry()).resolved
+    resolved = resolve([desired], load_registry())
     assert resolved.errors == ()
     return resolved.digest
 

@@ -76,23 +76,11 @@ class SharedSettings:
 
 def resolve(snapshots: Sequence[Desired], registry: PluginRegistry) -> Resolved:
     """Merge `snapshots` (the first wins on equal names), look up every reference and structure every section."""
-    return _make_resolver(snapshots, registry).resolved()
+    return resolve_shared(snapshots, registry).resolved
 
 
 def resolve_shared(snapshots: Sequence[Desired], registry: PluginRegistry) -> SharedSettings:
-    """Resolve `snapshots` for a running node: with the hash of the settings, and with what `resolve_part` needs."""
-    resolver = _make_resolver(snapshots, registry)
-    resolved = resolver.resolved()
-    file = next((it for it in snapshots if it.digest), None)
-    if file is not None:
-        digits = hash_settings(file, resolver.groups.values(), resolver.proxied, resolver.shared.instances.found)
-        resolved = evolve(resolved, digest=file.digest + digits)
-    left_out = dict.fromkeys(resolver.named_groups)
-    return evolve(resolver.shared, groups={**left_out, **resolver.groups}, resolved=resolved)
-
-
-def _make_resolver(snapshots: Sequence[Desired], registry: PluginRegistry) -> _Resolver:
-    """Return a resolver for the merged `snapshots`, which already uses the instances that need no item."""
+    """Resolve `snapshots`, and return the result together with the settings that `resolve_part` needs."""
     desired, problems = merge(snapshots)
     instances = Instances(desired.instances, registry, desired.agents)
     resolver = _Resolver(desired, SharedSettings(instances=instances, members=desired.members), problems)
@@ -104,7 +92,15 @@ def _make_resolver(snapshots: Sequence[Desired], registry: PluginRegistry) -> _R
     for name, provider in registry.providers(Kind.OBSERVER).items():
         if provider.is_on_by_default and name not in configured and resolver.instance(Kind.OBSERVER, name, Places()):
             resolver.use(Kind.OBSERVER, name)
-    return resolver
+    resolved = resolver.resolved()
+    file = next((it for it in snapshots if it.digest), None)
+    if file is not None:
+        digits = hash_settings(file, resolver.groups.values(), resolver.proxied, instances.found)
+        resolved = evolve(resolved, digest=file.digest + digits)
+    left_out = dict.fromkeys(resolver.named_groups)
+    return SharedSettings(
+        instances=instances, groups={**left_out, **resolver.groups}, members=desired.members, resolved=resolved
+    )
 
 
 def resolve_part(part: Desired, shared: SharedSettings) -> Resolved:
