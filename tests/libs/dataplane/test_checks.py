@@ -124,6 +124,17 @@ def test_backend_is_unconfirmed_until_it_passes_after_a_failure(make_bench: Call
     assert (bench.checker.take_results(), bench.checker.list_unconfirmed()) == ({second.target().key: ""}, [])
 
 
+@pytest.mark.parametrize("next_answer", [GOOD, BAD])
+def test_backend_that_rises_first_waits_for_the_other(make_bench, next_answer):
+    first, second = Server(), Server()
+    bench = make_bench(first, second, type="http", rise=1, fall=1, timeoutSeconds=60.0)
+    bench.answer(first, BAD)
+    bench.answer(second, BAD, GOOD)
+    assert bench.checker.list_unconfirmed() == [second.target().key]
+    bench.answer(first, next_answer, next_answer)
+    assert bench.checker.list_unconfirmed() == []
+
+
 @pytest.mark.parametrize(
     ("kind", "status", "answer", "reason"),
     [

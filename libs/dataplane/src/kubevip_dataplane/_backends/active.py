@@ -106,8 +106,8 @@ class SingleBackend:
     ) -> Inactive:
         """Return all backends but the active one. `name` is that of the load balancer.
 
-        :param unconfirmed: the backends that have not passed since another one began to fail. A switch to one waits for
-            its next result. A node that has lost its network would otherwise switch all nodes to the last to fail.
+        :param unconfirmed: the backends to which a switch waits for their next result. A node that loses its network
+            would otherwise switch all nodes to the last backend to fail, or to the first one to return.
         """
         key = blake2b(name.encode(), digest_size=6).hexdigest()  # short, because raft sends it with each ping
         self._records.followers[self] = key, self._changed

@@ -86,7 +86,7 @@ class BackendWatch:
         self.problem = ""
         """Why no backend can be checked; "" if the checks run."""
         self.unconfirmed: Collection[str] = ()
-        """The backends that are up, but have not passed since the last backend to go down began to fail."""
+        """The backends that are up, but perhaps only by the times of the checks; see `Checker.list_unconfirmed`."""
 
     # Calls from its owner
 

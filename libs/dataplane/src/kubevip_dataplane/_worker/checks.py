@@ -201,12 +201,15 @@ class Checker:
         return results
 
     def list_unconfirmed(self) -> list[str]:
-        """Return the backends that are up, but have not passed since the last backend to go down began to fail.
+        """Return the backends that are up, but may differ from those that are down only by the times of their checks.
 
-        They may be about to go down too, as when this node has lost its network. Their next answers are reported.
+        Such a backend has not passed since another one began to fail, as when this node has lost its network. Or
+        another one has not failed since it began to pass, as when the network returns. Its next answer is reported.
         """
-        up = ((key, it) for key, it in self._backends.items() if not it.verdict.reason)
-        self._unconfirmed = {key for key, it in up if it.passed_at < self._failing_since}
+        backends = self._backends
+        failed_at = min((it.failed_at for it in backends.values() if it.verdict.reason), default=float("inf"))
+        up = ((key, it) for key, it in backends.items() if not it.verdict.reason)
+        self._unconfirmed = {key for key, it in up if it.passed_at < self._failing_since or it.rising_since > failed_at}
         return sorted(self._unconfirmed)
 
     def down(self) -> dict[str, str]:
@@ -239,6 +242,11 @@ class _CheckedBackend:
         self.passed_at = loop.now
         self.failing_since = loop.now
         """When the first of the last failures in a row was noticed."""
+        self.failed_at = loop.now
+        """When the last failed probe began."""
+        self.rising_since = float("-inf")
+        """When the first good answer after the last outage arrived."""
+        self._probed_at = loop.now
         self.verdict = Verdict(
             rise=settings.rise, fall=settings.fall, reason=target.illness, is_known=not target.is_unchecked
         )
@@ -263,6 +271,7 @@ class _CheckedBackend:
         if self._probe is None:
             kind = DatagramProbe if self._settings.is_datagram else Probe
             self._probe = kind(self._loop, self._settings, self.target, self._record_answer)
+            self._probed_at = self._loop.now
             self._probe.begin()
 
     def _schedule_check(self, seconds: float) -> None:
@@ -278,10 +287,15 @@ class _CheckedBackend:
         self._probe = None
         if reason is None or self._is_stopped:
             return
-        if not reason:
+        is_turning = bool(reason) != bool(self.verdict.reason) and not self.verdict.is_changing
+        if reason:
+            self.failed_at = self._probed_at
+            if is_turning:
+                self.failing_since = self._loop.now
+        else:
             self.passed_at = self._loop.now
-        elif not (self.verdict.reason or self.verdict.is_changing):
-            self.failing_since = self._loop.now
+            if is_turning:
+                self.rising_since = self._loop.now
         self._answered(self, self.verdict.record_answer(reason))
         if self.verdict.is_changing:
             if self._settings.retry_seconds is not None:
