@@ -133,3 +133,12 @@ def test_drained_backend_is_no_difference():
     drained = DrainedBackends()
     drained.change(["10.0.0.1:1"], is_drained=True)
     assert digest(BackendEdits([DrainedWeights(drained)]).edit(read(FILE))) == digest(read(FILE))
+
+
+@pytest.mark.parametrize(
+    ("key", "is_equal"),
+    [("balance: kube-proxy", True), ("balance: kubevip", False), ("share: {addresses: [10.0.0.9]}", False)],
+)
+def test_digest_has_the_effect_of_the_keys_of_k8s(key, is_equal):
+    plain = digest_after("groups:", "sources: {k8s: {group: web}}\ngroups:")
+    assert (digest_after("groups:", f"sources: {{k8s: {{group: web, {key}}}}}\ngroups:") == plain) is is_equal

@@ -177,11 +177,11 @@ class K8sSourceConfig(ApiOptions):
     `mode: services`, the default is all namespaces. With `mode: configmap`, you can name only one namespace, and the
     default is the namespace of kubevip's Pod.
     """
-    config_map: str = field(default=CONFIG_MAP, validator=_check_config_map)
+    config_map: str = field(default=CONFIG_MAP, validator=_check_config_map, metadata={"is_compared": True})
     """The name of the ConfigMap to read. The source finds the entries under `plndr-services` in that ConfigMap. This
     key applies only with `mode: configmap`.
     """
-    balance: Balance | None = field(default=None, metadata={"is_compared": True})
+    balance: Balance | None = None
     """Who distributes the traffic of a Service over its endpoints. With `kube-proxy`, kubevip only holds the address,
     and the cluster's own rules balance. With `kubevip`, the holder runs a load balancer in front of the ready
     endpoints. The default is `kube-proxy`, but `mode: configmap` always uses `kubevip`.
@@ -222,7 +222,7 @@ class K8sSourceConfig(ApiOptions):
     own in the subnet of the Services' addresses, so that the holder gets a route to that subnet. The default is
     `{ipv4: 32, ipv6: 128}`, which adds no route.
     """
-    share: Share | None = None
+    share: Share | None = field(default=None, metadata={"is_compared": True})
     """Lets Services use the free ports of an address that this source does not manage, such as the virtual IP of the
     control plane. This key needs `mode: services` and `balance: kube-proxy`. By default no such address is shared.
     """
@@ -341,8 +341,13 @@ class K8sSourceConfig(ApiOptions):
     events: bool = True
     """If true, the source reports what happens to a Service or a ConfigMap as Kubernetes Events."""
     own_namespace: str = field(factory=lambda: own_namespace() or "default", init=False)
+    balances: bool = field(default=False, init=False, metadata={"is_compared": True})
+    """Whether kubevip runs the load balancers, instead of kube-proxy. The members compare this, because `balance` can
+    say the same in two ways.
+    """
 
     def __attrs_post_init__(self) -> None:
+        object.__setattr__(self, "balances", self.mode is Mode.CONFIG_MAP or self.balance is Balance.KUBEVIP)
         if self.mode is Mode.CONFIG_MAP:
             if len(self.namespaces) > 1:
                 raise ValueError("mode configmap looks in one namespace; configure a source for each")
@@ -387,11 +392,6 @@ class K8sSourceConfig(ApiOptions):
     def namespace(self) -> str:
         """The namespace of the ConfigMap."""
         return self.namespaces[0] if self.namespaces else self.own_namespace
-
-    @property
-    def balances(self) -> bool:
-        """Whether kubevip runs the load balancers, instead of kube-proxy."""
-        return self.mode is Mode.CONFIG_MAP or self.balance is Balance.KUBEVIP
 
     @property
     def knows_clients(self) -> bool:
