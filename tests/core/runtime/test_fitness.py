@@ -418,7 +418,7 @@ async def test_raised_last_choice_lies_between_near_and_far_nodes() -> None:
     assert rate(150) > rate(150, **cordoned) > rate(150, is_second=True)
 
 
-async def test_subnet_that_all_nodes_lack_never_favours_a_standby() -> None:
+async def test_loss_that_all_nodes_share_never_favours_a_standby() -> None:
     holder = Fitness(Latest(Tenure("api", 1, current_time() + 60)))
     standby = Fitness()
     seen = []
@@ -427,19 +427,19 @@ async def test_subnet_that_all_nodes_lack_never_favours_a_standby() -> None:
         tg.start_soon(standby.run)
         for missing, first, second in ((1, holder, standby), (0, standby, holder)):  # the worst order
             for fitness, seconds in ((first, 2), (second, 10)):
-                fitness.set_choice(missing_subnets=missing)
+                fitness.set_choice(lost_ports=missing)
                 await sleep(seconds)
                 seen.append((holder.value.value, standby.value.value))
         tg.cancel_scope.cancel()
     assert seen == [(100, 100), (PARTLY_FIT, PARTLY_FIT), (PARTLY_FIT, PARTLY_FIT), (100, 100)]
 
 
-async def test_missing_subnets_hide_no_fault() -> None:
+async def test_lost_ports_of_a_source_hide_no_fault() -> None:
     healthy = with_ports(0, 2)
     faulty = with_ports(1, 2)
     reason = faulty.reason
-    healthy.set_choice(missing_subnets=1000)
-    faulty.set_choice(missing_subnets=1000)
+    healthy.set_choice(lost_ports=4)
+    faulty.set_choice(lost_ports=4)
     assert healthy.value.value > faulty.value.value > 25
     assert (healthy.reason, faulty.reason) == ("", reason)
 

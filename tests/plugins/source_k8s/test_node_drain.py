@@ -252,7 +252,7 @@ def rate(group):
         is_last=group.is_last_choice,
         yields_to_equals=group.yields_to_equals,
         max_fitness=group.max_fitness,
-        missing_subnets=group.missing_subnets,
+        lost_ports=group.lost_ports,
     )
     return fitness.value.value
 
@@ -281,9 +281,10 @@ async def test_cordoned_node_ranks_above_nodes_outside_the_subnet(cluster, own, 
     assert await rate_groups(cluster, own, *states) == [fitness] * 2
 
 
-@pytest.mark.parametrize("routed", [[], ["203.0.113.1"], ["203.0.113.1", "203.0.113.2", "2001:db8:7::1"]])
+@pytest.mark.parametrize("routed", [[], ["203.0.113.1"], [*(f"172.30.{it}.1" for it in range(9)), "2001:db8:7::1"]])
+@pytest.mark.parametrize("interface", ["auto", "eth0"])
 @pytest.mark.parametrize(("second", "address"), [(FAR, "10.9.0.80"), ("2001:db8::11/64", "2001:db8::80")])
-async def test_cordoned_node_ranks_above_nodes_with_fewer_subnets(cluster, second, address, routed):
+async def test_cordoned_node_ranks_above_nodes_with_fewer_subnets(cluster, second, address, routed, interface):
     """No node is in the subnets of the routed addresses."""
     for number, ip in enumerate((address, *routed)):
         wanted = service(f"s{number}", ip=ip)
@@ -297,9 +298,8 @@ async def test_cordoned_node_ranks_above_nodes_with_fewer_subnets(cluster, secon
         (NEAR, CORDONED),
         ("172.16.0.1/24", node_with()),
     ]
-    ranks = [min((await rate_groups(cluster, own, state))[0], 50) for own, state in nodes]
-    assert ranks == sorted(ranks, reverse=True)
-    assert ranks[0] > ranks[1] > ranks[3] > ranks[4]
+    ranks = [min((await rate_groups(cluster, own, state, interface=interface))[0], 50) for own, state in nodes]
+    assert ranks == sorted(set(ranks), reverse=True)
 
 
 async def test_service_with_its_own_interface_ranks_no_other_address(cluster):

@@ -149,9 +149,9 @@ class Group:
     """The highest fitness of this node for the group, on the `FitnessScale`. It replaces the limit that
     `is_last_choice` sets, so that a source can rank its last choice above nodes that clients cannot find.
     """
-    missing_subnets: int = 0
-    """In how many subnets of the group's addresses this node has no interface. Each lowers the fitness as a lost port
-    does. The holder applies that a few seconds later, so a subnet that all nodes lack causes no failover.
+    lost_ports: int = 0
+    """Lowers the fitness as much as this many failed ports would, without a problem in the status. The holder applies
+    it a few seconds later than the other nodes, so a loss that all nodes share causes no failover.
     """
     withdraws_when_unfit: bool = False
     """If true, a node that fails the group's health checks never holds the group, even if no other node can."""

@@ -146,7 +146,7 @@ def _change(wanted: Unit, running: Unit) -> Literal["none", "update", "restart",
         case GroupUnit(), GroupUnit() if wanted != running:
             # These flags only change the fitness, so they need no new election.
             names = ("is_drained", "is_second_choice", "is_last_choice", "yields_to_equals")
-            flags = {it: getattr(running.group, it) for it in (*names, "max_fitness", "missing_subnets")}
+            flags = {it: getattr(running.group, it) for it in (*names, "max_fitness", "lost_ports")}
             return "update" if evolve(wanted.group, **flags) == running.group else "restart"
         case _:
             return "none" if wanted == running else "restart"

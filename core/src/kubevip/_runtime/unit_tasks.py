@@ -211,7 +211,7 @@ class _Candidacy(UnitTask[GroupUnit]):
             is_last=group.is_last_choice,
             yields_to_equals=group.yields_to_equals,
             max_fitness=group.max_fitness,
-            missing_subnets=group.missing_subnets,
+            lost_ports=group.lost_ports,
         )
 
     def retire(self) -> None:

@@ -36,11 +36,9 @@ TOTAL_LOSS = 1e6
 #: The part by which a source lowers the fitness on purpose.
 _SOURCE = "source"
 
-#: The part for `Group.missing_subnets`, and the time within which all nodes learn of a new address.
-_SUBNETS = "subnets"
-_SUBNETS_SETTLE_SECONDS = 5.0
-#: The scale is logarithmic, so more missing subnets than this would hide a real fault.
-_MAX_MISSING_SUBNETS = 4
+#: The part for `Group.lost_ports`, and the time within which the sources of all nodes see the same change.
+_LOST_PORTS = "lost ports"
+_LOST_PORTS_SETTLE_SECONDS = 5.0
 
 #: The kinds of `Cause` by which a node takes a group without a word from its previous holder.
 _UNANNOUNCED_KINDS = ("first", "lost", "returned")
@@ -82,12 +80,12 @@ class Fitness:
     @property
     def reason(self) -> str:
         """The least healthy part and its problem; "" if all parts are healthy."""
-        return self._facts.find_reason((_SUBNETS,))
+        return self._facts.find_reason((_LOST_PORTS,))
 
     @property
     def unexpected_reason(self) -> str:
         """Like `reason`, without the checks that only some nodes are expected to pass."""
-        return self._facts.find_reason((_SUBNETS, *self.expected_healthy))
+        return self._facts.find_reason((_LOST_PORTS, *self.expected_healthy))
 
     def has_all_up(self) -> bool:
         """Return whether every address of the group is up on this node."""
@@ -163,7 +161,7 @@ class Fitness:
         is_last: bool = False,
         yields_to_equals: bool = False,
         max_fitness: int | None = None,
-        missing_subnets: int = 0,
+        lost_ports: int = 0,
     ) -> None:
         """Lower the fitness on purpose, as the flags of `Group` say. The status does not show this as a problem."""
         level: int = Level.GOOD
@@ -181,9 +179,8 @@ class Fitness:
             yields_to_equals=yields_to_equals,
         )
         self._publish()
-        if missing_subnets or _SUBNETS in self._parts:
-            lost = min(missing_subnets, _MAX_MISSING_SUBNETS)
-            self._report(_SUBNETS, Condition(served=1 - lost), _SUBNETS_SETTLE_SECONDS)
+        if lost_ports or _LOST_PORTS in self._parts:
+            self._report(_LOST_PORTS, Condition(served=1 - lost_ports), _LOST_PORTS_SETTLE_SECONDS)
 
     def forget(self, part: str) -> None:
         """Leave `part` out from now on: it is no longer wanted here."""

@@ -6,7 +6,6 @@ Service's address, a node that has an interface in the subnet of that address.
 
 from __future__ import annotations
 
-from ipaddress import ip_network
 from typing import TYPE_CHECKING
 
 from attrs import frozen
@@ -48,18 +47,17 @@ class Subnets:
         present = {name for name, _ in self.interfaces}
         return min(names, key=lambda name: (name not in near, name not in present))
 
-    def find(self, address: IPAddress) -> IPv4Network | IPv6Network:
-        """Return this node's largest subnet that has `address`, or else the subnet of the usual size around it."""
-        usual = ip_network((address.packed, 24 if address.version == 4 else 64), strict=False)
-        return min((it.network for it in self.own if address in it.network), key=lambda it: it.prefixlen, default=usual)
+    def find(self, address: IPAddress) -> IPv4Network | IPv6Network | None:
+        """Return this node's largest subnet that has `address`, if any."""
+        return min((it.network for it in self.own if address in it.network), key=lambda it: it.prefixlen, default=None)
 
     def is_own(self, address: IPAddress) -> bool:
         """Return whether `address` is an address of the node itself."""
         return any(address == it.ip for it in self.own)
 
     def is_elsewhere(self, interface: str, address: IPAddress) -> bool:
-        """Return whether the node lacks the subnet of `address`, and `interface` is in another one of that family."""
-        has_subnet = any(name == interface and it.version == address.version for name, it in self.interfaces)
+        """Return whether the node lacks the subnet of `address`, and `interface` is in another one."""
+        has_subnet = any(name == interface for name, _ in self.interfaces)
         return has_subnet and self.lack(address)
 
     def lack(self, address: IPAddress) -> bool:

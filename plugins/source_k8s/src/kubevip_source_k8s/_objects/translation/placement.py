@@ -38,6 +38,10 @@ GROUP = Place(file="source k8s", path=("group",))
 #: The fitness of a healthy node that is the second choice.
 _SECOND_CHOICE = FitnessScale.SERVES_ALL // 2
 
+#: The `Group.lost_ports` of a node that lacks a subnet, by how many other subnets of the group it has; 1 for more. The
+#: steps leave room for a cordoned node's loss of one point, and still let a single failed port show.
+_LOST_PORTS = {0: 4, 1: 4, 2: 2}
+
 
 @frozen(kw_only=True)
 class RemoteGroup:
@@ -55,12 +59,14 @@ class Membership(NamedTuple):
     """What an address means for the group that it shares with other addresses.
 
     :param lacks_subnet: this node has no interface in the address's subnet.
-    :param subnet: that subnet; None if it must not decide which node holds the other addresses.
+    :param subnet: that subnet, if this node is in it.
+    :param moves_group: whether the subnet may decide which node holds the other addresses.
     """
 
     group: str
     lacks_subnet: bool
     subnet: IPv4Network | IPv6Network | None
+    moves_group: bool
 
 
 @frozen(kw_only=True)
@@ -157,8 +163,9 @@ class Placer:
         vip = evolve(vip, group=self._name_shared_group(address, vip.interface))
         # The failure of an interface that one Service names must not move the addresses of other Services.
         vip = evolve(vip, moves_group=settings.has_interface_groups or vip.interface == settings.interface)
-        subnet = self.subnets.find(address) if vip.moves_group and BGP not in vip.announcers else None
-        return evolve(placement, vip=vip, membership=Membership(vip.group, lacks_subnet, subnet))
+        moves_group = vip.moves_group and BGP not in vip.announcers
+        membership = Membership(vip.group, lacks_subnet, self.subnets.find(address), moves_group)
+        return evolve(placement, vip=vip, membership=membership)
 
     def _lacks_subnet(self, vip: VirtualIP) -> bool:
         """Return whether this node is outside the subnet of `vip`. A named interface without a subnet may be in any."""
@@ -178,12 +185,13 @@ class Placer:
                 yield self._rank_by_subnets(evolve(group, name=name), by_group[name])
 
     def _rank_by_subnets(self, group: Group, memberships: Sequence[Membership]) -> Group:
-        """Return a shared group, for which this node ranks the lower, the more subnets of the addresses it lacks."""
+        """Return a shared group, with this node's rank by the subnets of the addresses."""
         if memberships and all(it.lacks_subnet for it in memberships):
             return self._with_node_state(group, lacks_subnet=True)
-        subnets = {it.subnet for it in memberships if it.subnet is not None}
-        missing = {it.subnet for it in memberships if it.subnet is not None and it.lacks_subnet}
-        group = evolve(group, missing_subnets=len(missing))
+        subnets = {it.subnet for it in memberships if it.moves_group and it.subnet is not None}
+        if any(it.moves_group and it.lacks_subnet for it in memberships):
+            # No node can tell how many subnets it lacks, and all nodes lack those of routed addresses.
+            group = evolve(group, lost_ports=_LOST_PORTS.get(len(subnets), 1))
         return self._with_node_state(group, lacks_subnet=False, has_several_subnets=len(subnets) > 1)
 
     def _with_node_state(
@@ -271,6 +279,7 @@ class Placer:
             lacks_subnet=lacks_subnet,
             is_open_to_all=not announcement.needs_own_group,
             is_ranked=announcement.has_preference or len(local) > 1,
+            has_several_subnets=bool(leases) and len(first.addresses) > 1,  # their groups share one holder
         )
 
     def _name_shared_group(self, address: IPAddress, interface: str) -> str:
