@@ -124,7 +124,7 @@ async def test_damaged_certificate_spares_the_others(site):
 
 
 @pytest.mark.process
-async def test_no_private_key_is_shown_when_envoy_refuses_one(site, capfd, caplog):
+async def test_no_private_key_is_shown_when_envoy_refuses_one(site, capfd, caplog, usual_log_of_envoy):
     caplog.set_level(logging.DEBUG, "kubevip")
     site.issue("shop.example")
     own = site.authority.issue("own.example")  # a file with a key, in every role

@@ -48,6 +48,8 @@ async def test_envoy_compresses_only_text_that_may_change(site):
         assert response.headers["Content-Encoding"] == "br"
         assert len(body) < len(TEXT) / 10
 
+        assert gzip.decompress((await get(site, **{"Content-Type": "Text/HTML; charset=utf-8"}))[1]) == TEXT
+
         assert (await get(site, accept="identity"))[1] == TEXT
         for kind in ("image/png", "application/zip", "application/grpc", "application/grpc-web", "text/event-stream"):
             assert (await get(site, **{"Content-Type": kind}))[1] == TEXT, kind

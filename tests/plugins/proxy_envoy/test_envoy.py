@@ -90,7 +90,11 @@ async def grpc_server(name: bytes) -> AsyncGenerator[tuple[Backend, Server]]:
 
 
 #: asyncio drops a connection unclosed that it accepted in the turn before its server closed, such as a health check.
-may_drop_a_connection = pytest.mark.filterwarnings("ignore:unclosed:ResourceWarning")
+#: The destructor of that connection then fails, too.
+may_drop_a_connection = pytest.mark.filterwarnings(
+    "ignore:unclosed:ResourceWarning",
+    "ignore:.*_SelectorTransport.__del__:pytest.PytestUnraisableExceptionWarning",
+)
 
 
 async def say(port: int) -> bytes:
@@ -220,7 +224,7 @@ async def test_missing_program_is_named(tmp_path: Path) -> None:
 
 
 @pytest.mark.process
-async def test_envoy_tells_when_the_port_for_http3_is_taken(tmp_path: Path) -> None:
+async def test_envoy_tells_when_the_port_for_http3_is_taken(tmp_path: Path, usual_log_of_envoy: None) -> None:
     authority, reports = Authority(tmp_path), list[ListenerHealth]()
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as taken:
         taken.bind(("127.0.0.1", port := free_port()))  # Envoy needs the same port of TCP

@@ -27,8 +27,9 @@ def compressors() -> list[Resource]:
 
 
 def _compressor(library: Resource, *, is_preferred: bool) -> Resource:
+    matchers = [{"exact": it, "ignore_case": True} for it in _CONTENT_TYPES]
     responses = {
-        "common_config": {"content_type": _CONTENT_TYPES, "min_content_length": _MIN_BYTES},
+        "common_config": {"content_type_matcher": matchers, "min_content_length": _MIN_BYTES},
         "uncompressible_response_codes": [206],  # Content-Range counts the bytes that the backend has sent
         "weaken_etag_on_compress": True,  # else Envoy removes a strong ETag
     }

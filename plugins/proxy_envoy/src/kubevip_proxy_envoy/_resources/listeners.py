@@ -75,11 +75,9 @@ def quic_listener(
     The listener is bound before its address is on this machine; until then no packet reaches it.
     """
     endpoint = {"protocol": "UDP", "address": address or "::", "port_value": port, "ipv4_compat": not address}
-    encryption = extension(
-        "quic",
-        "transport_sockets.quic.v3.QuicDownstreamTransport",
-        downstream_tls_context=_with_alpn(tls, "h3"),
-    )
+    context = _with_alpn(tls, "h3")
+    del context["@type"]  # this field has a fixed type
+    encryption = extension("quic", "transport_sockets.quic.v3.QuicDownstreamTransport", downstream_tls_context=context)
     manager = _connection_manager(cluster, options, log, False, codec_type="HTTP3", http3_protocol_options={})
     return typed(
         "config.listener.v3.Listener",
