@@ -16,7 +16,6 @@ from termios import FIONREAD
 from typing import TYPE_CHECKING, Any, Protocol
 from weakref import WeakValueDictionary
 
-from kubevip_dataplane._tls_session import TlsSession as TlsSession
 from kubevip_dataplane.pem import opened
 from kubevip_keeper.tls import make_tls_context
 
@@ -84,16 +83,17 @@ class TlsSocket:
         """Return the address of the peer."""
         return self._sock.getpeername()
 
-    def take_session(self) -> TlsSession:
+    def take_session(self) -> ssl.SSLSession | None:
         """Return this client's session. Call it after data has arrived, because TLS 1.3 sends its tickets late."""
-        return TlsSession(self._tls)
+        session: ssl.SSLSession | None = self._tls.session
+        return session
 
-    def offer_session(self, session: TlsSession) -> None:
+    def offer_session(self, session: ssl.SSLSession) -> None:
         """Ask the server to resume `session`. Call it before the handshake's first step.
 
         A resumed handshake verifies no certificate, so the session must be from the same server, name and context.
         """
-        session.offer_to(self._tls)
+        self._tls.session = session
 
     def shake(self) -> None:
         """Continue the handshake.

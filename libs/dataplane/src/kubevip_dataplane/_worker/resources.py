@@ -25,8 +25,7 @@ MAX_IDLE = 64
 #: Size of the one buffer; a direction that fills it again and again is spliced.
 BUFFER_BYTES = 64 << 10
 
-#: SPLICE_F_MOVE | SPLICE_F_NONBLOCK (linux/splice.h); `os` names them from Python 3.12 on.
-SPLICE_FLAGS = 1 | 2
+SPLICE_FLAGS = os.SPLICE_F_MOVE | os.SPLICE_F_NONBLOCK
 
 
 class Pipe:

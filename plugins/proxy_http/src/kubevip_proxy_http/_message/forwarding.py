@@ -34,11 +34,7 @@ _quoted_host = re.compile(rb'(?i)\bhost="[^"]*"')
 
 _NO_FIELDS = Fields()
 
-#: Python 3.11 has an older phrase for 414.
-_PHRASES = {
-    **{it.value: it.phrase for it in HTTPStatus},
-    414: "URI Too Long",
-}
+_PHRASES = {it.value: it.phrase for it in HTTPStatus}
 
 
 class Forwarding:

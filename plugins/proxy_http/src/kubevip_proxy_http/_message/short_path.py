@@ -34,14 +34,12 @@ def _compile_head(first_line: bytes, *known_lines: bytes) -> re.Pattern[bytes]:
 
     A last, empty group matches if any header is a claim such as `X-Real-IP`.
 
-    No part gives back what it has matched, so the time is linear. Each line is an atomic group for another reason too:
-    without that, Python before 3.11.5 can continue in the middle of a line that has failed.
+    No part gives back what it has matched, so the time is linear.
     """
     choices = [rb"\r\n(?!%b:)%b+:%b" % (PROXY_HEADERS, TOKEN, _VALUE)]
     first_group = re.compile(first_line).groups + 2
     for group, line in enumerate(known_lines, first_group):
-        # This fails if the group has matched before. The test has to come first, because a possessive repeat in Python
-        # 3.11 does not restore a group that it has entered again.
+        # This fails if the group has matched before. The test comes first, so that no group is entered twice.
         choices.append(rb"(?(%d)(?!)|(\r\n%b))" % (group, line))
     choices.append(CLAIM_LINE + _VALUE + b"()")
     return re.compile(rb"%b((?>%b){0,%d}+)\r\n\r\n" % (first_line, b"|".join(choices), MAX_HEADERS))

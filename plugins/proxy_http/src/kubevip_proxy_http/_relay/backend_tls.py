@@ -13,9 +13,8 @@ from typing import TYPE_CHECKING
 from kubevip_dataplane.pem import key_of
 
 if TYPE_CHECKING:
-    from ssl import SSLContext
+    from ssl import SSLContext, SSLSession
 
-    from kubevip_dataplane.tls import TlsSession
     from kubevip_dataplane.worker import Message, Target
     from kubevip_proxy_http._relay.settings import HttpSettings
 
@@ -37,7 +36,7 @@ class Resumption:
 
     def __init__(self, expires_at: float) -> None:
         self.expires_at = expires_at
-        self.session: TlsSession | None = None
+        self.session: SSLSession | None = None
         self.has_failed = False
         """Whether a handshake has failed that offered a session. Further handshakes then offer none."""
 

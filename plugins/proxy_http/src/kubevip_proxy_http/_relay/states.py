@@ -10,8 +10,6 @@ closing    The client gets its last response, and time to read it.      everythi
 tunnel     The protocol has changed, and a `Tunnel` has the socket.     nothing
 closed     The socket is closed, and its request over.                  nothing
 =========  ===========================================================  ===================================
-
-The names are strings, because each use of an enum's member costs a function call in Python 3.11.
 """
 
 from __future__ import annotations
