@@ -9,9 +9,8 @@ from collections import deque
 from collections.abc import Iterator
 
 import pytest
-from anyio import create_task_group, move_on_after, sleep
+from anyio import create_task_group, sleep
 
-from kubevip_daemon._process.scheduling import garbage as module
 from kubevip_daemon._process.scheduling.garbage import GarbageCollection, resident_bytes
 
 pytestmark = pytest.mark.virtual_time
@@ -46,7 +45,7 @@ def test_collector_never_looks_through_all_by_itself() -> None:
     kept = [Node() for _ in range(50_000)]
     after = gc.get_stats()
     assert after[2]["collections"] == before[2]["collections"]
-    assert (after[0]["collections"] > before[0]["collections"]) != module._IS_INCREMENTAL
+    assert after[0]["collections"] > before[0]["collections"]
     assert len(kept) == 50_000
 
 
@@ -111,19 +110,6 @@ def test_collector_measures_from_its_last_full_look() -> None:
     memory.megabytes = 300
     garbage.settle()
     assert node() is not None
-
-
-@pytest.mark.anyio
-@pytest.mark.computing
-async def test_small_node_collects_where_python_does_not(monkeypatch) -> None:
-    monkeypatch.setattr(module, "_IS_INCREMENTAL", True)
-    garbage = GarbageCollection(Memory())
-    garbage.collect_all()
-    alive = weakref.WeakSet(Node() for _ in range(20_000))
-    assert len(alive) == 20_000
-    with move_on_after(1):
-        await garbage.collect_periodically()
-    assert len(alive) == 0
 
 
 @pytest.mark.anyio

@@ -11,7 +11,6 @@ from __future__ import annotations
 import gc
 import logging
 import os
-import sys
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
@@ -22,10 +21,6 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("kubevip.app")
 
-#: These releases have only a young and an old generation. Each automatic collection, and `gc.collect(1)`, also works
-#: on the old one, and may visit every reachable object at once. So there this module starts all collections itself.
-_IS_INCREMENTAL = (3, 14, 0) <= sys.version_info < (3, 14, 5)
-
 #: The number of young objects that one collection scans. With Python's default of 700, collections would be a tenth of
 #: an idle node's work. Ten thousand objects take a millisecond or two, and some megabytes if all are garbage. The
 #: survivors are scanned once more with the next batch. Python's default of ten batches at once would pause a failover
@@ -33,9 +28,8 @@ _IS_INCREMENTAL = (3, 14, 0) <= sys.version_info < (3, 14, 5)
 _YOUNG = 10_000
 _MIDDLE = 1
 _NEVER = 1_000_000_000  # the threshold of the oldest generation, which only this module collects
-#: When more batches than this have survived, even counting their objects takes too long. The batches of
-#: `collect_overdue`, which are the only ones of the incremental collector, have a third of the size.
-_MAX_BATCHES = 15 if _IS_INCREMENTAL else 5
+#: When more batches than this have survived, even counting their objects takes too long.
+_MAX_BATCHES = 5
 _SETTLE_SECONDS = 60.0
 #: With more items than this, a failover replaces more than one batch of objects in a second.
 _MANY_ITEMS = 250
@@ -67,9 +61,8 @@ def _count_objects(*generations: int) -> int:
 
 def _collect_young() -> int:
     """Collect among the young objects, and return how many batches of survivors have become old."""
-    generation = 0 if _IS_INCREMENTAL else 1
-    gc.collect(generation)
-    return gc.get_count()[generation + 1]
+    gc.collect(1)
+    return gc.get_count()[2]
 
 
 @contextmanager
@@ -91,7 +84,7 @@ class GarbageCollection:
     """
 
     def __init__(self, resident: Callable[[], int] = resident_bytes, items: Callable[[], int] = int) -> None:
-        gc.set_threshold(0 if _IS_INCREMENTAL else _YOUNG, _MIDDLE, _NEVER)
+        gc.set_threshold(_YOUNG, _MIDDLE, _NEVER)
         self._resident = resident
         self._items = items
         self._limit = self._next_limit()
@@ -129,7 +122,7 @@ class GarbageCollection:
         while True:
             with move_on_after(_SETTLE_SECONDS):
                 while True:
-                    can_pile_up = _IS_INCREMENTAL or self._items() > _MANY_ITEMS
+                    can_pile_up = self._items() > _MANY_ITEMS
                     if can_pile_up:
                         self.collect_overdue()
                     await sleep(_POLL_SECONDS if can_pile_up else _SLOW_POLL_SECONDS)
