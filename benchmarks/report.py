@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import argparse
-import ctypes
 import json
 import os
 import statistics
@@ -17,7 +16,6 @@ from pathlib import Path
 
 from attrs import asdict, frozen
 
-CLONE_NEWNET = 0x40000000
 #: The subjects' names in the manual.
 TITLES = {
     "haproxy": "HAProxy",
@@ -117,5 +115,7 @@ def _restart_with_openssl_defaults() -> None:
 
 def enter_network_namespace() -> None:
     """Leave the machine's network; exits with 77 where that is refused."""
-    if ctypes.CDLL(None, use_errno=True).unshare(CLONE_NEWNET) != 0:
-        sys.exit(f"no network namespace: {os.strerror(ctypes.get_errno())}; try as root")
+    try:
+        os.unshare(os.CLONE_NEWNET)
+    except OSError as error:
+        sys.exit(f"no network namespace: {error.strerror}; try as root")

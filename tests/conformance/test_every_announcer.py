@@ -6,7 +6,7 @@ test. What this module does as a program is that process.
 
 from __future__ import annotations
 
-import ctypes
+import os
 import socket
 import struct
 import subprocess
@@ -28,7 +28,6 @@ from kubevip import VirtualIP
 from kubevip.abc import Announcer
 from kubevip.testing import FakeAnnouncer, Recorder, Wire, check_announcer
 
-CLONE_NEWNET = 0x40000000
 MAC, PEER_MAC = bytes.fromhex("02000000aa01"), bytes.fromhex("02000000aa02")
 PEER = IPv4Address("10.9.0.2")
 VIP = VirtualIP(name="api", address=IPv4Address("10.9.0.75"), group="api", interface="e0")
@@ -136,9 +135,7 @@ async def test_fake_announcer_keeps_its_duties(anyio_backend: str) -> None:
 
 
 if __name__ == "__main__":
-    libc = ctypes.CDLL(None, use_errno=True)
-    if libc.unshare(CLONE_NEWNET) != 0:
-        raise SystemExit("a network namespace is refused")
+    os.unshare(os.CLONE_NEWNET)
     for line in SETUP.strip().splitlines():
         subprocess.run(line.split(), check=True)
     wait_for_link("e1")

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import http.client
 import json
+import os
 import socket
 import ssl
 import subprocess
@@ -29,7 +30,6 @@ from tests.support.networks.pair import KUBEVIP, find_program
 from kubevip_import._command import convert
 from kubevip_import._draft import RemarkKind
 from kubevip_import._files import File
-from kubevip_lab._network import kernel
 from kubevip_lab._network.network import open_network
 
 #: Files that run side by side.
@@ -99,7 +99,7 @@ class Clients:
 
     def observe(self, host, knock: Knock, file: Written) -> dict:
         """Return what a client and the servers see of a knock, in the namespace of `host`."""
-        kernel.setns(host.namespace, kernel.CLONE_NEWNET)
+        os.setns(host.namespace, os.CLONE_NEWNET)
         seen, reached, cookie = {}, [], ""
         for _ in range(knock.repeats):
             seen = self._ask(knock, cookie)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import socket
 import ssl
 import threading  # noqa: TID251 -- a server beside clients that block
@@ -16,7 +17,6 @@ from tests.judges.haproxy_files import Port, Written
 from tests.support.samples.client_hello import hello_for
 from tests.support.waiting import wait_until
 
-from kubevip_lab._network import kernel
 from kubevip_lab._network.network import open_network
 
 #: Files that run side by side.
@@ -120,7 +120,7 @@ def _is_open(port: Port) -> bool:
 
 def _observe(host, port: Port) -> dict:
     """Return the servers that each kind of client reaches in the namespace of `host`."""
-    kernel.setns(host.namespace, kernel.CLONE_NEWNET)
+    os.setns(host.namespace, os.CLONE_NEWNET)
     plain = b"GET / HTTP/1.0\r\n\r\n"
     sent = {name: plain if port.kind == "tls" else hello_for(name) for name in _NAMES} | {"plain": plain}
     seen = {}

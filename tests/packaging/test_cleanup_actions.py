@@ -7,8 +7,8 @@ is. A new action gets an entry in `STORED`, a test of its effect, and a row in C
 
 import ast
 import base64
-import ctypes
 import json
+import os
 import pkgutil
 import re
 import shutil
@@ -62,7 +62,6 @@ import json, logging, sys
 from kubevip_keeper._wills import Wills
 Wills.described(json.loads(sys.argv[1])).carry_out(logging.getLogger(), 10)
 """
-CLONE_NEWNET = 0x40000000
 
 
 @cache
@@ -146,8 +145,7 @@ class Namespace:
 
 
 def enter_new_namespace():
-    if ctypes.CDLL(None, use_errno=True).unshare(CLONE_NEWNET) != 0:
-        raise OSError(ctypes.get_errno(), "no network namespace")
+    os.unshare(os.CLONE_NEWNET)
 
 
 @pytest.fixture

@@ -25,7 +25,7 @@ for module, names in {
              "TCP_USER_TIMEOUT", "SOCK_CLOEXEC", "SOCK_NONBLOCK", "NETLINK_ROUTE", "PACKET_OUTGOING"),
     select: ("epoll", "EPOLLIN", "EPOLLOUT", "EPOLLET"),
     os: ("pidfd_open", "memfd_create", "splice", "eventfd", "sched_setscheduler", "sched_getaffinity", "setns",
-         "unshare", "O_PATH", "O_TMPFILE"),
+         "unshare", "O_PATH", "O_TMPFILE", "CLONE_NEWNET", "SPLICE_F_MOVE"),
 }.items():
     for name in names:
         if hasattr(module, name):

@@ -61,7 +61,7 @@ def make_certificate(
     """Return a `KeyPair`. By default it is self-signed, has a P-256 key, and is valid from yesterday to tomorrow.
 
     Each of the alternative `names` is a DNS name, an address or a `GeneralName`. Like `openssl req -x509`, this gives a
-    CA no key usage by default. Python 3.13 and aioquic demand one.
+    CA no key usage by default. Python and aioquic demand one.
     """
     now = datetime.now(UTC)
     key = key or ec.generate_private_key(ec.SECP256R1())

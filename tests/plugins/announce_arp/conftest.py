@@ -6,7 +6,6 @@ sees and says on the wire what it likes: `wire`. When the process ends, so does 
 
 from __future__ import annotations
 
-import ctypes
 import functools
 import inspect
 import os
@@ -34,7 +33,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 INSIDE = "KUBEVIP_TEST_INSIDE_NAMESPACE"
-CLONE_NEWNET = 0x40000000
 MAC = bytes.fromhex("02000000aa01")  # of e0
 PEER_MAC = bytes.fromhex("02000000aa02")  # of e1
 PEER4, PEER6 = IPv4Address("10.9.0.2"), IPv6Address("2001:db8:9::2")
@@ -88,8 +86,7 @@ def run_inside(item: pytest.Function, output: int) -> NoReturn:
     try:
         os.dup2(output, 1)
         os.dup2(output, 2)
-        if ctypes.CDLL(None).unshare(CLONE_NEWNET) != 0:
-            raise RuntimeError("no network namespace")
+        os.unshare(os.CLONE_NEWNET)
         os.environ[INSIDE] = "1"
         for line in SETUP.strip().splitlines():
             run(f"ip {line}")

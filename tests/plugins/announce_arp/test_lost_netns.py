@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ctypes
 import os
 import signal
 import socket
@@ -32,7 +31,6 @@ pytestmark = pytest.mark.netns
 VIP4 = VirtualIP(name="api4", address=ip_address("10.9.0.100"), group="api")
 VIP6 = VirtualIP(name="api6", address=ip_address("2001:db8:9::100"), group="api")
 QUIET = AddressConfig(probes=0)
-CLONE_NEWNET = 0x40000000
 Shell = Any  # the function `run` of conftest
 Wire = Any  # the class of conftest
 
@@ -78,7 +76,7 @@ def test_time_wait_ends_only_at_the_lost_address(wire: Wire, shell: Shell) -> No
 
 def accept_elsewhere(ready: int, go: int) -> NoReturn:
     """Be another machine, at e1, that has the address."""
-    ctypes.CDLL(None).unshare(CLONE_NEWNET)
+    os.unshare(os.CLONE_NEWNET)
     os.write(ready, b".")
     os.read(go, 1)
     for command in ("address add 10.9.0.100/24 dev e1", "link set e1 up"):
@@ -111,7 +109,7 @@ def test_connections_to_the_new_holder_stay(wire: Wire, shell: Shell) -> None:
 
 def connect_from_elsewhere(address: str, ready: int, go: int) -> NoReturn:
     """Be a client at e1; ends with 0 if its connection is reset."""
-    ctypes.CDLL(None).unshare(CLONE_NEWNET)
+    os.unshare(os.CLONE_NEWNET)
     os.write(ready, b".")
     os.read(go, 1)
     for command in ("address add 10.9.0.2/24 dev e1", "address add 2001:db8:9::2/64 dev e1 nodad", "link set e1 up"):

@@ -15,7 +15,6 @@ import pytest
 from kubevip.errors import KubevipError, NotPermittedError
 from kubevip_lab import plugin
 from kubevip_lab._commands import demo, run, subcommands
-from kubevip_lab._network import kernel
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -135,7 +134,7 @@ def test_lab_leaves_no_directory_when_the_machine_refuses(
     def unshare(flags: int) -> None:
         raise PermissionError(1, "Operation not permitted")
 
-    monkeypatch.setattr(kernel, "unshare", unshare)
+    monkeypatch.setattr(os, "unshare", unshare)
 
     with pytest.raises(NotPermittedError, match="refuses to create a user namespace"):
         lab("demo")

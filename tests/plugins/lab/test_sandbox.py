@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from kubevip.errors import KubevipError, NotPermittedError
-from kubevip_lab._network import kernel, sandbox
+from kubevip_lab._network import sandbox
 from kubevip_lab._network.sandbox import Interrupted, call
 
 PATIENCE_SECONDS = 10
@@ -146,15 +146,15 @@ def refuse(refused: int, number: int, monkeypatch: pytest.MonkeyPatch) -> None:
         if flags & refused:
             raise OSError(number, os.strerror(number))
 
-    monkeypatch.setattr(kernel, "unshare", unshare)
+    monkeypatch.setattr(os, "unshare", unshare)
 
 
 @pytest.mark.process
 @pytest.mark.parametrize(
     ("refused", "step"),
     [
-        (kernel.CLONE_NEWUSER | kernel.CLONE_NEWNET, "create a user namespace: Operation not permitted"),
-        (kernel.CLONE_NEWNET, "map this user to root in a user namespace: "),
+        (os.CLONE_NEWUSER | os.CLONE_NEWNET, "create a user namespace: Operation not permitted"),
+        (os.CLONE_NEWNET, "map this user to root in a user namespace: "),
     ],
 )
 def test_refusal_names_the_step_and_the_remedy(refused: int, step: str, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -171,7 +171,7 @@ def test_refusal_names_the_step_and_the_remedy(refused: int, step: str, monkeypa
 
 @pytest.mark.process
 def test_sandbox_refuses_a_kernel_without_namespaces(monkeypatch: pytest.MonkeyPatch) -> None:
-    refuse(kernel.CLONE_NEWNET, errno.EINVAL, monkeypatch)
+    refuse(os.CLONE_NEWNET, errno.EINVAL, monkeypatch)
 
     with pytest.raises(NotPermittedError, match="create network, mount and PID namespaces: Invalid argument"):
         call(lambda: None)

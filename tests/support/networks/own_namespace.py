@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ctypes
 import fcntl
 import os
 import socket
@@ -13,19 +12,21 @@ from pathlib import Path
 
 import pytest
 
-CLONE_NEWUSER, CLONE_NEWNET = 0x10000000, 0x40000000
 SIOCSIFFLAGS = 0x8914
 IFF_UP = 1
 
 
 def _unshare(flags: int) -> str:
-    """Leave namespaces; return why that is refused, or "". Python has os.unshare from 3.12 on only."""
-    libc = ctypes.CDLL(None, use_errno=True)
-    return "" if libc.unshare(flags) == 0 else os.strerror(ctypes.get_errno())
+    """Leave namespaces; return why that is refused, or ""."""
+    try:
+        os.unshare(flags)
+    except OSError as error:
+        return str(error.strerror)
+    return ""
 
 
 def _enter_network_namespace() -> None:
-    if reason := _unshare(CLONE_NEWNET):
+    if reason := _unshare(os.CLONE_NEWNET):
         raise pytest.UsageError(f"a network namespace is refused: {reason}")
 
 
@@ -34,7 +35,7 @@ def _enter_user_namespace() -> str:
     if uid == 0:
         return ""
     os.environ.setdefault("USER", str(uid))  # else pytest takes the temporary directory of the machine's root
-    if reason := _unshare(CLONE_NEWUSER):
+    if reason := _unshare(os.CLONE_NEWUSER):
         return f"a user namespace is refused: {reason}"
     try:
         Path("/proc/self/setgroups").write_text("deny")
@@ -51,7 +52,7 @@ def become_root() -> str:
         return "this is not Linux"
     # A child tries first, because no process can leave a user namespace, and on Ubuntu that namespace is useless.
     if (child := os.fork()) == 0:
-        os._exit(1 if _enter_user_namespace() or _unshare(CLONE_NEWNET) else 0)
+        os._exit(1 if _enter_user_namespace() or _unshare(os.CLONE_NEWNET) else 0)
     _, status = os.waitpid(child, 0)
     if status == 0:
         return _enter_user_namespace()

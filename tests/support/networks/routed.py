@@ -20,7 +20,6 @@ from tests.support.waiting import wait_until
 
 from kubevip.control import Client
 from kubevip.errors import KubevipError
-from kubevip_lab._network import kernel
 from kubevip_lab._network.daemon import Daemon, command_line, send
 from kubevip_lab._network.host import Host
 
@@ -40,7 +39,7 @@ def ip(host, *commands):
 
 def make_host(name):
     home = os.open("/proc/self/ns/net", os.O_RDONLY)
-    kernel.unshare(kernel.CLONE_NEWNET)
+    os.unshare(os.CLONE_NEWNET)
     try:
         for setting, value in {
             "ipv6/conf/default/accept_dad": 0,
@@ -53,7 +52,7 @@ def make_host(name):
             Path("/proc/sys/net", setting).write_text(str(value))
         namespace = os.open("/proc/self/ns/net", os.O_RDONLY)
     finally:
-        kernel.setns(home, kernel.CLONE_NEWNET)
+        os.setns(home, os.CLONE_NEWNET)
         os.close(home)
     return Host(name=name, address=IPv4Address(0), mac="", namespace=namespace)
 

@@ -50,11 +50,11 @@ class Host:
         """Enter the host's network namespace for the block. Sockets created in the block stay in that namespace."""
         original = os.open("/proc/self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
         try:
-            kernel.setns(self.namespace, kernel.CLONE_NEWNET)
+            os.setns(self.namespace, os.CLONE_NEWNET)
             try:
                 yield
             finally:
-                kernel.setns(original, kernel.CLONE_NEWNET)
+                os.setns(original, os.CLONE_NEWNET)
         finally:
             os.close(original)
 
@@ -100,8 +100,8 @@ class Host:
 
     def _enter(self) -> None:
         """Move the new process into this host. Runs between fork and exec."""
-        kernel.setns(self.namespace, kernel.CLONE_NEWNET)
-        kernel.unshare(kernel.CLONE_NEWNS | kernel.CLONE_NEWUTS)
+        os.setns(self.namespace, os.CLONE_NEWNET)
+        os.unshare(os.CLONE_NEWNS | os.CLONE_NEWUTS)
         socket.sethostname(self.name)
         # /sys shows the interfaces of the namespace in which it was mounted. If this mount is refused, /sys shows
         # another host's interfaces, which only matters to programs that read it.

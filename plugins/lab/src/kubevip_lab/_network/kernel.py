@@ -1,4 +1,4 @@
-"""Wraps the Linux system calls that the lab needs for namespaces, and that Python 3.11 lacks. All raise OSError."""
+"""Wraps the Linux system calls that the lab needs, and that Python or some of its builds lack. All raise OSError."""
 
 from __future__ import annotations
 
@@ -6,12 +6,6 @@ import ctypes
 import os
 import signal
 from functools import cache
-
-CLONE_NEWNS = 0x0002_0000
-CLONE_NEWUTS = 0x0400_0000
-CLONE_NEWUSER = 0x1000_0000
-CLONE_NEWPID = 0x2000_0000
-CLONE_NEWNET = 0x4000_0000
 
 _MS_NOSUID_NODEV_NOEXEC = 0x2 | 0x4 | 0x8
 _MS_REC = 0x4000
@@ -31,16 +25,6 @@ def _check(result: int) -> None:
     if result < 0:
         number = ctypes.get_errno()
         raise OSError(number, os.strerror(number))
-
-
-def unshare(flags: int) -> None:
-    """Move the calling process into new namespaces; `CLONE_NEWPID` is for its next children."""
-    _check(_libc().unshare(ctypes.c_int(flags)))
-
-
-def setns(fd: int, kind: int) -> None:
-    """Move the calling process into the namespace that `fd` is open on; `kind` is its CLONE_ flag."""
-    _check(_libc().setns(ctypes.c_int(fd), ctypes.c_int(kind)))
 
 
 def make_mounts_private() -> None:

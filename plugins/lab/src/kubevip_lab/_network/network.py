@@ -23,7 +23,6 @@ from pyroute2.netlink.exceptions import NetlinkError
 from pyroute2.nftables.main import NFTables
 
 from kubevip.errors import KubevipError, NotPermittedError
-from kubevip_lab._network import kernel
 from kubevip_lab._network.host import DEVICE, IPV6_SUBNET, SECOND_DEVICE, Host
 
 if TYPE_CHECKING:
@@ -347,11 +346,11 @@ def _set_filter(is_on: bool) -> None:
 def _new_namespace() -> int:
     original = os.open("/proc/self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
     try:
-        kernel.unshare(kernel.CLONE_NEWNET)
+        os.unshare(os.CLONE_NEWNET)
         try:
             return os.open("/proc/self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
         finally:
-            kernel.setns(original, kernel.CLONE_NEWNET)
+            os.setns(original, os.CLONE_NEWNET)
     finally:
         os.close(original)
 

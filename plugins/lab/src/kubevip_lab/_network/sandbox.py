@@ -34,8 +34,6 @@ ResultT = TypeVar("ResultT")
 INTERRUPTED = 128 + signal.SIGINT
 """Exit status after Ctrl-C, as a shell reports it."""
 
-_NAMESPACES = kernel.CLONE_NEWNET | kernel.CLONE_NEWNS | kernel.CLONE_NEWPID | kernel.CLONE_NEWUTS
-
 
 class Interrupted(KubevipError):
     """The body was ended by Ctrl-C."""
@@ -186,8 +184,9 @@ def _report(writing: int, **fields: object) -> None:
 
 
 def _enter_namespaces() -> None:
+    namespaces = os.CLONE_NEWNET | os.CLONE_NEWNS | os.CLONE_NEWPID | os.CLONE_NEWUTS
     try:
-        kernel.unshare(_NAMESPACES)
+        os.unshare(namespaces)
     except OSError as error:
         if error.errno != errno.EPERM:
             raise _refused("create network, mount and PID namespaces", error) from error
@@ -196,13 +195,13 @@ def _enter_namespaces() -> None:
     user = os.geteuid()
     group = os.getegid()
     with _step("create a user namespace"):
-        kernel.unshare(kernel.CLONE_NEWUSER)
+        os.unshare(os.CLONE_NEWUSER)
     with _step("map this user to root in a user namespace"):
         Path("/proc/self/setgroups").write_text("deny")
         Path("/proc/self/uid_map").write_text(f"0 {user} 1")
         Path("/proc/self/gid_map").write_text(f"0 {group} 1")
     with _step("create network, mount and PID namespaces in a user namespace"):
-        kernel.unshare(_NAMESPACES)
+        os.unshare(namespaces)
 
 
 @contextmanager
