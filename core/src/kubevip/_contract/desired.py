@@ -13,7 +13,6 @@ from __future__ import annotations
 import enum
 from collections.abc import Mapping
 from ipaddress import IPv4Network, IPv6Address, IPv6Network, ip_network
-from types import MappingProxyType
 
 from attrs import field, frozen
 
@@ -24,7 +23,7 @@ from kubevip._contract.roles import NodeName
 from kubevip._contract.scalars import IPAddress
 from kubevip._contract.toolbox.persistent_map import PersistentMap
 
-EMPTY: Mapping[str, object] = MappingProxyType({})
+EMPTY: Mapping[str, object] = frozendict()
 
 
 class Kind(enum.Enum):

@@ -15,7 +15,7 @@ T = TypeVar("T")
 
 
 def supports(service: object, protocol: Callable[..., T]) -> TypeGuard[T]:
-    """Return whether `service` has all members of `protocol`. Unlike Python 3.11, this caches the list of members."""
+    """Return whether `service` has all members of `protocol`."""
     for name in _members(protocol):  # noqa: SIM110 -- a generator takes three times as long
         if getattr(service, name, None) is None:
             return False

@@ -32,7 +32,7 @@ class ParserWithCategories(argparse.ArgumentParser):
 
     entries: tuple[Entry, ...] = ()
 
-    def format_help(self) -> str:
+    def format_help(self, formatter: argparse.HelpFormatter | None = None) -> str:
         """Return the text of `--help`."""
         # The plugins come first, because they have the commands with which a task begins.
         entries = sorted(self.entries, key=lambda entry: entry.is_built_in)

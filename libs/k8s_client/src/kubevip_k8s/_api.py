@@ -7,7 +7,6 @@ other protocols are optional abilities, which a caller tests for with `isinstanc
 from __future__ import annotations
 
 from collections.abc import Mapping
-from types import MappingProxyType
 from typing import TYPE_CHECKING, Protocol, runtime_checkable
 
 if TYPE_CHECKING:
@@ -18,7 +17,7 @@ if TYPE_CHECKING:
 #: An object of the API as JSON decodes it. No field is trusted to have the expected type.
 JsonObject = Mapping[str, object]
 
-NO_QUERY: Mapping[str, str] = MappingProxyType({})
+NO_QUERY: Mapping[str, str] = frozendict()
 
 JSON = "application/json"
 JSON_PATCH = "application/json-patch+json"

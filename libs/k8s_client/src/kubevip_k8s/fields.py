@@ -7,13 +7,12 @@ A field that is missing or has the wrong type is treated as empty. For example, 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from types import MappingProxyType
 from typing import cast
 
 #: Namespace and name of an object.
 Key = tuple[str, str]
 
-_EMPTY: Mapping[str, object] = MappingProxyType({})
+_EMPTY: Mapping[str, object] = frozendict()
 
 
 def as_mapping(value: object) -> Mapping[str, object]:

@@ -10,6 +10,7 @@ import os
 import socket
 import struct
 from ipaddress import IPv4Address, IPv6Address, ip_address
+from itertools import batched
 from typing import TYPE_CHECKING, NamedTuple
 
 from kubevip_netfilter.devices import address_family
@@ -78,8 +79,7 @@ def end_connections(addresses: Collection[IPv4Address | IPv6Address]) -> int:
     errors = list[int]()
     ordered = sorted(addresses, key=lambda address: (address.version, address))
     with NetlinkSocket(NETLINK_SOCK_DIAG) as netlink:
-        for start in range(0, len(ordered), _ADDRESSES_AT_ONCE):
-            chunk = ordered[start : start + _ADDRESSES_AT_ONCE]
+        for chunk in batched(ordered, _ADDRESSES_AT_ONCE, strict=False):
             found = [each for family in (socket.AF_INET, socket.AF_INET6) for each in _list(netlink, family, chunk)]
             lost = {address.packed for address in chunk}
             ends = {each.own for each in found if each.own[0] in lost}

@@ -105,7 +105,7 @@ def _check(text: str) -> tuple[list[str], list[str]]:
     """Return the errors of `kubevip check` as two lists: those on any machine, and those only on this machine."""
     with tempfile.TemporaryDirectory() as directory:
         path = Path(directory, "config.yaml")
-        path.write_text(text, encoding="utf-8")
+        path.write_text(text)
         try:
             result = survey(Options(config=path), is_about_file=True)
         except ConfigError as error:

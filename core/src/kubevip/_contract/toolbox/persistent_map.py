@@ -111,7 +111,7 @@ class PersistentMap(Mapping[K, V]):
         return (*self._branches[:branch], grown, *self._branches[branch + 1 :])
 
 
-_ABSENT = object()
+_ABSENT = sentinel("_ABSENT")
 
 
 def _value(leaf: _Leaf, key: object) -> object:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from types import MappingProxyType
 from typing import TYPE_CHECKING
 from urllib.parse import unquote
 
@@ -33,7 +32,7 @@ class Request:
 
     method: str
     path: str
-    query: Mapping[str, str] = MappingProxyType({})
+    query: Mapping[str, str] = frozendict()
     content_type: str = "application/json"
     body: object = None
     token: str | None = None

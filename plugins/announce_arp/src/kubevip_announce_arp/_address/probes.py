@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import errno
 from collections import defaultdict
+from itertools import batched
 from typing import TYPE_CHECKING
 
 from anyio import current_time, move_on_at, sleep
@@ -113,8 +114,7 @@ async def ask(probes: Collection[Probe], segments: Segments, send_lock: Lock, *,
 
 async def _send(segment: Segment, probes: list[Probe]) -> None:
     """Send each probe once, in chunks, within the interface's rate limit."""
-    for start in range(0, len(probes), CHUNK_SIZE):
-        batch = probes[start : start + CHUNK_SIZE]
+    for batch in batched(probes, CHUNK_SIZE, strict=False):
         await sleep(max(segment.delay(len(batch)), _PAUSE_SECONDS))
         for each in batch:
             try:

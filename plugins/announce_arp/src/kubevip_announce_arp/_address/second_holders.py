@@ -20,6 +20,7 @@ addresses, and the rival's answers decide:
 from __future__ import annotations
 
 import logging
+from itertools import batched
 from typing import TYPE_CHECKING, NamedTuple
 
 from anyio import create_task_group, current_time, sleep
@@ -187,8 +188,7 @@ class SecondHolders:
 
     async def _probe(self, segment: Segment, addresses: Sequence[IPAddress]) -> None:
         """Ask any other holder of these addresses to answer, within the interface's rate limit."""
-        for start in range(0, len(addresses), CHUNK_SIZE):
-            chunk = addresses[start : start + CHUNK_SIZE]
+        for chunk in batched(addresses, CHUNK_SIZE, strict=False):
             await sleep(segment.delay(len(chunk)))
             for address in filter(self._find_served, chunk):
                 self._send_probe(segment, address)

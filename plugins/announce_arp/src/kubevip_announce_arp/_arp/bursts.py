@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 import time
 from collections import Counter
+from itertools import batched
 from typing import TYPE_CHECKING, NamedTuple
 from weakref import WeakSet
 
@@ -81,8 +82,7 @@ async def _send(burst: Sequence[Announcement], number: int, silenced: Container[
     """Send the frame with this number of each announcement; return the names of the addresses for which that failed."""
     refused: set[str] = set()
     burst = [each for each in burst if number < len(each.frames)]
-    for start in range(0, len(burst), CHUNK_SIZE):
-        chunk = burst[start : start + CHUNK_SIZE]
+    for chunk in batched(burst, CHUNK_SIZE, strict=False):
         await sleep(max(segment.delay(count) for segment, count in Counter(each.segment for each in chunk).items()))
         # The event loop's clock is slow to read. A stall between these two readings ends tenures early, never late.
         offset = -time.monotonic() + current_time()

@@ -47,7 +47,7 @@ _TO_EXABGP = 1
 
 def configure(sessions: Iterable[Session]) -> None:
     """Replace ExaBGP's configuration file, which ExaBGP reads at its start and at each reload."""
-    with open(FILE_NAME, "w", encoding="utf-8") as file:
+    with open(FILE_NAME, "w") as file:
         file.write(write_configuration(sys.executable, sessions))
 
 

@@ -94,7 +94,7 @@ def _describe(status: int, body: bytes) -> str:
 def _describe_error(error: Exception) -> str:
     cause: BaseException | None = error
     while cause is not None:  # find the error of the kernel or OpenSSL below the library's own
-        if isinstance(cause, ssl.SSLEOFError | ssl.SSLZeroReturnError):  # Python 3.11.2 raises the second
+        if isinstance(cause, ssl.SSLEOFError | ssl.SSLZeroReturnError):  # without or with close_notify
             return "it closed the connection"
         if isinstance(cause, ssl.SSLError):
             return f"it does not answer with TLS: {cause.reason or cause}"

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
+from itertools import batched
 
 from anyio import create_task_group, sleep
 from attrs import evolve
@@ -148,9 +149,9 @@ async def look_up_all(
         if isinstance(answer, FoundCluster):
             tg.cancel_scope.cancel()
 
-    for start in range(0, len(at), MAX_AT_ONCE):
+    for batch in batched(at, MAX_AT_ONCE, strict=False):
         async with create_task_group() as tg:
-            for endpoint in at[start : start + MAX_AT_ONCE]:
+            for endpoint in batch:
                 tg.start_soon(ask, endpoint)
         found = next((answer for answer in answers if isinstance(answer, FoundCluster)), None)
         if found:

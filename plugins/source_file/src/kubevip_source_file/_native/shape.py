@@ -7,7 +7,6 @@ Each class describes one kind of YAML mapping, and `NativeFile` is the top level
 from __future__ import annotations
 
 from collections.abc import Mapping
-from types import MappingProxyType
 from typing import ClassVar, Literal
 
 from attrs import field, frozen
@@ -37,7 +36,7 @@ KINDS: Mapping[str, Kind] = {
 
 Sections = Mapping[str, Mapping[str, object] | None]
 
-_NONE: Sections = MappingProxyType({})
+_NONE: Sections = frozendict()
 
 
 @frozen(kw_only=True)

@@ -59,7 +59,7 @@ class DiskCache:
         """Read the saved copies; an unreadable file counts as empty."""
 
         def read() -> tuple[str, tuple[Copy, ...]]:
-            with self._path.open(encoding="utf-8") as file:
+            with self._path.open() as file:
                 return read_copies(file)
 
         try:

@@ -17,6 +17,7 @@ A saved and restored copy of the table has no effect; see `kubevip_netfilter.nft
 from __future__ import annotations
 
 from collections.abc import Mapping
+from itertools import batched
 from typing import TYPE_CHECKING
 
 from kubevip_netfilter import nftables as nft
@@ -77,8 +78,8 @@ def change(table: str, before: Intervals, after: Intervals) -> list[Change]:
         new = after[version] - before[version]
         for kind, flags, found in ((nft.DELSETELEM, 0, gone), (nft.NEWSETELEM, nft.CREATE, new)):
             elements = [nft.element(key, is_end=is_end) for key, is_end in ends_of(found, version)]
-            for start in range(0, len(elements), _CHUNK):
-                body = where + nft.nested(3, *elements[start : start + _CHUNK])
+            for chunk in batched(elements, _CHUNK, strict=False):
+                body = where + nft.nested(3, *chunk)
                 changes.append(Change(INET, kind, flags, body))
     return changes
 

@@ -31,7 +31,7 @@ import enum
 import math
 from collections import Counter
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
-from itertools import groupby, islice
+from itertools import batched, groupby, islice
 
 from attrs import define, evolve, field, frozen
 
@@ -515,4 +515,4 @@ def split(placed: Sequence[Placed]) -> list[tuple[Placed, ...]]:
     The decisions are sorted by member, because adjacent groups with the same holder are encoded and handled together.
     """
     placed = sorted(placed, key=lambda it: it.process.name if it.process is not None else "")
-    return [tuple(placed[start : start + GROUPS_PER_ENTRY]) for start in range(0, len(placed), GROUPS_PER_ENTRY)]
+    return list(batched(placed, GROUPS_PER_ENTRY, strict=False))

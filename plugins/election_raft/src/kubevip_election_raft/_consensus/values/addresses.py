@@ -11,6 +11,7 @@ costs the same for thousands of addresses as for one.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from itertools import batched
 from sys import intern
 from typing import NewType
 
@@ -65,8 +66,8 @@ def write_lines(by_group: Mapping[str, Iterable[str]]) -> tuple[Line, ...]:
     lines = list[Line]()
     for group in sorted(by_group):
         addresses = list(by_group[group])
-        for start in range(0, len(addresses), ADDRESSES_PER_LINE):
-            lines.append(Line(f"{','.join(addresses[start : start + ADDRESSES_PER_LINE])} {group}"))
+        for batch in batched(addresses, ADDRESSES_PER_LINE, strict=False):
+            lines.append(Line(f"{','.join(batch)} {group}"))
     return tuple(lines)
 
 
