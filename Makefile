@@ -188,8 +188,11 @@ judge: setup     ## As root: let HAProxy and keepalived judge the import of SEED
 	$(BIN)/python -m tests.judges haproxy-tcp --seeds $(or $(SEEDS),2000) --first $(or $(FIRST),0)
 	$(BIN)/python -m tests.judges keepalived --seeds $(or $(SEEDS),2000) --first $(or $(FIRST),0)
 
-constraints: setup ## Write down the versions that are installed now
-	$(BIN)/python -m pip list --format=freeze | grep -viE '^(kubevip|setuptools)' | sort -f > constraints.txt
+constraints: setup ## Write down the versions that are installed now; a comment stays beside its pin while that is unchanged
+	@mkdir -p build
+	$(BIN)/python -m pip list --format=freeze | grep -viE '^(kubevip|setuptools)' | sort -f > build/installed.txt
+	awk 'NR == FNR { line[$$1] = $$0; next } { print ($$1 in line) ? line[$$1] : $$0 }' constraints.txt build/installed.txt > build/constraints.txt
+	mv build/constraints.txt constraints.txt
 
 clean:           ## Remove what was built
 	rm -rf .venv build dist

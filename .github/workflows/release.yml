@@ -27,8 +27,8 @@ jobs:
       GIT_CONFIG_KEY_0: safe.directory
       GIT_CONFIG_VALUE_0: "*"
     steps:
-      - uses: actions/checkout@v4
-      - uses: docker/setup-qemu-action@v3 # for the images of the other architectures
+      - uses: actions/checkout@v6
+      - uses: docker/setup-qemu-action@v4 # for the images of the other architectures
         continue-on-error: true # only a project with an IMAGE_REGISTRY builds them
         with:
           platforms: arm64,arm
@@ -42,7 +42,7 @@ jobs:
     needs: release
     runs-on: ubuntu-24.04 # has buildah and helm
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - run: make setup
       - run: gh release download "$GITHUB_REF_NAME" --dir dist/release
         env:

@@ -27,14 +27,14 @@ jobs:
       GIT_CONFIG_KEY_0: safe.directory
       GIT_CONFIG_VALUE_0: "*"
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           fetch-depth: 0 # tests upgrade from earlier commits
-      - uses: actions/setup-go@v5
+      - uses: actions/setup-go@v6
         with:
           go-version-file: tests/apiserver/go.mod
           cache: false
-      - uses: actions/cache@v4
+      - uses: actions/cache@v5
         with:
           path: ~/.cache/kubevip
           key: programs-${{ hashFiles('tests/apiserver/**', 'tools/apiserver', 'tools/armhf', '.python-version', '.ci/run') }}

@@ -28,7 +28,7 @@ parts = pytest.mark.parametrize("folder", FOLDERS[1:], ids=lambda folder: str(fo
 
 
 def pins() -> dict[str, Requirement]:
-    lines = (ROOT / "constraints.txt").read_text().split()
+    lines = (line.partition("#")[0] for line in (ROOT / "constraints.txt").read_text().splitlines())
     return {canonicalize_name(pin.name): pin for pin in map(Requirement, lines)}
 
 
