@@ -1,4 +1,4 @@
-"""Stand-ins for the built-in names of Python 3.15. tools/fuzz makes its Python 3.14 import this module at each start."""
+"""Stand-ins for the built-in names of Python 3.15. tools/fuzz makes its Python 3.14 import them at each start."""
 
 import builtins
 from types import MappingProxyType
