@@ -11,6 +11,8 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, NamedTuple
 
+from kubevip_keeper.tls import normalize_host_name
+
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
@@ -31,7 +33,7 @@ _USES = {bytes.fromhex("2b06010505070301"): "server", bytes.fromhex("2b060105050
 class Certificate(NamedTuple):
     """One certificate. Times are seconds since 1970. `uses` is None if the certificate does not limit them.
 
-    `key_type` is the encoded identifier of the public key's algorithm. `names` are the DNS names in lower case, and
+    `key_type` is the encoded identifier of the public key's algorithm. `names` are the normalized DNS names, and
     `exact_names` are the same as written.
     """
 
@@ -72,7 +74,7 @@ def _parse(der: bytes) -> Certificate:
     return Certificate(
         not_before=not_before,
         not_after=not_after,
-        names=tuple(name.lower() for name in names),
+        names=tuple(map(normalize_host_name, names)),
         exact_names=names,
         uses=None if uses is None else frozenset(_USES[it] for it in _contents(uses) if it in _USES),
         is_ca=any(tag == _BOOLEAN and any(it) for tag, it in _elements(extensions.get(_BASIC_CONSTRAINTS, b""))),

@@ -12,7 +12,7 @@ from tests.support.proxies.tls_bench import TlsPeer
 
 from kubevip_dataplane.options import Certificate, WorkerTls
 from kubevip_dataplane.pem import key_of, read_pem
-from kubevip_proxy_tcp._config import TcpOptions, TcpTls, wire_options
+from kubevip_proxy_tcp._config import Route, TcpOptions, TcpTls, wire_options
 
 
 @pytest.fixture
@@ -102,3 +102,16 @@ def test_options_accept_the_tls_class_of_the_library(make_bench, authority, keys
 def test_invalid_protocol_is_refused(tmp_path, name):
     with pytest.raises(ValueError, match="alpn"):
         TcpTls(certificate_folder=tmp_path, alpn=(name,))
+
+
+@pytest.mark.parametrize(("written", "asked"), [("b.example", "B.example."), ("B.example.", "b.example")])
+def test_final_dot_changes_neither_certificate_nor_route(make_bench, authority, keys, written, asked):
+    default, named = Server(), Server()
+    route = Route(server_name=written, backends=(named.target().key,))
+    bench = make_bench([default, named], routes=wire_options(TcpOptions(routes=(route,)), 1)["routes"], **keys)
+    context = authority.client()
+    context.check_hostname = False  # OpenSSL does not ignore the dot
+    client = TlsPeer(bench, bench.client(), context, asked)
+    client.shake()
+    assert client.tls.getpeercert()["subjectAltName"] == (("DNS", "b.example"),)
+    assert bench.taken(named)

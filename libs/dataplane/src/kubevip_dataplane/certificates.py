@@ -14,7 +14,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, NamedTuple
 
 from kubevip_dataplane.pem import AUTOMATIC, DIRECTORY, key_of, opened, pair_up
-from kubevip_keeper.tls import make_tls_context
+from kubevip_keeper.tls import make_tls_context, normalize_host_name
 from kubevip_keeper.x509 import read_certificates
 
 if TYPE_CHECKING:
@@ -145,7 +145,7 @@ class Certificates:
     def choose(self, connection: TlsSocket, name: str | None) -> int | None:
         """Switch a handshake to the context for the server name, or return an alert."""
         if name:
-            connection.server_name = name = name.lower()
+            connection.server_name = name = normalize_host_name(name)
             found = self._by_name.get(name) or self._by_name.get(_wildcard_of(name))
             if found is not None:
                 try:

@@ -36,7 +36,7 @@ def path_of(backend: Backend) -> str:
 
 def check_host_pattern(pattern: str) -> None:
     """Raise ValueError unless `pattern` is a host name, or `*.` and a domain."""
-    if not re.fullmatch(r"(?:\*\.)?[\w-]{1,63}(?:\.[\w-]{1,63}){0,126}", pattern, re.ASCII):
+    if not re.fullmatch(r"(?:\*\.)?[\w-]{1,63}(?:\.[\w-]{1,63}){0,126}\.?", pattern, re.ASCII):
         raise ValueError(f"expected a name like shop.example.org or *.example.org, got {pattern[:80]!r}")
 
 

@@ -60,7 +60,7 @@ class TlsSocket:
         self.is_unverified = False
         """Whether the handshake failed because the peer's certificate cannot be verified."""
         self.server_name = ""
-        """On the server's side: the name that the client asked for, in lower case."""
+        """On the server's side: the name that the client asked for, normalized."""
         self.fileno = self._sock.fileno
         self.setsockopt = self._sock.setsockopt
         self.getsockopt = self._sock.getsockopt

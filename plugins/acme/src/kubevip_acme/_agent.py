@@ -20,6 +20,7 @@ from kubevip_acme._ca import Ca, CaError
 from kubevip_acme._members import Members
 from kubevip_acme._records import Record
 from kubevip_acme._store import Store
+from kubevip_keeper.tls import normalize_host_name
 from kubevip_keeper.x509 import read_certificates
 
 if TYPE_CHECKING:
@@ -109,7 +110,7 @@ class AcmeAgent:
             return await self._members.answer(args)
         if verb not in ("renew", "report"):
             raise ControlError(f"unknown request {verb!r}")
-        name = text(args, "name").lower()
+        name = normalize_host_name(text(args, "name"))
         if name not in self._store.config.hosts:
             raise ControlError(f"{name[:80]!r} is not in the `names` of the agent; add it with `kubevip edit`")
         if verb == "renew":  # the request travels in the record, so it reaches whichever member is the holder

@@ -11,6 +11,7 @@ from pathlib import Path
 from attrs import field, frozen
 
 from kubevip import CaFile, CertifiedName, CommandLine, Duration, GroupName, Secret
+from kubevip_keeper.tls import normalize_host_name
 
 LETS_ENCRYPT = "https://acme-v02.api.letsencrypt.org/directory"
 
@@ -110,8 +111,8 @@ class AcmeConfig:
 
     @cached_property
     def hosts(self) -> frozenset[str]:
-        """The names in lower case."""
-        return frozenset(name.lower() for name in self.names)
+        """The normalized names."""
+        return frozenset(map(normalize_host_name, self.names))
 
     @cached_property
     def hosts_digest(self) -> str:
@@ -124,7 +125,7 @@ class AcmeConfig:
         for name in self.names:
             if not name.isascii():
                 raise ValueError(f"names: write {name[:80]!r} in its ASCII form, which has xn--")
-            if not is_valid_name(name.lower()):
+            if not is_valid_name(normalize_host_name(name)):
                 raise ValueError(f"names: expected a host name such as shop.example.org, got {name[:80]!r}")
             if name.startswith("*") and self.dns is None:
                 raise ValueError(f"names: only DNS-01 can prove the wildcard {name[:80]}; add the key `dns`")

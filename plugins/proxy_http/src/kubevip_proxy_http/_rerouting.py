@@ -11,6 +11,7 @@ from collections import defaultdict
 from typing import TYPE_CHECKING
 
 from kubevip_dataplane.paths import Flow, list_host_patterns
+from kubevip_keeper.tls import normalize_host_name
 from kubevip_proxy_http._route_config import RequestHeaders
 
 if TYPE_CHECKING:
@@ -126,4 +127,4 @@ def _list_changed(headers: Headers) -> Iterator[str]:
 
 def _normalize(host: str) -> str:
     """Return a host as routes compare it: without its port, case and final dot."""
-    return re.sub(r"\.?(:\d+)?$", "", host.lower())
+    return normalize_host_name(re.sub(r":\d+$", "", host))

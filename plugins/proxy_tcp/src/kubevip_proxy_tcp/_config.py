@@ -26,6 +26,7 @@ from kubevip_dataplane.options import (
     find_pem_files,
     wire_check,
 )
+from kubevip_keeper.tls import normalize_host_name
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -146,7 +147,7 @@ class TcpOptions(RelayOptions):
 
     def find_problems(self) -> list[str]:
         """Return a problem for each invalid option."""
-        names = Counter(route.server_name and route.server_name.lower() for route in self.routes)
+        names = Counter(route.server_name and normalize_host_name(route.server_name) for route in self.routes)
         twice = [f"routes: {_name_route(it)} has {count} routes; keep one" for it, count in names.items() if count > 1]
         checks = [(route.backends, route.health_check) for route in self.routes]
         conflicts = self.find_route_conflicts(route.backends for route in self.routes)
@@ -175,7 +176,7 @@ def _list_flows(options: TcpOptions) -> tuple[Flow, ...]:
 
     backend_name = None if options.tls is None else "*"  # the decrypted data may be anything
     backends: dict[str | None, tuple[str, ...] | None] = {None: None}
-    backends |= {it.server_name and it.server_name.lower(): it.backends for it in options.routes}
+    backends |= {it.server_name and normalize_host_name(it.server_name): it.backends for it in options.routes}
     return tuple(Flow(backends=it, server_name=name, backend_name=backend_name) for name, it in backends.items())
 
 

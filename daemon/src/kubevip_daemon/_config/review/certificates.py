@@ -20,11 +20,11 @@ from kubevip._contract.roles import CertificateSource, Role
 from kubevip._structuring.roles import find_marked
 from kubevip.status import CertificateRow, list_some
 from kubevip_daemon._config.review.sections import list_sections
-from kubevip_keeper.tls import AUTOMATIC_DIRECTORY
+from kubevip_keeper.tls import AUTOMATIC_DIRECTORY, normalize_host_name
 from kubevip_keeper.x509 import read_certificates
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
+    from collections.abc import Collection, Iterator, Mapping, Sequence
     from pathlib import Path as FilePath
 
     from kubevip._contract.places import Path, Place, Places
@@ -62,7 +62,7 @@ def examine_certificates(resolved: Resolved) -> dict[CertificateRow, Place]:
     now = time.time()  # noqa: TID251 -- certificates have wall-clock times
     found: dict[tuple[str, str], tuple[CertificateRow, Place]] = {}
     marked = (it for instance in resolved.instances for it in find_marked(instance.config))
-    certified = [it.value.lower() for it in marked if it.role is Role.CERTIFIED_NAME]
+    certified = [normalize_host_name(it.value) for it in marked if it.role is Role.CERTIFIED_NAME]
     for section, places in list_sections(resolved):
         for row, place in _examine_section(section, places, certified, now):
             known_row, _ = found.setdefault((row.file, row.use), (row, place))
@@ -98,10 +98,10 @@ def _examine_section(
     """
     found = [(source, path, _read(source)) for source, path in _find_sources(section)]
     read = [(source, path, chain) for source, path, chain in found if chain]
-    names = [name for source, _, chain in read if source.use == "server" for name in chain[0].names]
+    names = {name for source, _, chain in read if source.use == "server" for name in chain[0].names}
     automatic_key = _find_automatic_key(section)
     if automatic_key:
-        names += certified
+        names.update(certified)
     hosts = dict.fromkeys(it.value for it in find_marked(section) if it.role is Role.SERVED_NAME)
     uncovered = [host for host in hosts if host and names and not is_covered(host, names)]
     if any(source.use == "server" and not chain for source, _, chain in found):
@@ -149,7 +149,7 @@ def _read(source: CertificateSource) -> Sequence[Certificate]:
     return ()
 
 
-@lru_cache(maxsize=8192)
+@lru_cache(maxsize=32768)
 def _read_file(file: str, version: object) -> Sequence[Certificate]:
     """Return the certificates of a file. `version` is only part of the cache key, so a changed file is read again."""
     with open(file, "rb") as opened:
@@ -184,9 +184,9 @@ def describe_misuse(certificates: Sequence[Certificate], use: str) -> str:
     return ""
 
 
-def is_covered(host: str, names: Sequence[str]) -> bool:
+def is_covered(host: str, names: Collection[str]) -> bool:
     """Return whether one of a certificate's `names` is valid for `host`; for "*.NAME", for any host below NAME."""
-    host = host.lower().rstrip(".")
+    host = normalize_host_name(host)
     if host.startswith("*"):
         return any(name.endswith(host[1:]) for name in names)
     is_address = ":" in host or host.replace(".", "").isdigit()

@@ -13,6 +13,7 @@ import select
 from typing import TYPE_CHECKING
 
 from kubevip_dataplane._tcp.connection import FIRST_BYTES, Connection
+from kubevip_keeper.tls import normalize_host_name
 
 if TYPE_CHECKING:
     from kubevip_dataplane.worker import End, Target
@@ -77,7 +78,7 @@ def _server_name(hello: bytes) -> str:
         extension, at = _vector(extensions, at + 2, 2)
         if kind == b"\0\0" and extension[2:3] == b"\0":  # server_name, whose first entry is a host_name
             name, _ = _vector(extension, 3, 2)
-            return name.decode("ascii", "replace").lower().removesuffix(".")
+            return normalize_host_name(name.decode("ascii", "replace"))
     return ""
 
 

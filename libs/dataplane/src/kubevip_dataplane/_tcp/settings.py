@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Literal
 
 from kubevip_dataplane.worker import Settings
+from kubevip_keeper.tls import normalize_host_name
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -28,7 +29,7 @@ class ServerNames:
             if route["serverName"] is None:
                 self._default = backends
             else:
-                self._backends[route["serverName"].lower()] = backends
+                self._backends[normalize_host_name(route["serverName"])] = backends
         lengths = {len(it) - 1 for it in self._backends if it.startswith("*") and it != "*"}
         self._suffix_lengths = sorted(lengths, reverse=True)
 

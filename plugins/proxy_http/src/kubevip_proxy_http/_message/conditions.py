@@ -11,6 +11,7 @@ import re
 from typing import TYPE_CHECKING
 
 from kubevip_dataplane.patterns import Pattern
+from kubevip_keeper.tls import normalize_host_name
 from kubevip_proxy_http._message.paths import encode_path, normalize_escapes, read_loosely
 
 if TYPE_CHECKING:
@@ -88,7 +89,7 @@ class Matcher:
     __slots__ = ("_loose_path", "_of_host", "_of_others", "_of_path", "anchors", "host", "path")
 
     def __init__(self, host: str, path: str, conditions: Sequence[Condition] = ()) -> None:
-        self.host = host.lower().removesuffix(".").encode()
+        self.host = normalize_host_name(host).encode()
         self.path = normalize_escapes(encode_path(path.rstrip("/")))
         self._loose_path = read_loosely(self.path)
         self._of_host = [it for it in conditions if it.part == "host"]

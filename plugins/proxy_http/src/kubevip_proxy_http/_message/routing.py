@@ -16,6 +16,7 @@ import re
 from typing import TYPE_CHECKING, NamedTuple
 
 from kubevip_dataplane.patterns import Pattern, SearchTimeoutError
+from kubevip_keeper.tls import normalize_host_name
 from kubevip_proxy_http._message.conditions import Matcher
 from kubevip_proxy_http._message.grammar import Refused
 from kubevip_proxy_http._message.paths import (
@@ -154,7 +155,7 @@ class Route:
 
         def restore(found: re.Match[bytes]) -> bytes:
             _, _, authority, path = found.groups()
-            is_ours = authority is None or _name_of(authority).lower() == _name_of(host).lower()
+            is_ours = authority is None or _normalize_host(authority) == _normalize_host(host)
             # A backend that knows its public path writes that itself.
             is_public = len(public_path) > len(prefix) and is_below(path, public_path)
             if not is_ours or is_public or not is_below(path, prefix):
@@ -271,7 +272,7 @@ class Routes:
 
     def _find_host_routes(self, host: bytes) -> _HostRoutes:
         """Return the routes that match the header `Host`, and cache them."""
-        name = _name_of(normalize_escapes(host) if b"%" in host else host).lower().removesuffix(b".")
+        name = _normalize_host(normalize_escapes(host) if b"%" in host else host)
         routes = tuple(route for route in self._routes if route.matcher.fits_host(host, name))
         if len(self._by_host) >= MAX_HOSTS:
             self._by_host = {}
@@ -310,6 +311,11 @@ def _forbidden() -> Refused:
 def _name_of(host: bytes) -> bytes:
     """Return a `Host` without its port."""
     return host[: host.find(b"]") + 1] if host[:1] == b"[" else host.partition(b":")[0]
+
+
+def _normalize_host(host: bytes) -> bytes:
+    """Return a `Host` as routes compare it."""
+    return normalize_host_name(_name_of(host).decode("latin-1")).encode("latin-1")
 
 
 def _precedence(route: Route) -> tuple[int, int, int]:

@@ -11,6 +11,7 @@ import re
 from typing import TYPE_CHECKING
 
 from kubevip_dataplane.pem import key_of
+from kubevip_keeper.tls import normalize_host_name
 
 if TYPE_CHECKING:
     from ssl import SSLContext, SSLSession
@@ -67,7 +68,7 @@ class BackendTls:
         if not tls.get("serverNameFromHost"):
             return ""
         found = _find_host_name(request, 0, request.find(b"\r\n\r\n") + 1)
-        return str(tls["serverName"] or target.name) if found is None else found[1].decode().lower()
+        return str(tls["serverName"] or target.name) if found is None else normalize_host_name(found[1].decode())
 
     def context_of(self, target: Target) -> SSLContext:
         """Return the TLS context for `target`.
