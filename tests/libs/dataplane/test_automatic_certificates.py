@@ -10,10 +10,12 @@ from anyio import create_task_group
 from tests.support.certificates import Authority
 from tests.support.waiting import until
 
+from kubevip_dataplane import certificates as contexts
 from kubevip_dataplane._control import files as module
-from kubevip_dataplane.certificates import Certificates, read_identity
+from kubevip_dataplane.certificates import Certificates
 from kubevip_dataplane.options import WorkerTls
 from kubevip_dataplane.pem import AUTOMATIC, key_of, pair_up
+from kubevip_dataplane.server_names import read_identity
 
 
 @pytest.mark.anyio
@@ -57,7 +59,7 @@ def test_poll_sees_a_rename_but_examines_no_file(tmp_path, monkeypatch, name):
     unfinished = authority.issue(name).rename(directory / f"{name}.pem.new")
     files = module.Files(state_dir=tmp_path)
     examined = []
-    monkeypatch.setattr(module, "_stamp", examined.append)  # as if everything happened in one tick of the clock
+    monkeypatch.setattr(module, "stamp_file", examined.append)  # as if everything happened in one tick of the clock
     files._snapshots = files._read_all([AUTOMATIC])
 
     finished = unfinished.rename(directory / f"{name}.pem")
@@ -71,8 +73,8 @@ def test_worker_loads_a_certificate_for_its_first_client(tmp_path, monkeypatch):
     contents = {key_of(AUTOMATIC): [authority.issue(f"{name}.org").read_text() for name in "aabbcc"]}
     wire = WorkerTls(automatic_certificates=True).wire()
     loaded = []
-    load = Certificates._load
-    monkeypatch.setattr(Certificates, "_load", lambda *arguments: loaded.append(load(*arguments)) or loaded[-1])
+    load = contexts._build_context
+    monkeypatch.setattr(contexts, "_build_context", lambda *arguments: loaded.append(load(*arguments)) or loaded[-1])
 
     first = Certificates(wire, contents, None, is_http=True)
     assert loaded == [first.context]

@@ -4,9 +4,9 @@ import pytest
 from tests.support.certificates import Authority
 
 from kubevip import LoadBalancer, Severity
-from kubevip_dataplane.certificates import Identity, assign_names
 from kubevip_dataplane.description import find_tls_problems
 from kubevip_dataplane.options import Certificate, WorkerTls
+from kubevip_dataplane.server_names import Identity, assign_names
 
 
 def test_name_gets_its_first_certificate_of_each_key_type():

@@ -5,6 +5,7 @@ from ipaddress import IPv4Network
 import pytest
 from tests.support.proxies.http_bench import HttpBench
 
+from kubevip_dataplane.options import WorkerTls
 from kubevip_proxy_http._config import HttpOptions, wire_options
 
 PATH = b"/.well-known/acme-challenge/"
@@ -43,3 +44,8 @@ def test_challenge_needs_the_key_and_ends_with_its_file(make_bench, challenge):
     challenge.unlink()
     assert fetch(bench, PATH + b"token")[0] == 301
     assert fetch(bench, PATH)[0] == 301
+
+
+def test_port_with_automatic_certificates_answers_too():
+    options = HttpOptions(tls=WorkerTls(automatic_certificates=True))
+    assert wire_options(options, 1, "file")["challengeFile"] == "file"

@@ -218,6 +218,7 @@ async def test_route_has_its_own_timeout_and_fields(tmp_path):
     [
         ("/", b"/login?a", b"/app/login?a"),
         ("/", b"http://shop.test:80/", b"http://shop.test:80/app/"),
+        ("/", b"http://Shop.test./", b"http://Shop.test./app/"),
         ("/", b"/app/login", b"/app/login"),
         ("/", b"https://other.test/login", b"https://other.test/login"),
         ("/", b"//other.test/login", b"//other.test/login"),

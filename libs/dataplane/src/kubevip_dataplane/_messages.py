@@ -15,6 +15,9 @@ control -> worker
 `edit`                id, options, and the fields of `backends`: both apply at once, and no connection ends
 `close`               id, drain: stop listening, and end connections after `drain`. A second `close` moves that end.
                       With keepsIdle, an idle HTTP connection stays open for one more request
+`file`                key, items, isLast: a part of the content of some files, as `_file_transfer.py` describes it. The
+                      `pem` of later options lists such keys
+`forget_files`        keys: no further options will list them
 `ping`                no fields: the worker has to answer
 worker -> control
 `health`              id, connections, waiting, down ({key: reason}), problem, and since it was opened accepted
@@ -37,9 +40,7 @@ import json
 import struct
 from typing import Any, cast
 
-from kubevip_dataplane.pem import AUTOMATIC, key_of
-
-#: Longest message that is accepted; 4,000 backends take about 400 KiB, and 1,000 certificates 6 MiB.
+#: Longest message that is accepted; 4,000 backends take about 400 KiB.
 LIMIT_BYTES = 16 << 20
 
 _LENGTH = struct.Struct("!I")
@@ -96,37 +97,6 @@ class Decoder:
             start = end
         del self._rest[:start]
         return messages
-
-
-class LastCertificates:
-    """The automatic certificates that a connection has carried last. Each end of the connection has such an object.
-
-    All listeners share these certificates, and they may take megabytes. So null stands for "the same as last time".
-    """
-
-    _KEY = key_of(AUTOMATIC)
-
-    def __init__(self) -> None:
-        self._texts: list[str] | None = None
-
-    def leave_out(self, message: Message) -> Message:
-        """Return a message to send, without the certificates if the worker has them."""
-        contents = message.get("options", {}).get("pem", {})
-        if self._KEY not in contents:
-            return message
-        if contents[self._KEY] is not self._texts:
-            self._texts = contents[self._KEY]
-            return message
-        return message | {"options": message["options"] | {"pem": contents | {self._KEY: None}}}
-
-    def put_back(self, message: Message) -> None:
-        """Complete a received message."""
-        contents = message.get("options", {}).get("pem", {})
-        if self._KEY not in contents:
-            return
-        if contents[self._KEY] is None:
-            contents[self._KEY] = self._texts
-        self._texts = contents[self._KEY]
 
 
 def _parse(body: bytes) -> Message:

@@ -1,7 +1,7 @@
-"""Selects a listener's server certificate by the name that a client asks for (SNI), and builds the TLS contexts.
+"""Builds the TLS contexts with which a worker process terminates TLS, and selects one by the client's server name.
 
-Worker processes use `Certificates` to terminate TLS. `kubevip check` uses the same selection to warn about a
-certificate that no client can get.
+A load balancer on eight addresses has eight listeners, and may have thousands of certificates. So the listeners share
+the index of the names, and the contexts of the sites. A listener owns only the context that handshakes begin with.
 
 Standard library only; imported only where something is encrypted, because `ssl` takes 6 MB.
 """
@@ -10,12 +10,12 @@ from __future__ import annotations
 
 import ssl
 from contextlib import suppress
-from functools import lru_cache
 from typing import TYPE_CHECKING, NamedTuple
+from weakref import WeakValueDictionary
 
-from kubevip_dataplane.pem import AUTOMATIC, DIRECTORY, key_of, opened, pair_up
+from kubevip_dataplane.pem import AUTOMATIC, DIRECTORY, key_of, opened, pair_up, with_ciphers
+from kubevip_dataplane.server_names import NameIndex, read_identity
 from kubevip_keeper.tls import make_tls_context, normalize_host_name
-from kubevip_keeper.x509 import read_certificates
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -24,48 +24,75 @@ if TYPE_CHECKING:
     from kubevip_dataplane.pem import Contents
     from kubevip_dataplane.tls import TlsSocket
 
-__all__ = ["Certificates", "Identity", "assign_names", "read_identity"]
+__all__ = ["Certificates"]
+
+#: How many sites keep their TLS context in a worker. Each takes about 25 kB, and a millisecond to build again.
+MAX_CONTEXTS = 4096
 
 #: The texts of the certificates that serve one name, each with its key.
 _Pairs = tuple[tuple[str, ...], ...]
 
 
-class Identity(NamedTuple):
-    """What the server selects a certificate by: its DNS names in lower case, and the OID of its key algorithm."""
+class _Settings(NamedTuple):
+    """All that a TLS context depends on, apart from its certificates."""
 
-    names: Sequence[str]
-    key_type: bytes
+    client_cas: tuple[str, ...] | None  #: the text of the CA file; empty if it has never been valid
+    requires_client_certificate: bool
+    min_version: str
+    ciphers: str | None
+    alpn: tuple[str, ...]
+    is_http: bool
 
 
-def assign_names(identities: Sequence[Identity]) -> dict[str, tuple[int, ...]]:
-    """Return the indexes of the certificates that serve each name; under "", those for all other names.
+class _Catalog:
+    """The certificates of some files and directories, by name.
 
-    A name gets its first certificate of each key type, and the client's ciphers decide among these. All other names get
-    the first certificate, together with those that serve its first name.
+    :param sources: the texts of each, in which certificates alternate with their keys.
     """
-    by_name: dict[str, dict[bytes, int]] = {}
-    for index, identity in enumerate(identities):
-        for name in identity.names:
-            by_name.setdefault(name, {}).setdefault(identity.key_type, index)
 
-    assigned: dict[str, tuple[int, ...]] = {}
-    for name, by_key_type in by_name.items():
-        of_wildcard = by_name.get(_wildcard_of(name), {})  # these add the key types that the name lacks
-        assigned[name] = tuple((of_wildcard | by_key_type).values())
-    if identities:
-        default_names = identities[0].names
-        assigned[""] = assigned[default_names[0]] if default_names else (0,)
-    return assigned
+    def __init__(self, sources: Sequence[Sequence[str]]) -> None:
+        self._sources = sources  # while they exist, their ids identify this object
+        self._pairs = [pair for texts in sources for pair in pair_up(texts)]
+        self._index = NameIndex([read_identity(text) for text, _ in self._pairs])
+        self.default: _Pairs = tuple(self._pairs[it] for it in self._index.default)
+        self._contexts: dict[tuple[_Settings, _Pairs], ssl.SSLContext] = {}  # the last one that was used is last
+
+    def inherit_contexts(self, before: _Catalog) -> None:
+        """Keep the contexts of the certificates that have not changed."""
+        present = set(self._pairs)
+        self._contexts = {key: it for key, it in before._contexts.items() if present.issuperset(key[1])}
+
+    def find_context(self, settings: _Settings, pairs: _Pairs) -> ssl.SSLContext:
+        """Return the context of a site. It is built on demand, because a thousand would take seconds."""
+        key = settings, pairs
+        context = self._contexts.pop(key, None) or _build_context(settings, pairs)
+        self._contexts[key] = context
+        if len(self._contexts) > MAX_CONTEXTS:
+            del self._contexts[next(iter(self._contexts))]
+        return context
+
+    def find(self, name: str) -> _Pairs:
+        return tuple(self._pairs[it] for it in self._index.find(name))
 
 
-def _wildcard_of(name: str) -> str:
-    return "*." + name.partition(".")[2]
+_catalogs = WeakValueDictionary[tuple[int, ...], _Catalog]()
+
+
+def _find_catalog(sources: Sequence[Sequence[str]], before: _Catalog | None) -> _Catalog:
+    key = tuple(map(id, sources))
+    catalog = _catalogs.get(key)
+    if catalog is None:
+        catalog = _Catalog(sources)
+        _catalogs[key] = catalog
+        if before is not None:
+            catalog.inherit_contexts(before)
+    return catalog
 
 
 class _Callback:
     """OpenSSL calls this on a ClientHello.
 
-    All TLS contexts of a listener share one, so that none keeps the listener's previous certificates in memory.
+    All versions of a listener's context share one, so that none keeps the listener's previous certificates in memory.
     """
 
     certificates: Certificates
@@ -80,90 +107,68 @@ class Certificates:
     A certificate whose files have never been valid is skipped. If the client CA file is invalid, no client is served.
 
     :param wire: `certificates`, each a pair of files, and the other keys of `tls`.
-    :param before: the previous certificates. Unchanged ones keep their TLS contexts, so clients can resume sessions.
+    :param before: the previous certificates. While the default is the same, clients can resume their sessions.
     :param is_http: whether clients speak HTTP/1.1. With any other protocol they may end without close_notify.
     """
 
     def __init__(self, wire: Message, contents: Contents, before: Certificates | None, *, is_http: bool) -> None:
-        self._ca_file: str | None = wire["clientCaFile"]
-        self._requires_client_certificate = bool(wire["isClientCertificateNeeded"])
-        self._is_http = is_http
-        self._min_version = wire["leastVersion"]
-        self._ciphers = wire["ciphers"]
-        self._alpn: tuple[str, ...] = ("http/1.1",) if is_http else tuple(wire.get("alpn", ()))
-        self._contents = contents
+        ca_file = wire["clientCaFile"]
+        self._settings = _Settings(
+            client_cas=None if ca_file is None else tuple(contents.get(key_of([ca_file]), ())),
+            requires_client_certificate=bool(wire["isClientCertificateNeeded"]),
+            min_version=wire["leastVersion"],
+            ciphers=wire["ciphers"],
+            alpn=("http/1.1",) if is_http else tuple(wire.get("alpn", ())),
+            is_http=is_http,
+        )
+        # `contents` has the automatic certificates only if this listener uses them.
+        named = (*wire["certificates"], (DIRECTORY, wire["folder"] or ""), AUTOMATIC)
+        sources = [texts for files in named if (texts := contents.get(key_of(with_ciphers(files, wire["ciphers"]))))]
+        self._catalog: _Catalog = _find_catalog(
+            [] if self._settings.client_cas == () else sources, before and before._catalog
+        )
 
-        ca_bundle = None if self._ca_file is None else tuple(contents.get(key_of([self._ca_file]), ()))
-        pairs = [tuple(texts) for files in wire["certificates"] if (texts := contents.get(key_of(files)))]
-        pairs += pair_up(contents.get(key_of((DIRECTORY, wire["folder"] or "")), []))
-        pairs += pair_up(contents.get(key_of(AUTOMATIC), []))  # `contents` has them only if this listener uses them
-        if ca_bundle == ():
-            pairs = []
-
-        assigned = assign_names([read_identity(text) for text, _ in pairs])
-        self._by_name = {name: tuple(pairs[index] for index in indexes) for name, indexes in assigned.items()}
-
-        self._settings = (ca_bundle, self._requires_client_certificate, self._min_version, self._ciphers, self._alpn)
-        self._contexts: dict[_Pairs, ssl.SSLContext] = {}
-        if before is not None and before._settings == self._settings:
-            self._contexts = {it: before._contexts[it] for it in before._contexts.keys() & self._by_name.values()}
         self._callback: _Callback = _Callback() if before is None else before._callback
         self._callback.certificates = self
-        self.context = self._find_context(self._by_name[""]) if self._by_name else None
+        self.context: ssl.SSLContext | None = None
         """The TLS context that a handshake begins with; None: there is no usable certificate."""
-
-    def _find_context(self, pairs: _Pairs) -> ssl.SSLContext:
-        """Return the context of some certificates. It is built on demand, because a thousand would take seconds."""
-        if pairs not in self._contexts:
-            context = self._load(pairs, self._contents)
-            context.sni_callback = self._callback  # type: ignore[assignment]  # it gets the owner of the connection
-            self._contexts[pairs] = context
-        return self._contexts[pairs]
-
-    def _load(self, pairs: Sequence[Sequence[str]], contents: Contents) -> ssl.SSLContext:
-        """Build a TLS context from the texts of certificates and their keys."""
-        if self._ca_file is None:
-            context = make_tls_context(is_server=True)
-        else:
-            with opened([self._ca_file], contents) as (ca_bundle,):
-                context = make_tls_context(ca_file=ca_bundle, is_server=True)
-            context.verify_mode = ssl.CERT_REQUIRED if self._requires_client_certificate else ssl.CERT_OPTIONAL
-        if self._min_version == "1.3":
-            context.minimum_version = ssl.TLSVersion.TLSv1_3
-        if self._ciphers is not None:
-            with suppress(ssl.SSLError):  # `kubevip check` has refused unknown ones; a worker must not end for them
-                context.set_ciphers(self._ciphers)
-        for texts in pairs:  # OpenSSL keeps one chain for each key type
-            with opened(["pair"], {"pair": texts}) as (cert_file, key_file):
-                context.load_cert_chain(cert_file, key_file)
-        if self._alpn:
-            context.set_alpn_protocols(self._alpn)
-        if not self._is_http:
-            context.options |= getattr(ssl, "OP_IGNORE_UNEXPECTED_EOF", 0)  # OpenSSL 3 has it
-        return context
+        default = self._catalog.default
+        if before is not None and (before._settings, before._catalog.default) == (self._settings, default):
+            self.context = before.context
+        elif default:
+            self.context = _build_context(self._settings, default)
+            self.context.sni_callback = self._callback  # type: ignore[assignment]  # it gets the connection's owner
 
     def choose(self, connection: TlsSocket, name: str | None) -> int | None:
         """Switch a handshake to the context for the server name, or return an alert."""
         if name:
-            connection.server_name = name = normalize_host_name(name)
-            found = self._by_name.get(name) or self._by_name.get(_wildcard_of(name))
-            if found is not None:
+            connection.server_name = normalize_host_name(name)
+            found = self._catalog.find(connection.server_name)
+            if found and found != self._catalog.default:
                 try:
-                    connection.context = self._find_context(found)
-                except OSError:  # no descriptor is free
+                    connection.context = self._catalog.find_context(self._settings, found)
+                except OSError:  # no descriptor is free; the control process sends no certificate that OpenSSL refuses
                     return ssl.ALERT_DESCRIPTION_INTERNAL_ERROR
         return None
 
 
-def read_identity(pem: str) -> Identity:
-    """Return the identity of the first certificate in a PEM file. Wildcard names are returned unchanged."""
-    first, end, _ = pem.partition("-----END CERTIFICATE-----")
-    return _parse_identity(first + end)
-
-
-@lru_cache(maxsize=4096)  # each listener needs all of them again after each change
-def _parse_identity(pem: str) -> Identity:
-    certificates = read_certificates(pem)
-    if not certificates:
-        return Identity((), b"")
-    return Identity(list(certificates[0].names), certificates[0].key_type)
+def _build_context(settings: _Settings, pairs: _Pairs) -> ssl.SSLContext:
+    if settings.client_cas is None:
+        context = make_tls_context(is_server=True)
+    else:
+        with opened(["cas"], {"cas": settings.client_cas}) as (ca_bundle,):
+            context = make_tls_context(ca_file=ca_bundle, is_server=True)
+        context.verify_mode = ssl.CERT_REQUIRED if settings.requires_client_certificate else ssl.CERT_OPTIONAL
+    if settings.min_version == "1.3":
+        context.minimum_version = ssl.TLSVersion.TLSv1_3
+    if settings.ciphers is not None:
+        with suppress(ssl.SSLError):  # `kubevip check` has refused unknown ones; a worker must not end for them
+            context.set_ciphers(settings.ciphers)
+    for texts in pairs:  # OpenSSL keeps one chain for each key type
+        with opened(["pair"], {"pair": texts}) as (cert_file, key_file):
+            context.load_cert_chain(cert_file, key_file)
+    if settings.alpn:
+        context.set_alpn_protocols(settings.alpn)
+    if not settings.is_http:
+        context.options |= getattr(ssl, "OP_IGNORE_UNEXPECTED_EOF", 0)  # OpenSSL 3 has it
+    return context

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Literal
 
 from kubevip import BackendCheck, Description, Opening, Severity
 from kubevip_dataplane.options import BackendOptions, WorkerTls, path_of
-from kubevip_dataplane.pem import AUTOMATIC, list_directory, read_pem, read_text
+from kubevip_dataplane.pem import AUTOMATIC, MAX_CERTIFICATES, list_directory, read_pem, read_text, split_ciphers
 from kubevip_keeper.tls import list_ciphers
 
 if TYPE_CHECKING:
@@ -126,7 +126,7 @@ def find_broken_files(
 ) -> Iterator[Problem]:
     """Read the files that the keys in `section` name, and yield a problem for each that TLS cannot use."""
     for path, files in named:
-        if files == AUTOMATIC:  # they need not exist yet
+        if split_ciphers(files)[0] == AUTOMATIC:  # they need not exist yet
             continue
         try:
             read_pem(files)
@@ -139,7 +139,7 @@ def find_tls_problems(balancer: LoadBalancer, section: str, tls: FrontTls | None
     """Yield a warning for each certificate that no client can get, and an error for unknown ciphers."""
     if tls is None:
         return
-    from kubevip_dataplane.certificates import assign_names, read_identity
+    from kubevip_dataplane.server_names import assign_names, read_identity
 
     readable = [*_read_certificates(tls)]
     identities = [read_identity(text) for _, _, text in readable]
@@ -166,7 +166,7 @@ def _read_certificates(tls: FrontTls) -> Iterator[tuple[Sequence[str | int], str
     named += [(("certificates", index), str(it.cert_file)) for index, it in enumerate(tls.certificates)]
     if isinstance(tls, WorkerTls) and tls.certificate_folder is not None:
         with suppress(OSError):
-            in_directory = [files[0] for files in list_directory(str(tls.certificate_folder))]
+            in_directory = [files[0] for files in list_directory(str(tls.certificate_folder))[:MAX_CERTIFICATES]]
             listed = {file for _, file in named}  # a file of the directory is listed to make it the default
             named += [(("certificateDirectory",), file) for file in in_directory if file not in listed]
     for path, file in named:

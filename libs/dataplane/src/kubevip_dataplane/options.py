@@ -296,7 +296,8 @@ class FrontTls:
     """
     automatic_certificates: UsesAutomaticCertificates = False
     """If true, the load balancer also serves the certificates that the agent `acme` gets. The port opens even while
-    there is no certificate yet. If a listed certificate covers the same name, clients may get either of the two.
+    there is no certificate yet. With HTTP-01, clients then get a self-signed one. If a listed certificate covers the
+    same name, clients may get either of the two.
     """
     client_ca_file: CaFile | None = None
     """A PEM file with the CAs that may sign client certificates. This key turns on client certificates (mutual TLS). By
@@ -337,11 +338,12 @@ class WorkerTls(FrontTls):
     )
     """A directory with further server certificates. kubevip uses its files `*.pem` and `*.crt` in the order of their
     names, after those in `certificates`. The private key for `shop.crt` may be in the same file, in `shop.crt.key` or
-    in `shop.key`.
+    in `shop.key`. The directory may have 20,000 certificates, with 200,000 names and 128 MiB in total.
     """
     ciphers: str | None = None
     """The ciphers that clients may use with TLS 1.2, as an OpenSSL cipher list. By default kubevip accepts only
-    ciphers with forward secrecy (ECDHE), with AES or ChaCha20, and without SHA-1.
+    ciphers with forward secrecy (ECDHE), with AES or ChaCha20, and without SHA-1. A certificate that is too weak for a
+    `@SECLEVEL` in the list is not served, and `kubevip check` and `kubevip status` name its file.
     """
 
     def __attrs_post_init__(self) -> None:
@@ -402,17 +404,22 @@ class BackendTls:
 
 def find_pem_files(front: FrontTls | None, back: BackendTls) -> Iterator[tuple[tuple[str | int, ...], PemFiles]]:
     """Yield the files that `tls` and `backendTls` name, each with its path in the configuration."""
-    from kubevip_dataplane.pem import AUTOMATIC, DIRECTORY  # late, to keep the start of every command fast
+    from kubevip_dataplane.pem import (  # late, to keep the start of every command fast
+        AUTOMATIC,
+        DIRECTORY,
+        with_ciphers,
+    )
 
     if front is not None:
+        ciphers = front.ciphers if isinstance(front, WorkerTls) else None
         for index, certificate in enumerate(front.certificates):
-            yield ("tls", "certificates", index), certificate.files
+            yield ("tls", "certificates", index), with_ciphers(certificate.files, ciphers)
         if front.automatic_certificates:
-            yield ("tls", "automaticCertificates"), AUTOMATIC
+            yield ("tls", "automaticCertificates"), with_ciphers(AUTOMATIC, ciphers)
         if front.client_ca_file is not None:
             yield ("tls", "clientCaFile"), (str(front.client_ca_file),)
         if isinstance(front, WorkerTls) and front.certificate_folder is not None:
-            yield ("tls", "certificateDirectory"), (DIRECTORY, str(front.certificate_folder))
+            yield ("tls", "certificateDirectory"), with_ciphers((DIRECTORY, str(front.certificate_folder)), ciphers)
     if back.ca_file is not None:
         yield ("backendTls", "caFile"), (str(back.ca_file),)
     if back.cert_file is not None:

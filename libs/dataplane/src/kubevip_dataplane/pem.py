@@ -9,14 +9,14 @@ from __future__ import annotations
 
 import os
 import stat
-from contextlib import ExitStack, contextmanager
-from typing import TYPE_CHECKING
+from contextlib import ExitStack, contextmanager, suppress
+from typing import TYPE_CHECKING, NamedTuple
 
 from kubevip_keeper.memory import open_memory
 from kubevip_keeper.tls import AUTOMATIC_DIRECTORY, make_tls_context
 
 if TYPE_CHECKING:
-    from collections.abc import Container, Generator, Mapping, Sequence
+    from collections.abc import Generator, Mapping, Sequence
 
 __all__ = ["DIRECTORY", "PLAIN", "Contents", "PemError", "PemFiles", "key_of", "opened", "read_pem", "read_text"]
 
@@ -29,9 +29,16 @@ PemFiles = tuple[str, ...]
 DIRECTORY = "folder:"
 PLAIN = "plain:"
 
+#: This marker and a cipher list come before the files of server certificates that have to suit that list.
+_CIPHERS = "ciphers:"
+
 #: Stands for the automatic certificates in the state directory. Its texts are like those of a DIRECTORY, but there may
 #: be none.
 AUTOMATIC: PemFiles = ("automatic certificates",)
+
+#: The name in `Host.shared` under which an agent offers a self-signed certificate without a DNS name, and its key, as
+#: `pem`. It stands in for the automatic certificates while there is none, because a CA may be redirected to HTTPS.
+SHARED_SELF_SIGNED = "self-signed certificate"
 
 #: The file in the state directory that has the answer to the current HTTP-01 challenge, while there is one.
 CHALLENGE_FILE = f"{AUTOMATIC_DIRECTORY}/acme/challenge"
@@ -42,19 +49,45 @@ Contents = dict[str, list[str]]
 #: The longest file. All CAs that a distribution trusts take a quarter of this.
 MAX_BYTES = 1 << 20
 
+#: The limits of one directory. Each worker keeps all its texts and names in memory.
+MAX_CERTIFICATES = 20_000
+MAX_DIRECTORY_BYTES = 128 << 20
+MAX_NAMES = 200_000
+
+#: The hashes of the texts that OpenSSL has accepted. That takes a millisecond each, and every reload asks again.
+_accepted: set[bytes] = set()
+_MAX_ACCEPTED = 5 * MAX_CERTIFICATES
+
 
 class PemError(OSError):
     """A file is readable but invalid. `filename` names the file, and `strerror` says what is wrong."""
 
     def __init__(self, reason: str, file: str) -> None:
         super().__init__(None, reason, file)
-        self.usable: list[str] | None = None
-        """For a directory: the texts of its valid certificates."""
 
 
 def key_of(files: Sequence[str]) -> str:
     """Return the key of `files` in `Contents`."""
     return "\0".join(files)
+
+
+def with_ciphers(files: Sequence[str], ciphers: str | None) -> PemFiles:
+    """Return the `PemFiles` for the certificates of a server with these ciphers, whose level may refuse a key."""
+    return (_CIPHERS, ciphers, *files) if ciphers and "@SECLEVEL" in ciphers else tuple(files)
+
+
+def split_ciphers(files: Sequence[str]) -> tuple[PemFiles, str | None]:
+    """Return the arguments of `with_ciphers`."""
+    return (tuple(files[2:]), files[1]) if files[0] == _CIPHERS else (tuple(files), None)
+
+
+def stamp_file(file: str) -> tuple[int, ...]:
+    """Return a value that changes with the content or the permissions of a file."""
+    try:
+        status = os.stat(file)
+    except OSError:
+        return ()
+    return status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
 
 
 def read_text(file: str) -> str:
@@ -71,34 +104,49 @@ def read_text(file: str) -> str:
     return data.decode("latin-1")
 
 
-def read_pem(files: Sequence[str], valid: Container[tuple[str, ...]] = ()) -> list[str]:
+def read_pem(files: Sequence[str]) -> list[str]:
     """Return the texts of `files`, after OpenSSL has accepted them. Blocks.
 
-    :param valid: certificates with their keys that OpenSSL has accepted before. Each takes a millisecond to examine.
     :raises OSError: naming the file that cannot be used.
     """
-    if files[0] == DIRECTORY:
-        texts = read_directory(files[1], valid)
-        if not texts:
-            raise PemError("it has no file *.pem or *.crt", files[1])
-        return texts
+    files, ciphers = split_ciphers(files)
     if files[0] == PLAIN:
         return [read_text(files[1])]
+    if files[0] == DIRECTORY:
+        texts, error = CertificateDirectory(files[1], ciphers).read(stops_at_error=True)
+        if error is not None:
+            raise error
+        return texts
 
+    from hashlib import sha256  # it loads OpenSSL
+
+    by_file = {it: read_text(it).encode("ascii", "ignore").decode() for it in set(files)}  # comments have any encoding
+    texts = [by_file[file] for file in files]
+    digest = sha256(key_of([ciphers or "", *texts]).encode()).digest()
+    if digest not in _accepted:
+        _validate(files, texts, ciphers)
+        if len(_accepted) >= _MAX_ACCEPTED:
+            _accepted.clear()
+        _accepted.add(digest)
+    return texts
+
+
+def _validate(files: PemFiles, texts: list[str], ciphers: str | None) -> None:
+    """Raise `PemError` unless OpenSSL accepts the texts of a CA file, or of a certificate and its key."""
     import ssl  # it takes 6 MB, which a node without TLS saves
 
     def refuse_password() -> bytes:  # without this OpenSSL would ask on the terminal
         raise PemError("the key is encrypted; store it without a password", files[-1])
 
-    texts = [read_text(file).encode("ascii", "ignore").decode() for file in files]  # comments may have any encoding
-    if tuple(texts) in valid:
-        return texts
     if "CERTIFICATE-----" not in texts[0]:
         raise PemError("it has no certificate in PEM", files[0])
     if len(files) > 1 and "PRIVATE KEY-----" not in texts[1]:
         raise PemError("it has no private key in PEM", files[1])
 
     context = make_tls_context(is_server=True)  # its security level decides which keys are too short
+    if ciphers is not None:
+        with suppress(ssl.SSLError):  # `kubevip check` reports unknown ciphers
+            context.set_ciphers(ciphers)
     try:
         with opened(files, {key_of(files): texts}) as copies:
             if len(copies) == 1:
@@ -109,8 +157,9 @@ def read_pem(files: Sequence[str], valid: Container[tuple[str, ...]] = ()) -> li
         if error.reason in ("KEY_VALUES_MISMATCH", "NO_CERTIFICATE_ASSIGNED"):
             raise PemError(f"its key is not that of the certificate in {files[0]}", files[-1]) from error
         reason = error.reason.lower().replace("_", " ") if error.reason else "its PEM is damaged"
+        if ciphers is not None and reason.endswith(("too small", "too weak")):
+            reason += " for the security level in `ciphers`"
         raise PemError(reason, " or ".join(dict.fromkeys(files))) from error
-    return texts
 
 
 def list_directory(directory: str) -> list[PemFiles]:
@@ -126,19 +175,77 @@ def list_directory(directory: str) -> list[PemFiles]:
     return found
 
 
-def read_directory(directory: str, valid: Container[tuple[str, ...]] = ()) -> list[str]:
-    """Return the texts of all certificates and keys in `directory`. An error still carries the valid texts."""
-    texts: list[str] = []
-    failure = None
-    for files in list_directory(directory):
+class _Entry(NamedTuple):
+    """The last valid content of one certificate in a directory."""
+
+    stamp: object
+    texts: list[str]
+    size: int
+    name_count: int
+
+
+class CertificateDirectory:
+    """Reads the certificates in a directory. Each further `read` opens only the files that have changed."""
+
+    def __init__(self, path: str, ciphers: str | None = None) -> None:
+        self._path = path
+        self._ciphers = ciphers
+        self._entries: dict[str, _Entry] = {}  # by the file of the certificate
+
+    def read(self, *, stops_at_error: bool = False, may_be_empty: bool = False) -> tuple[list[str], OSError | None]:
+        """Return each usable certificate followed by its key, and the first error. Blocks.
+
+        A file that has become invalid keeps its last valid content, and holds up no other. Past a limit, the files
+        that were usable before have priority.
+        """
         try:
-            texts += read_pem(files, valid)
+            listed = list_directory(self._path)
+            if not listed and not may_be_empty:
+                raise PemError("it has no file *.pem or *.crt", self._path)
         except OSError as error:
-            failure = failure or PemError(str(error.strerror), error.filename or files[0])
-    if failure is None:
-        return texts
-    failure.usable = texts or None
-    raise failure
+            return [text for entry in self._entries.values() for text in entry.texts], error
+
+        failure = self._find_excess(len(listed), 0, 0)
+        entries: dict[str, _Entry] = {}
+        size = 0
+        name_count = 0
+        for files in sorted(listed, key=lambda it: it[0] not in self._entries):
+            if failure is not None and stops_at_error:
+                break
+            entry, error = self._read_entry(files)
+            failure = failure or error
+            if entry is not None:
+                size += entry.size
+                name_count += entry.name_count
+                excess = self._find_excess(len(entries) + 1, size, name_count)
+                if excess is not None:
+                    failure = excess
+                    break
+                entries[files[0]] = entry
+        self._entries = {file: entries[file] for file, _ in listed if file in entries}
+        return [text for entry in self._entries.values() for text in entry.texts], failure
+
+    def _read_entry(self, files: PemFiles) -> tuple[_Entry | None, OSError | None]:
+        from kubevip_dataplane.server_names import read_identity
+
+        known = self._entries.get(files[0])
+        stamp = [stamp_file(it) for it in dict.fromkeys(files)]  # first, so that a change during the read is seen later
+        if known is not None and known.stamp == stamp:
+            return known, None
+        try:
+            texts = read_pem(with_ciphers(files, self._ciphers))
+        except OSError as error:
+            return known, PemError(str(error.strerror), error.filename or files[0])
+        return _Entry(stamp, texts, sum(map(len, set(texts))), len(read_identity(texts[0]).names)), None
+
+    def _find_excess(self, count: int, size: int, name_count: int) -> OSError | None:
+        if count > MAX_CERTIFICATES:
+            return PemError(f"it has more than {MAX_CERTIFICATES:,} certificates", self._path)
+        if size > MAX_DIRECTORY_BYTES:
+            return PemError(f"its certificates and keys take more than {MAX_DIRECTORY_BYTES >> 20} MiB", self._path)
+        if name_count > MAX_NAMES:
+            return PemError(f"its certificates have more than {MAX_NAMES:,} names", self._path)
+        return None
 
 
 def pair_up(texts: Sequence[str]) -> list[tuple[str, ...]]:

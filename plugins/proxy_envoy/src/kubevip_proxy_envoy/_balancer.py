@@ -14,8 +14,9 @@ from attrs import evolve
 
 from kubevip import Backend, BackendCheck, Duration, ListenerHealth
 from kubevip_dataplane.paths import Flow
-from kubevip_dataplane.pem import AUTOMATIC, key_of
+from kubevip_dataplane.pem import AUTOMATIC, key_of, pair_up
 from kubevip_dataplane.pool import BackendWatch, HealthReporter
+from kubevip_dataplane.server_names import read_identity
 from kubevip_proxy_envoy._automatic import AutomaticCertificates
 from kubevip_proxy_envoy._backends import BackendConnections, ResponseCounts
 from kubevip_proxy_envoy._settings import Settings, files_of
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping, Sequence
 
     from kubevip import Listener, Serving
+    from kubevip_dataplane.pem import Contents
     from kubevip_dataplane.pool import WorkerPool
     from kubevip_netfilter.sock_diag import End
     from kubevip_proxy_envoy._config import EnvoyOptions
@@ -135,7 +137,7 @@ class Balancer:
         self.responses.replace(known, gone)
         contents = self._pool.files.contents(needed)
         if AUTOMATIC in needed:
-            self._automatic.offer(contents.get(key_of(AUTOMATIC), []), current_time())
+            self._automatic.offer(self._choose_automatic(contents), current_time())
         else:
             self._automatic = AutomaticCertificates()
         settings = Settings(
@@ -153,6 +155,12 @@ class Balancer:
             self.settings = settings
         self._changed()
         self._report_health()
+
+    def _choose_automatic(self, contents: Contents) -> list[str]:
+        """Leave the self-signed certificate out if there is another, because Envoy may prefer it for its key type."""
+        texts = contents.get(key_of(AUTOMATIC), [])
+        has_listed = self._options.tls is not None and bool(self._options.tls.certificates)
+        return [] if has_listed and len(pair_up(texts)) == 1 and not read_identity(texts[0]).names else texts
 
     @property
     def in_use(self) -> set[End]:

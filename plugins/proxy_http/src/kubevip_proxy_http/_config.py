@@ -187,9 +187,10 @@ class HttpOptions(RelayOptions):
     https_port: int = 443
     """The port in the URLs to which `redirectToHttps` redirects."""
     acme_challenges: bool = False
-    """If true, the proxy answers the CA's HTTP-01 challenges for the agent `acme`. Set this key on port 80. Neither
-    routes nor `redirectToHttps` or `sourceRanges` apply to the request of such a challenge. Other requests below
-    `/.well-known/acme-challenge/` are served as usual.
+    """If true, the proxy answers the CA's HTTP-01 challenges for the agent `acme`. Set this key on port 80. With
+    `tls.automaticCertificates`, the proxy answers them without this key. Neither routes nor `redirectToHttps` or
+    `sourceRanges` apply to the request of such a challenge. Other requests below `/.well-known/acme-challenge/` are
+    served as usual.
     """
     request_headers: RequestHeaders = field(factory=RequestHeaders)
     """Changes to the headers of every request. The changes are applied after the proxy has added its own headers, such
@@ -276,6 +277,8 @@ def wire_options(options: HttpOptions, workers: int, challenge_file: str = "") -
     from kubevip_proxy_http._rerouting import Rerouting, list_flows
 
     answers_itself = options.redirect_to_https or options.acme_challenges or any(it.answer for it in options.routes)
+    # A proxy in front may redirect the CA to HTTPS.
+    answers_challenges = options.acme_challenges or (options.tls is not None and options.tls.automatic_certificates)
     names = name_routes([(route.name, route.host + route.path) for route in options.routes])
     rerouting = Rerouting(options.routes, options.request_headers)
     routes = [
@@ -312,7 +315,7 @@ def wire_options(options: HttpOptions, workers: int, challenge_file: str = "") -
         "requestSourceRanges": [str(network) for network in options.source_ranges],
         "redirectToHttps": options.redirect_to_https,
         "needsBackends": not answers_itself,
-        "challengeFile": challenge_file if options.acme_challenges else "",
+        "challengeFile": challenge_file if answers_challenges else "",
         "httpsPort": options.https_port,
         "requestHeaders": _wire_headers(options.request_headers),
         "responseHeaders": _wire_headers(options.response_headers),

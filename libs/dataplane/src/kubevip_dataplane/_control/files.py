@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import logging
 import os
-from contextlib import suppress
+import time
 from typing import TYPE_CHECKING, NamedTuple
 
 from anyio import CapacityLimiter, Event, move_on_after
@@ -20,12 +20,12 @@ from kubevip_dataplane.pem import (
     AUTOMATIC,
     DIRECTORY,
     PLAIN,
-    PemError,
+    CertificateDirectory,
     key_of,
-    list_directory,
     pair_up,
-    read_directory,
     read_pem,
+    split_ciphers,
+    stamp_file,
 )
 from kubevip_keeper.tls import AUTOMATIC_DIRECTORY
 
@@ -33,12 +33,19 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
     from pathlib import Path
 
+    from kubevip import Latest
     from kubevip_dataplane.pem import Contents, PemFiles
 
 logger = logging.getLogger("kubevip.dataplane")
 
 #: How often the files are polled for changes.
 POLL_SECONDS = 1.0
+
+#: The files in a directory are polled less often if there are thousands, unless one is added, renamed or deleted.
+POLL_SECONDS_PER_CERTIFICATE = 0.001
+
+#: How much content an upgrade passes on. All services together have 64 MiB.
+MAX_HANDED_OVER_BYTES = 12 << 20
 
 
 class _Snapshot(NamedTuple):
@@ -54,9 +61,19 @@ class Files:
 
     :param inherited: the content that the previous version of kubevip had. It is used for files that are invalid now.
     :param state_dir: has the automatic certificates.
+    :param self_signed: the value of `SHARED_SELF_SIGNED`.
     """
 
-    def __init__(self, inherited: Contents | None = None, state_dir: Path | None = None) -> None:
+    def __init__(
+        self,
+        inherited: Contents | None = None,
+        state_dir: Path | None = None,
+        self_signed: Latest[Mapping[str, object]] | None = None,
+    ) -> None:
+        self.on_dropped: Callable[[], None] = lambda: None
+        """Called when files have been dropped, because nobody follows them any more."""
+        self._self_signed = self_signed
+        self._directories: dict[PemFiles, _Directory] = {}
         self._automatic_directory = "" if state_dir is None else str(state_dir / AUTOMATIC_DIRECTORY)
         self._inherited = inherited or {}
         # By owner: its files, and its callback.
@@ -87,6 +104,17 @@ class Files:
         snapshots = ((files, self._snapshots.get(files)) for files in (self._snapshots if wanted is None else wanted))
         return {key_of(files): it.texts for files, it in snapshots if it is not None and it.texts is not None}
 
+    def hand_over(self) -> Contents:
+        """Return the content for the next version of kubevip, without large directories."""
+        passed: Contents = {}
+        room = MAX_HANDED_OVER_BYTES
+        for key, texts in self.contents().items():
+            size = sum(map(len, texts))
+            if size <= room:
+                passed[key] = texts
+                room -= size
+        return passed
+
     def find_problem(self, wanted: Iterable[PemFiles]) -> str:
         """Return the error of the first invalid entry of `wanted`; "" if all are valid."""
         return next((it.problem for files in wanted if (it := self._snapshots.get(files)) and it.problem), "")
@@ -104,6 +132,7 @@ class Files:
             before = self._snapshots
             wanted = {files for followed, _ in self._followers.values() for files in followed}
             self._snapshots = await in_background(lambda: self._read_all(wanted), limiter) if wanted else {}  # noqa: B023
+            self._directories = {files: it for files, it in self._directories.items() if files in wanted}
 
             changed = {files for files, it in self._snapshots.items() if files not in before or before[files] is not it}
             for files in changed & before.keys():
@@ -114,8 +143,10 @@ class Files:
                 for followed, callback in tuple(self._followers.values()):
                     if not followed.isdisjoint(changed):
                         callback()
+            if before.keys() - wanted:
+                self.on_dropped()
 
-            with move_on_after(POLL_SECONDS if self._followers else None):
+            with move_on_after(POLL_SECONDS if self._snapshots else None):
                 await self._wake.wait()
 
     def _read_all(self, wanted: Iterable[PemFiles]) -> dict[PemFiles, _Snapshot]:
@@ -124,42 +155,77 @@ class Files:
     def _read(self, files: PemFiles) -> _Snapshot:
         """Read `files`. Return the previous snapshot object if they have not changed. Blocks."""
         known = self._snapshots.get(files) or _Snapshot(None, self._inherited.pop(key_of(files), None))
-        is_automatic = files == AUTOMATIC
-        # The stamp is taken first, so that the next poll sees a change during the read.
-        stamp = _stamp_automatic(self._automatic_directory) if is_automatic else _stamps(files)
-        if stamp == known.stamp and not known.problem:  # retry after an error, which may be temporary
-            return known
-        if is_automatic:
-            texts, problem = _read_automatic(self._automatic_directory, known.texts or [])
-        else:
-            texts, problem = _read_named(files, known.texts)
-        if problem and problem == known.problem and stamp == known.stamp:
-            return known
-        return _Snapshot(stamp, texts, problem)
+        paths, ciphers = split_ciphers(files)
+        if paths != AUTOMATIC and paths[0] != DIRECTORY:
+            return _read_named(files, known)
+        if files not in self._directories:
+            is_automatic = paths == AUTOMATIC
+            path = self._automatic_directory if is_automatic else paths[1]
+            self._directories[files] = _Directory(path, ciphers, known.texts or [], is_automatic=is_automatic)
+        texts, problem = self._directories[files].poll()
+        fallback = self._list_self_signed() if paths == AUTOMATIC else None
+        snapshot = _Snapshot(None, texts or fallback, problem)
+        return known if snapshot == known and files in self._snapshots else snapshot
+
+    def _list_self_signed(self) -> list[str]:
+        pem = None if self._self_signed is None else self._self_signed.value.get("pem")
+        return [pem, pem] if isinstance(pem, str) else []
 
 
-def _read_named(files: PemFiles, previous: list[str] | None) -> tuple[list[str] | None, str]:
-    """Return the texts to use for files that the configuration names, and their problem."""
+def _read_named(files: PemFiles, known: _Snapshot) -> _Snapshot:
+    """Read files that the configuration names one by one. Return `known` if they have not changed."""
+    # The stamp is taken first, so that the next poll sees a change during the read.
+    stamp = [stamp_file(file) for file in dict.fromkeys(split_ciphers(files)[0])]
+    if stamp == known.stamp and not known.problem:  # retry after an error, which may be temporary
+        return known
     try:
-        return read_pem(files), ""
+        return _Snapshot(stamp, read_pem(files))
     except OSError as error:
-        texts = previous or _find_usable(error)
-        kept = ": its old content stays in use" if texts else ""
-        return texts, f"{error.filename or files[-1]} cannot be used ({error.strerror}){kept}"
+        kept = ": its old content stays in use" if known.texts else ""
+        snapshot = _Snapshot(
+            stamp, known.texts, f"{error.filename or files[-1]} cannot be used ({error.strerror}){kept}"
+        )
+        return known if snapshot == known else snapshot
 
 
-def _read_automatic(directory: str, previous: list[str]) -> tuple[list[str] | None, str]:
-    """Return the texts of the automatic certificates, and their problem. One bad file does not hold up the others."""
-    if not os.path.isdir(directory):  # there is no certificate yet
-        return [], ""
-    try:
-        return read_directory(directory, set(pair_up(previous))), ""
-    except OSError as error:
-        return _find_usable(error) or previous, f"{error.filename} cannot be used ({error.strerror})"
+class _Directory:
+    """Polls a directory of certificates.
 
+    :param inherited: the texts that the previous version of kubevip had. They fill in until the directory is valid.
+    """
 
-def _find_usable(error: OSError) -> list[str] | None:
-    return error.usable if isinstance(error, PemError) else None
+    def __init__(self, path: str, ciphers: str | None, inherited: list[str], *, is_automatic: bool) -> None:
+        self._path = path
+        self._reader = CertificateDirectory(path, ciphers)
+        self._inherited = inherited
+        self._is_automatic = is_automatic
+        self._stamp: object = None
+        self._read_again_at = 0.0
+        self._texts: list[str] = []
+        self._problem = ""
+
+    def poll(self) -> tuple[list[str], str]:
+        """Return the texts to use, and the problem. Blocks."""
+        stamp = _stamp_automatic(self._path) if self._is_automatic else stamp_file(self._path)
+        may_have_changed = bool(self._problem) or not self._is_automatic
+        if stamp != self._stamp or (may_have_changed and time.monotonic() >= self._read_again_at):
+            self._stamp = stamp
+            self._read()
+            self._read_again_at = time.monotonic() + POLL_SECONDS_PER_CERTIFICATE * len(self._texts) / 2
+        return self._texts, self._problem
+
+    def _read(self) -> None:
+        texts, error = self._reader.read(may_be_empty=self._is_automatic)
+        if self._is_automatic and not os.path.isdir(self._path):  # there is no certificate yet
+            texts = []
+            error = None
+        if error is None:
+            self._inherited = []
+        if self._inherited:
+            found = set(pair_up(texts))
+            texts += [text for pair in pair_up(self._inherited) if pair not in found for text in pair]
+        self._texts = texts
+        self._problem = "" if error is None else f"{error.filename} cannot be used ({error.strerror})"
 
 
 def _stamp_automatic(directory: str) -> object:
@@ -170,23 +236,6 @@ def _stamp_automatic(directory: str) -> object:
     """
     try:
         with os.scandir(directory) as entries:
-            return _stamp(directory), [entry.inode() for entry in entries if entry.name.endswith(".pem")]
+            return stamp_file(directory), [entry.inode() for entry in entries if entry.name.endswith(".pem")]
     except OSError:
-        return _stamp(directory)
-
-
-def _stamps(files: PemFiles) -> list[tuple[int, ...]]:
-    """Return a value that changes when the content or the permissions of `files` change."""
-    within: list[PemFiles] = []
-    with suppress(OSError):
-        within = list_directory(files[1]) if files[0] == DIRECTORY else []
-    # `files` is a tuple of paths, or a marker (DIRECTORY or PLAIN) and a path.
-    return [_stamp(file) for some in (files, *within) for file in dict.fromkeys(some)]
-
-
-def _stamp(file: str) -> tuple[int, ...]:
-    try:
-        status = os.stat(file)
-    except OSError:
-        return ()
-    return status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
+        return stamp_file(directory)

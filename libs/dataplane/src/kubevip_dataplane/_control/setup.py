@@ -129,6 +129,7 @@ class Setup:
         if not files.has_read(needed):
             return
         options = options | {"pem": files.contents(needed)}
+        self._pool.preload(options["pem"])
         is_edited = options != self.options
         self.listener = listener
         self.options = options

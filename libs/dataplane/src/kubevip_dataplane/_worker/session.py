@@ -14,7 +14,8 @@ from time import monotonic
 from typing import TYPE_CHECKING, Protocol, cast
 
 from kubevip_dataplane._backends.target import Target
-from kubevip_dataplane._messages import Decoder, LastCertificates, encode
+from kubevip_dataplane._file_transfer import FileReceiver
+from kubevip_dataplane._messages import Decoder, encode
 from kubevip_dataplane._worker.checks import Checker, RateLimiter
 
 if TYPE_CHECKING:
@@ -90,7 +91,7 @@ class Session:
         self._channel = channel
         self._relay = relay
         self._decoder = Decoder()
-        self._certificates = LastCertificates()
+        self._files = FileReceiver()
         self._rate_limiter = RateLimiter(loop)
         self._sockets: deque[int] = deque()  # received descriptors, each for the next `open`
         self._listeners: dict[str, _Entry] = {}
@@ -125,12 +126,13 @@ class Session:
             if not messages:
                 self._show_progress()
             for message in messages:
-                self._certificates.put_back(message)
                 if message["do"] == "ping":
                     self.send({"do": "pong"})
                 else:
                     self._show_progress()
                     self._run_command(message)
+            if messages and messages[-1]["do"] == "file" and not messages[-1]["isLast"]:
+                return  # the other parts may take seconds, in which clients have to be served
 
     def _show_progress(self) -> None:
         """Keep the control process from killing this worker while a ping waits behind megabytes of commands.
@@ -145,13 +147,17 @@ class Session:
             self.send({"do": "pong"})
 
     def _run_command(self, message: Message) -> None:
-        name = str(message["id"])
+        name = str(message.get("id"))
         match message["do"]:
+            case "file":
+                self._files.add_part(message)
+            case "forget_files":
+                self._files.forget(message["keys"])
             case "open":
                 entry = self._listeners[name] = _Entry(self, name)
                 listening = socket.socket(fileno=self._sockets.popleft())
                 entry.listener = self._relay.open_listener(
-                    listening, entry.read_targets(message), message["options"], entry
+                    listening, entry.read_targets(message), self._files.complete(message["options"]), entry
                 )
             case "watch":
                 entry = self._listeners[name] = _Entry(self, name)
@@ -165,7 +171,7 @@ class Session:
                     known.checker.set_targets(known.read_targets(message))
                 elif known.listener is not None:
                     if message["do"] == "edit":
-                        cast("EditableListener", known.listener).edit(message["options"])
+                        cast("EditableListener", known.listener).edit(self._files.complete(message["options"]))
                     known.listener.set_backends(known.read_targets(message), float(message["drain"]))
             case "close":
                 known = self._listeners[name]

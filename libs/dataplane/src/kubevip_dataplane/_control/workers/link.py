@@ -14,12 +14,14 @@ from typing import TYPE_CHECKING
 
 from anyio import Event, wait_readable, wait_writable
 
-from kubevip_dataplane._messages import Decoder, LastCertificates, encode
+from kubevip_dataplane._file_transfer import FileSender
+from kubevip_dataplane._messages import Decoder, encode
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Collection, Iterator, Sequence
 
     from kubevip_dataplane._messages import Message
+    from kubevip_dataplane.pem import Contents
 
 _CHUNK_BYTES = 64 << 10
 
@@ -40,8 +42,9 @@ class Link:
     def __init__(self, channel: socket.socket, rest: bytes = b"") -> None:
         self._channel = channel
         self._decoder = Decoder(rest)
-        self._certificates = LastCertificates()
-        self._unsent: deque[tuple[memoryview, tuple[int, ...]]] = deque()  # each message with copies of its descriptors
+        self._files = FileSender()
+        # Each message with copies of its descriptors. The messages of files are encoded only when it is their turn.
+        self._unsent: deque[tuple[memoryview, tuple[int, ...]] | Iterator[Message]] = deque()
         self._unsent_bytes = 0
         self._wake = Event()
         self._is_closed = False
@@ -64,7 +67,11 @@ class Link:
         """Send `message` with `sockets`, which the caller may close afterwards; never blocks."""
         if self._is_closed:
             return
-        data = memoryview(encode(self._certificates.leave_out(message)))
+        contents = message.get("options", {}).get("pem")
+        if contents:
+            self.send_files(contents)
+            message = message | {"options": message["options"] | {"pem": list(contents)}}
+        data = memoryview(encode(message))
         fds = tuple(opened.fileno() for opened in sockets)
         if not self._unsent:
             sent = self._try_send(data, fds)
@@ -78,6 +85,19 @@ class Link:
         self._wake.set()
         if self._unsent_bytes > MAX_UNSENT_BYTES:
             self.shut()  # the worker does not read; `receive` returns now, and the pool replaces the worker
+
+    def send_files(self, contents: Contents) -> None:
+        """Send the texts that the worker lacks; never blocks."""
+        messages = self._files.update(contents)
+        if messages is not None and not self._is_closed:
+            self._unsent.append(messages)
+            self._wake.set()
+
+    def keep_files(self, keys: Collection[str]) -> None:
+        """Let the worker forget all other files."""
+        message = self._files.keep_only(keys)
+        if message is not None:
+            self.send(message)
 
     def _try_send(self, data: memoryview, fds: tuple[int, ...]) -> int:
         """Send as much of `data` as the socket takes, with `fds` if it takes any; return how much that was."""
@@ -95,16 +115,31 @@ class Link:
         while True:
             while self._unsent:
                 await wait_writable(self._channel)
-                data, fds = self._unsent[0]
-                sent = self._try_send(data, fds)
-                if sent:
-                    _close(fds)
-                    self._unsent[0] = (data[sent:], ())
-                    self._unsent_bytes -= sent
-                    if sent == len(data):
-                        self._unsent.popleft()
+                first = self._unsent[0]
+                if isinstance(first, tuple):
+                    self._send_first(*first)
+                else:
+                    self._encode_next(first)
             self._wake = Event()
             await self._wake.wait()
+
+    def _send_first(self, data: memoryview, fds: tuple[int, ...]) -> None:
+        sent = self._try_send(data, fds)
+        if sent:
+            _close(fds)
+            self._unsent[0] = (data[sent:], ())
+            self._unsent_bytes -= sent
+            if sent == len(data):
+                self._unsent.popleft()
+
+    def _encode_next(self, messages: Iterator[Message]) -> None:
+        message = next(messages, None)
+        if message is None:
+            self._unsent.popleft()
+            return
+        data = memoryview(encode(message))
+        self._unsent.appendleft((data, ()))
+        self._unsent_bytes += len(data)
 
     async def receive(self, on_message: Callable[[Message], None]) -> None:
         """Give each message to `on_message`; return when the worker closed its end.
@@ -137,8 +172,9 @@ class Link:
         """Close the connection: the worker resets its clients and ends."""
         if not self._is_closed:
             self._is_closed = True
-            for _data, fds in self._unsent:
-                _close(fds)
+            for entry in self._unsent:
+                if isinstance(entry, tuple):
+                    _close(entry[1])
             self._unsent.clear()
             self._channel.close()
 

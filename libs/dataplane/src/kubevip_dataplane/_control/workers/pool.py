@@ -34,6 +34,7 @@ from kubevip_dataplane._control.workers.spawn import (
     WorkerProcess,
     show_status,
 )
+from kubevip_dataplane.pem import SHARED_SELF_SIGNED
 
 if TYPE_CHECKING:
     import socket
@@ -44,6 +45,7 @@ if TYPE_CHECKING:
     from anyio.abc import TaskStatus
 
     from kubevip_dataplane._messages import Message
+    from kubevip_dataplane.pem import Contents
 
 logger = logging.getLogger("kubevip.dataplane")
 
@@ -172,6 +174,7 @@ class Worker:
             opening = hosted.opening(self._index)
             if opening is not None:
                 self.link.send(opening[0], opening[1:])
+        self.link.send_files(self._pool.preloaded)
         return ""
 
     async def _serve_process(self, process: WorkerProcess, link: Link) -> str:
@@ -254,7 +257,10 @@ class WorkerPool:
         self.problem_log = ProblemLog()
         inherited: Message = {} if before is None else dict(before.state)
         self.reserved_ports = ReservedPorts()
-        self.files = Files(inherited.get("pem"), state_dir)
+        self.files = Files(inherited.get("pem"), state_dir, None if shared is None else shared(SHARED_SELF_SIGNED))
+        self.files.on_dropped = self._forget_unused_files
+        self.preloaded: Contents = {}
+        """The content that all workers get in advance, so that a failover does not wait for it."""
         self.workers = tuple(Worker(self, index) for index in range(count))
         self.hosted: dict[str, HostedListener] = {}
         """The served listeners by id, in the order in which they came."""
@@ -278,6 +284,20 @@ class WorkerPool:
         if self.failure != before:
             for callback in tuple(self.on_failure.values()):
                 callback()
+
+    def preload(self, contents: Contents) -> None:
+        """Give the workers the content of some files, for as long as `files` follows them."""
+        self.preloaded.update(contents)
+        for worker in self.workers:
+            if worker.link is not None:
+                worker.link.send_files(contents)
+
+    def _forget_unused_files(self) -> None:
+        used = self.files.contents()
+        self.preloaded = {key: texts for key, texts in self.preloaded.items() if key in used}
+        for worker in self.workers:
+            if worker.link is not None:
+                worker.link.keep_files(used)
 
     def new_name(self) -> str:
         """Return an id that no listener of this pool had before."""
@@ -327,7 +347,7 @@ class WorkerPool:
         listeners += [described for hosted in self.hosted.values() if (described := hosted.describe()) is not None]
         sockets = [fd for listener in listeners for fd in listener["sockets"]]
         channels = [link.fileno() for _, link in links if link is not None]
-        state = {"workers": workers, "listeners": listeners, "pem": self.files.contents()}
+        state = {"workers": workers, "listeners": listeners, "pem": self.files.hand_over()}
         return Handover(state=state, descriptors=(*channels, *sockets))
 
     def status(self) -> dict[str, object]:

@@ -1,0 +1,205 @@
+"""A directory of certificates: its limits, its bad files, and its way to the workers."""
+
+import json
+import os
+import socket
+import ssl
+from contextlib import AsyncExitStack
+from ipaddress import ip_address
+
+import pytest
+from anyio import create_task_group, sleep, to_thread
+from hypothesis import given
+from hypothesis import strategies as st
+from tests.support.certificates import Authority, make_certificate
+from tests.support.check_command import check
+from tests.support.waiting import until
+
+from kubevip import Listener
+from kubevip.testing import free_port, make_host
+from kubevip_dataplane import _file_transfer, pem
+from kubevip_dataplane._control import files as polling
+from kubevip_dataplane._file_transfer import FileReceiver, FileSender
+from kubevip_dataplane.options import Certificate, WorkerTls
+from kubevip_dataplane.server_names import read_identity
+from kubevip_proxy_http._config import HttpOptions
+from kubevip_proxy_http.plugin import HTTP
+
+LEVEL_3 = "DEFAULT:@SECLEVEL=3"
+
+
+@pytest.fixture
+def sites(tmp_path):
+    (tmp_path / "sites").mkdir()
+    return tmp_path / "sites"
+
+
+@pytest.fixture
+def issue(tmp_path, sites):
+    authority = Authority(tmp_path)
+    return lambda name, **keys: authority.issue(name, **keys).rename(sites / f"{name}.pem")
+
+
+def list_names(texts):
+    return [read_identity(it).names[0] for it in texts[::2]]
+
+
+def run_check(directory, **tls):
+    http = {"tls": tls, "redirectToHttps": True}
+    balancer = {"name": "sites", "type": "http", "port": 443, "bindTo": "all", "http": http}
+    return check({"apiVersion": "kubevip/v1", "loadBalancers": [balancer]}, directory)
+
+
+@given(st.lists(st.lists(st.sampled_from(["a", "b", "c" * 50, "d"]), max_size=8), max_size=4))
+def test_worker_gets_each_version_of_the_texts(versions):
+    sender, receiver = FileSender(), FileReceiver()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(_file_transfer, "PART_BYTES", 70)
+        for texts in versions:
+            for message in sender.update({"key": texts}):
+                receiver.add_part(json.loads(json.dumps(message)))
+            assert receiver.complete({"pem": ["key"]}) == {"pem": {"key": texts}}
+
+
+def test_each_text_travels_once():
+    sender = FileSender()
+    first, renewed = ["a", "a", "b", "b"], ["new", "new", "a", "a", "b", "b"]
+
+    def list_sent(texts):
+        return [it for message in sender.update({"key": texts}) or () for it in message["items"] if isinstance(it, str)]
+
+    assert [list_sent(it) for it in (first, first, renewed)] == [["a", "b"], [], ["new"]]
+    assert sender.keep_only([]) == {"do": "forget_files", "keys": ["key"]}
+    assert list_sent(first) == ["a", "b"]
+
+
+def test_bad_file_keeps_its_content_and_holds_up_no_other(sites, issue):
+    damaged = issue("a.org")
+    issue("b.org")
+    directory = pem.CertificateDirectory(str(sites))
+    before, _ = directory.read()
+    damaged.write_text("damaged")
+    renewed = issue("b.org").read_text()
+    texts, error = directory.read()
+    assert (texts, error.filename) == ([*before[:2], renewed, renewed], str(damaged))
+
+
+@pytest.mark.parametrize(("limit", "value"), [("MAX_CERTIFICATES", 2), ("MAX_NAMES", 2), ("MAX_DIRECTORY_BYTES", 2000)])
+def test_directory_past_a_limit_is_refused_but_keeps_its_sites(tmp_path, sites, issue, monkeypatch, limit, value):
+    monkeypatch.setattr(pem, limit, value)
+    named = (pem.DIRECTORY, str(sites))
+    files = polling.Files()
+    issue("b.org")
+    issue("c.org")
+    files._snapshots = files._read_all([named])
+    assert (run_check(tmp_path, certificateDirectory=str(sites))[0], files.find_problem([named])) == (0, "")
+
+    issue("a.org")
+    os.utime(sites, (1, 1))  # both changes may fall into one tick of the clock
+    files._snapshots = files._read_all([named])
+    status, output = run_check(tmp_path, certificateDirectory=str(sites))
+    assert (status, "more than" in output, "more than" in files.find_problem([named])) == (78, True, True)
+    assert list_names(files.contents()[pem.key_of(named)]) == ["b.org", "c.org"]
+
+
+def test_upgrade_passes_on_no_more_than_it_can_read(sites, issue, monkeypatch):
+    monkeypatch.setattr(polling, "MAX_HANDED_OVER_BYTES", 2000)
+    listed = (str(issue("a.org")),) * 2
+    issue("b.org")
+    files = polling.Files()
+    files._snapshots = files._read_all([(pem.DIRECTORY, str(sites)), listed])
+    assert list(files.hand_over()) == [pem.key_of(listed)]
+
+
+def test_upgrade_keeps_the_content_of_a_damaged_file(sites, issue):
+    named = (pem.DIRECTORY, str(sites))
+    damaged = issue("b.org")
+    issue("a.org")
+    files = polling.Files({pem.key_of(named): pem.read_pem(named)})
+    damaged.write_text("damaged")
+    assert list_names(files._read(named).texts) == ["a.org", "b.org"]
+
+
+@pytest.mark.parametrize("is_listed", [True, False])
+def test_check_names_a_key_that_the_ciphers_refuse(tmp_path, sites, issue, is_listed):
+    weak = issue("a.org", is_rsa=True)
+    keys = {"certificates": [{"certFile": str(weak)}]} if is_listed else {"certificateDirectory": str(sites)}
+    assert run_check(tmp_path, **keys)[0] == 0
+    status, output = run_check(tmp_path, ciphers=LEVEL_3, **keys)
+    assert (status, str(weak) in output) == (78, True)
+
+
+def make_listener(tls, address="127.0.0.1"):
+    options = HttpOptions(tls=tls, redirect_to_https=True)
+    place = {"address": ip_address(address), "port": free_port(address)}
+    return Listener(name="sites", protocol="http", backends=(), options=options, **place)
+
+
+async def fetch_names(listener, name):
+    """Return the DNS names of the certificate that a client gets."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+
+    def fetch():
+        plain = socket.create_connection((str(listener.address), listener.port), 120)
+        with plain, context.wrap_socket(plain, server_hostname=name) as connection:
+            return ssl.DER_cert_to_PEM_cert(connection.getpeercert(binary_form=True))
+
+    return [*read_identity(await to_thread.run_sync(fetch)).names]
+
+
+@pytest.mark.anyio
+@pytest.mark.process
+@pytest.mark.on_asyncio
+@pytest.mark.parametrize("is_listed", [True, False])
+async def test_refused_first_certificate_spares_the_others(tmp_path, sites, issue, is_listed):
+    files = issue("a.org", is_rsa=True), issue("b.org")
+    listed = {"certificates": tuple(Certificate(cert_file=it) for it in files)}
+    listener = make_listener(WorkerTls(ciphers=LEVEL_3, **(listed if is_listed else {"certificate_folder": sites})))
+    reports = []
+    async with HTTP.open(HTTP.config(), make_host(tmp_path)) as proxy, proxy.serve(listener, reports.append):
+        assert await fetch_names(listener, "b.org") == ["b.org"]
+        assert str(files[0]) in reports[-1].problem + reports[-1].warning
+
+
+@pytest.mark.anyio
+@pytest.mark.process
+@pytest.mark.on_asyncio
+async def test_self_signed_certificate_serves_until_there_is_another(tmp_path, issue):
+    host = make_host(tmp_path)
+    pair = make_certificate("kubevip")
+    host.shared(pem.SHARED_SELF_SIGNED).set({"pem": (pair.pem + pair.key_pem()).decode()})
+    listener = make_listener(WorkerTls(automatic_certificates=True))
+    async with HTTP.open(HTTP.config(), host) as proxy, proxy.serve(listener, lambda health: None):
+        assert await fetch_names(listener, "a.org") == []
+        issue("a.org").parent.rename(tmp_path / "automatic-certificates")
+        await until(lambda: fetch_names(listener, "other.org"), ["a.org"])
+
+
+@pytest.mark.anyio
+@pytest.mark.process
+@pytest.mark.on_asyncio
+async def test_one_worker_serves_20_megabytes_on_eight_addresses(tmp_path, sites, issue, caplog):
+    names = [f"site{number:02}.org" for number in range(20)]
+    for name in names:
+        file = issue(name)
+        file.write_text("# padding\n" * 100_000 + file.read_text())
+    listeners = [make_listener(WorkerTls(certificate_folder=sites), f"127.0.0.{it}") for it in range(1, 9)]
+
+    async def keep_asking():
+        while True:
+            assert await fetch_names(listeners[0], names[-1]) == names[-1:]
+            await sleep(0.01)
+
+    async with HTTP.open(HTTP.config(), make_host(tmp_path)) as proxy, AsyncExitStack() as stack:
+        for listener in listeners:
+            await stack.enter_async_context(proxy.serve(listener, lambda health: None))
+        async with create_task_group() as tasks:
+            tasks.start_soon(keep_asking)
+            assert [await fetch_names(it, names[7]) for it in listeners] == [[names[7]]] * 8
+            issue("new.org")
+            for listener in listeners:
+                await until(lambda: fetch_names(listener, "new.org"), ["new.org"])  # noqa: B023
+            tasks.cancel_scope.cancel()
+    assert "worker ended" not in caplog.text
