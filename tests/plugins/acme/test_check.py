@@ -9,6 +9,7 @@ from tests.support.users import outside_user_namespace
 
 from kubevip_daemon._config.options import Options
 from kubevip_daemon._config.survey import ChangeValidator
+from kubevip_daemon._config.validation import errors_of
 from kubevip_source_file._reading import read_configuration
 
 COMPLETE = {
@@ -76,6 +77,7 @@ def edit(changes):
             0,
             "",
         ),
+        ({"agents.acme.names": ["Shop.example.org."]}, 0, ""),
         ({"agents.acme.acceptTerms": None}, 78, "acceptTerms"),
         ({"agents.acme.group": None}, 78, "group: web"),
         ({"agents.acme.names": []}, 78, "names"),
@@ -118,3 +120,32 @@ def test_address_from_dhcp_lacks_nothing(tmp_path):
     desired, _ = read_configuration(json.dumps(config).encode(), "file", {})
     validate = ChangeValidator(options=Options(state_dir=tmp_path), registry=load_registry(), node="n1")
     assert [it for it in validate((), desired, None) if it.place.path[:1] == ("agents",)] == []
+
+
+MEMBERS = [{"name": f"n{it}", "address": f"192.0.2.{it}"} for it in (1, 2, 3)]
+RAFT = {"raft": {"members": MEMBERS}}
+VRRP = {"vrrp": {"id": 1, "interface": "lo", "members": MEMBERS[:2]}}
+
+
+@pytest.mark.parametrize(
+    ("elections", "observers", "is_refused"),
+    [
+        (RAFT, {}, True),
+        (RAFT, {"cluster": {}}, False),
+        ({"raft": {"members": MEMBERS[:1]}}, {}, False),
+        ({"single": {}} | RAFT, {}, False),
+        (VRRP, {}, True),
+        (VRRP, {"cluster": {}}, True),
+        (VRRP, {"cluster": {"members": MEMBERS[:2]}}, False),
+    ],
+)
+def test_members_that_cannot_share_are_refused(tmp_path, elections, observers, is_refused):
+    config = edit({"elections": elections, "groups.web.election": next(iter(elections)), "observers": observers})
+    status, output = check(config, tmp_path)
+    lines = [it for it in output.splitlines() if "cannot share" in it]
+    assert ["warning" in it for it in lines] == [False] * is_refused, output
+    assert status == 78 or not is_refused
+
+    desired, _ = read_configuration(json.dumps(config).encode(), "file", {})
+    validate = ChangeValidator(options=Options(state_dir=tmp_path), registry=load_registry(), node="n1")
+    assert [it for it in errors_of(validate((), desired, None)) if it.place.path[:1] == ("agents",)] == []

@@ -352,10 +352,21 @@ def _collect_descriptions(
             ask(Kind.ANNOUNCER, announcer.name)
     ask_proxies([it for it in resolved.load_balancers if not it.bind_to], resolved.vips)
     for agent in resolved.agents:
-        ask(Kind.AGENT, agent.name, evolve(base, vips=all_vips, load_balancers=resolved.load_balancers))
+        ask(Kind.AGENT, agent.name, _widen_for_agent(evolve(base, vips=all_vips), resolved))
     for observer in resolved.of_kind(Kind.OBSERVER):
         ask(Kind.OBSERVER, observer.name)
     return answers
+
+
+def _widen_for_agent(outlook: Outlook, resolved: Resolved) -> Outlook:
+    """Add the parts of the configuration that only agents get."""
+    elections = {it.name: (it.provider.name, it.config) for it in resolved.of_kind(Kind.ELECTION)}
+    return evolve(
+        outlook,
+        load_balancers=resolved.load_balancers,
+        elections={group.name: elections[group.election] for group in resolved.groups if group.election in elections},
+        observers={it.provider.name: it.config for it in resolved.of_kind(Kind.OBSERVER)},
+    )
 
 
 def _describe(instance: ResolvedInstance, outlook: Outlook) -> Description:

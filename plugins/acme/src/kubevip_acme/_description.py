@@ -28,6 +28,7 @@ def describe(config: AcmeConfig, outlook: Outlook) -> Description:
     ]
     if config.group is None and outlook.vips:
         problems.append(_problem(f"only one node may order the certificates: add `group: {outlook.vips[0].group}`"))
+    problems += _find_obstacles_to_sharing(config, outlook)
     if config.external_account is not None:
         file = config.external_account.hmac_key_file
         problems += _below("externalAccount", outlook.try_file("hmacKeyFile", file, read_secret))
@@ -48,6 +49,24 @@ def describe(config: AcmeConfig, outlook: Outlook) -> Description:
         firewall=(f"out to {redact(config.directory)}",),
         problems=tuple(problems),
     )
+
+
+def _find_obstacles_to_sharing(config: AcmeConfig, outlook: Outlook) -> Iterator[Problem]:
+    """Yield why the members that the group's election lists would not get the certificates."""
+    provider, election = outlook.elections.get(config.group or "", ("", None))
+    count = len(getattr(election, "members", ()))
+    if count < 2:
+        return
+    channel = outlook.observers.get("cluster")
+    if channel is None:
+        remedy = "add the observer `cluster` on all of them"
+    elif provider == "raft" or getattr(channel, "members", None) or getattr(channel, "ca_key", None):
+        return
+    else:  # only raft tells the observer its members
+        remedy = "list them in the `members` of the observer `cluster`, too"
+    message = f"the {count} members cannot share the certificates, so HTTPS would fail after a failover: {remedy}"
+    # A daemon serves what it can. Its status reports the problem.
+    yield _problem(message, severity=Severity.WARNING if outlook.asker == "daemon" else Severity.ERROR)
 
 
 def _find_missing_balancers(config: AcmeConfig, outlook: Outlook) -> Iterator[Problem]:

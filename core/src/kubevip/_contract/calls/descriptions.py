@@ -45,6 +45,10 @@ class Outlook:
     status: Mapping[str, object] | None = None
     """The status of the running daemon, for `Provider.examine`; None if no daemon runs."""
     groups_with_many_holders: frozenset[str] = frozenset()
+    elections: Mapping[str, tuple[str, object]] = field(factory=dict[str, tuple[str, object]])
+    """Maps the name of each group to the provider's name and the configuration of its election. Only agents get it."""
+    observers: Mapping[str, object] = field(factory=dict[str, object])
+    """Maps the provider's name of each configured observer to its configuration. Only agents get it."""
     asker: Literal["daemon", "node", "elsewhere"] = "node"
     """The kind of process that calls the provider.
 
