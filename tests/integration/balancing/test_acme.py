@@ -17,14 +17,16 @@ import yaml
 from tests.integration.how_to.guide import Reader, read_block
 from tests.integration.how_to.machines import open_machines
 from tests.integration.how_to.steps import VIP
+from tests.support.acme_records import damage
 from tests.support.certificates import Authority
 from tests.support.networks.pair import find_program
-from tests.support.servers.pebble import DAY, find_pebble, open_pebble
+from tests.support.servers.pebble import find_pebble, open_pebble
 from tests.support.waiting import wait_until
 
 from kubevip_acme._config import AcmeConfig
 from kubevip_acme._records import Record
 from kubevip_acme._store import Store
+from kubevip_keeper.x509 import read_certificates
 from kubevip_lab._network import sandbox
 
 pytestmark = [pytest.mark.netns, pytest.mark.slow, pytest.mark.long, pytest.mark.timeout(1200)]
@@ -232,6 +234,53 @@ def test_restart_and_edits_order_nothing():
     run_with_cluster(body)
 
 
+def test_damaged_disk_and_new_account_with_a_member_that_was_off():
+    def body(cluster):
+        machines, pebble = cluster.machines, cluster.pebble
+        nodes = ("n1", "n2", "n3")
+
+        def find_record(node, name):
+            (file,) = (machines.directory / node).glob(f"state/automatic-certificates/acme/*-{name}.json")
+            return file
+
+        def list_accounts():
+            return [json.loads(find_record(node, "").read_text())["pem"] for node in nodes]
+
+        cluster.form("", "n2", "n3")
+        cluster.apply("n1", [SHOP, BLOG])
+        serial = cluster.wait_for_site(SHOP)
+        cluster.wait_for_copies(*nodes)
+        cluster.wait_until_healthy(*nodes)
+        cluster.move("n1")
+
+        with cluster.under_a_client(SHOP) as serials:
+            machines.power_off("n3")
+            file = find_record("n3", SHOP)
+            good = file.read_text()
+            file.write_text(json.dumps(damage(Record(**json.loads(good)), "key")._replace(revision=99)._asdict()))
+            cluster.boot("n3")
+            wait_until(file.read_text, good)
+            cluster.wait_until_healthy(*nodes)
+            cluster.move("n3")
+            assert cluster.wait_for_site(SHOP) == serial
+            assert pebble.count_orders() == 2
+
+            cluster.move("n1")
+            old = list_accounts()[0]
+            machines.power_off("n3")
+            cluster.run("n2", "kubevip acme replace-account", "Registered a new account, and deactivated ...")
+            wait_until(lambda: cluster.fetch(SHOP) != serial)
+            cluster.boot("n3")
+            cluster.wait_for_copies(*nodes)
+            wait_until(lambda: len({old, *list_accounts()}) == 2 and old not in list_accounts())
+            cluster.wait_until_healthy(*nodes)
+            cluster.move("n3")
+            cluster.run("n3", f"kubevip acme renew {BLOG}")
+        assert (len(serials), pebble.count_orders(), pebble.count_accounts()) == (2, 5, 2)
+
+    run_with_cluster(body)
+
+
 def test_wrong_name_is_reported_and_disturbs_no_other():
     def body(cluster):
         cluster.form("")
@@ -335,7 +384,9 @@ def test_thousand_certificates_do_not_move_the_address():
         authority, now, url = Authority(home), time.time(), cluster.pebble.url  # noqa: TID251
         chain = authority.file.read_text() * 5  # as long as a real one
         store = Store(home / "state", AcmeConfig(names=names, accept_terms=True, directory=url), lambda: now)
-        await store.merge(Record(url, it, authority.issue(it).read_text() + chain, now, now + DAY) for it in names)
+        for name in names:
+            pem = authority.issue(name).read_text() + chain
+            await store.merge([Record(url, name, pem, *read_certificates(pem)[0][:2])])
         await store._save()
 
     def body(cluster):

@@ -1,13 +1,14 @@
 """Agents in one process, with real disks. Only the CA, the wall clock and the channel are replaced."""
 
 import json
+import shutil
 import time
 from contextlib import asynccontextmanager
-from random import Random
 
 import pytest
-from anyio import create_task_group, from_thread, sleep_forever
+from anyio import Event, create_task_group, from_thread, sleep_forever
 from attrs import evolve
+from tests.support.acme_records import damage, issue
 from tests.support.certificates import Authority
 from tests.support.waiting import until
 
@@ -17,10 +18,12 @@ from kubevip.testing import make_host
 from kubevip_acme import _agent, _members, _store
 from kubevip_acme._agent import AcmeAgent
 from kubevip_acme._ca import CaError
+from kubevip_acme._client import make_key
 from kubevip_acme._config import LETS_ENCRYPT, AcmeConfig
 from kubevip_acme._members import Members
-from kubevip_acme._records import MAX_PEM_LENGTH, Record
+from kubevip_acme._records import MAX_PEM_LENGTH, MAX_REASON_LENGTH, Record
 from kubevip_acme._store import Store
+from kubevip_dataplane.pem import SHARED_SELF_SIGNED
 
 pytestmark = pytest.mark.anyio
 
@@ -39,19 +42,33 @@ class World:
         self.now = time.time()  # noqa: TID251
         self.orders = []
         self.accounts = set()
-        self.outcomes = {}  # by name: an error, or "hang"
+        self.deactivated = set()
+        self.outcomes = {}  # by name: an error, "hang", or an event to wait for
         self.agents = {}
         self.asked = []
         self.request_sizes = []
 
     async def make_account_key(self):
-        return f"account {Random().random()}"
+        return make_key()
+
+    async def make_self_signed(self):
+        return "self-signed"
+
+    async def replace_account(self, config, old_key):
+        if "" in self.outcomes:
+            raise self.outcomes[""]
+        self.deactivated.add(old_key)
+        return make_key(), True
 
     async def order(self, config, account_key, name):
         self.orders.append(name)
         self.accounts.add(account_key)
         if self.outcomes.get(name) == "hang":
             await sleep_forever()
+        if isinstance(self.outcomes.get(name), Event):
+            await self.outcomes.pop(name).wait()
+        if account_key in self.deactivated:
+            raise CaError("deactivated", "the account is deactivated")
         if name in self.outcomes:
             raise self.outcomes[name]
         file = Authority(self.directory).issue(name)
@@ -110,7 +127,9 @@ class World:
 def world(tmp_path, monkeypatch):
     monkeypatch.setattr(_agent, "START_SECONDS", 0)
     monkeypatch.setattr(_agent, "MAX_SLEEP_SECONDS", 0.01)
-    monkeypatch.setattr(_store, "RETRY_SECONDS", 0.01)
+    monkeypatch.setattr(_store, "POLL_SECONDS", 0.01)
+    monkeypatch.setattr(_agent, "SELF_SIGNED_SECONDS", 0)
+    monkeypatch.setattr(_agent, "REPLACE_SECONDS", 0)
     return World(tmp_path)
 
 
@@ -298,7 +317,7 @@ async def test_node_without_members_says_so(world):
 
 
 async def test_members_that_agree_send_one_short_request(world):
-    records = [Record(LETS_ENCRYPT, f"s{it}.org", "pem", world.now, world.now + DAY) for it in range(50)]
+    records = [Record(LETS_ENCRYPT, f"s{it}.org", retry_at=world.now) for it in range(50)]
     async with world.open("n1", configure("a.org")) as first, world.open("n2", configure("a.org")) as second:
         await first.merge(records)
         await second.merge(reversed(records))
@@ -313,7 +332,7 @@ async def test_members_that_agree_send_one_short_request(world):
 
 
 async def test_older_records_do_not_hide_a_newer_one(world):
-    old = [Record(LETS_ENCRYPT, f"s{it}.org", "pem", world.now, world.now + DAY) for it in range(120)]
+    old = [Record(LETS_ENCRYPT, f"s{it}.org", retry_at=world.now) for it in range(120)]
     new = [it._replace(revision=1) for it in old]
     async with world.open("n1", configure("a.org")) as first, world.open("n2", configure("a.org")) as second:
         await first.merge([*old[:-1], new[-1]])
@@ -323,7 +342,7 @@ async def test_older_records_do_not_hide_a_newer_one(world):
 
 
 async def test_new_member_fetches_from_one_member(world):
-    records = [Record(LETS_ENCRYPT, f"s{it}.org", "pem", world.now, world.now + DAY) for it in range(50)]
+    records = [Record(LETS_ENCRYPT, f"s{it}.org", retry_at=world.now) for it in range(50)]
     async with world.open("n1", configure("a.org")) as first, world.open("n2", configure("a.org")) as second:
         await first.merge(records)
         await second.merge(records)
@@ -343,11 +362,124 @@ async def test_restarted_node_has_one_copy_of_a_certificate(world):
 @pytest.mark.computing
 async def test_new_member_fetches_thousands_of_records(world, monkeypatch):
     monkeypatch.setattr(_store, "save_private_file", lambda path, text, sync: None)
-    records = [Record(LETS_ENCRYPT, f"s{it}.org", "pem", world.now, world.now + DAY) for it in range(2000)]
+    records = [Record(LETS_ENCRYPT, f"s{it}.org", retry_at=world.now) for it in range(2000)]
     async with world.open("n1", configure("a.org")) as first:
         await first.merge(records)
         async with world.open("n2", configure("a.org")) as second:
             assert second.records == first.records
-            largest = records[0]._replace(pem="x" * MAX_PEM_LENGTH, reason="é" * 400, revision=1)
+            largest = issue("s0.org")._replace(reason="é" * MAX_REASON_LENGTH)
+            largest = largest._replace(pem=largest.pem.ljust(MAX_PEM_LENGTH, "\n"))
             await world.agents["n2"]._publish(largest)
             assert first.get("s0.org") == largest
+
+
+def store_record(world, node, record):
+    (file,) = world.directory.glob(f"{node}/automatic-certificates/acme/*-{record.name}.json")
+    file.write_text(json.dumps(record._asdict()))
+
+
+@pytest.mark.parametrize("name", ["a.org", ""], ids=["certificate", "account"])
+async def test_damaged_record_is_replaced_on_three_members(world, name):
+    config = configure("a.org")
+    async with world.open("n2", config) as second, world.open("n1", config, is_holder=True) as first:
+        async with world.open("n3", config):
+            await until(lambda: world.list_served("n3"), ["a.org"])
+        good = first.get(name)
+        damaged = damage(good, "key")._replace(revision=good.revision + 1)
+        store_record(world, "n3", damaged)
+        async with world.open("n3", config) as third:
+            await world.agents["n3"]._members.exchange(damaged)  # as kubevip 0.7.0 would
+            assert [it.get(name) for it in (first, second, third)] == [good] * 3
+    assert world.orders == ["a.org"]
+    assert damaged.pem not in [
+        json.loads(it.read_text())["pem"] for it in world.directory.glob("n?/automatic-certificates/acme/*.json")
+    ]
+
+
+async def test_damage_that_only_the_root_could_show_renews(world):
+    config = configure("a.org")
+    good = issue("a.org")
+    async with world.open("n2", config) as second:
+        await second.merge([damage(good, "last signature")._replace(revision=1)])
+        async with world.open("n1", config) as first, create_task_group() as tasks:
+            await first.merge([good._replace(revision=2)])
+            await first.merge_from_member([second.get("a.org")._replace(revision=3)])
+            assert first.get("a.org").pem == good.pem
+            tasks.start_soon(world.agents["n1"].run, print)
+            await until(lambda: world.orders and first.get("a.org").pem == second.get("a.org").pem)
+            tasks.cancel_scope.cancel()
+    assert world.orders == ["a.org"]
+
+
+@pytest.mark.parametrize("pattern", ["a.org.pem", "acme/*a.org.json"])
+@pytest.mark.parametrize("fault", ["delete", "overwrite", "delete all"])
+async def test_lost_or_changed_file_comes_back(world, pattern, fault):
+    directory = world.directory / "n1/automatic-certificates"
+    async with world.open("n1", configure("a.org")) as store:
+        await store.merge([issue("a.org")])
+        await store.wait_for_disk()
+        (file,) = directory.glob(pattern)
+        text = file.read_text()
+        if fault == "delete":
+            file.unlink()
+        elif fault == "overwrite":
+            file.write_text("other")
+        else:
+            shutil.rmtree(directory)
+        await until(file.read_text, text, ignoring=FileNotFoundError)
+
+
+@pytest.mark.parametrize("error", [CaError("untrusted", "expired"), CaError("unavailable", "busy", 600)], ids=str)
+async def test_corrected_clock_ends_the_delay(world, error):
+    world.outcomes["a.org"] = error
+    world.now += DAY / 4
+    async with world.open("n1", configure("a.org"), is_holder=True) as store:
+        await until(lambda: store.get("a.org").error)
+        world.outcomes.clear()
+        world.now -= DAY / 4
+        await until(lambda: world.list_served("n1"), ["a.org"])
+
+
+async def test_holder_offers_a_self_signed_certificate_in_memory(world):
+    world.outcomes["a.org"] = "hang"
+    async with world.open("n1", configure("a.org"), is_holder=True):
+        await until(lambda: world.orders)
+        assert world.agents["n1"]._host.shared(SHARED_SELF_SIGNED).value == {"pem": "self-signed"}
+    assert not any("self-signed" in it.read_text() for it in world.directory.rglob("*") if it.is_file())
+
+
+async def test_new_account_reaches_a_member_that_was_off(world):
+    config = configure("a.org", "b.org")
+    async with world.open("n2", config) as second, world.open("n1", config, is_holder=True) as first:
+        async with world.open("n3", config):
+            await until(lambda: world.list_served("n3"), ["a.org", "b.org"])
+        old = dict(first.records)
+        for count in (4, 6):
+            await world.agents["n2"].request("replace-account", {})
+            await world.agents["n1"]._members.exchange()
+            await until(lambda: len(world.orders) == count and second.get("b.org").retry_at is None)  # noqa: B023
+        async with world.open("n3", config) as third:
+            await world.agents["n1"]._members.exchange()
+            assert first.records == second.records == third.records
+    assert all(it.pem != old[it.key].pem and not it.error for it in third.records.values())
+    assert world.accounts - world.deactivated == {third.get("").pem}
+
+
+async def test_failed_replacement_keeps_the_old_account(world):
+    world.outcomes[""] = CaError("unreachable", "no connection")
+    async with world.open("n1", configure("a.org"), is_holder=True) as store:
+        await until(lambda: world.list_served("n1"), ["a.org"])
+        before = dict(store.records)
+        with pytest.raises(ControlError, match="not replaced"):
+            await world.agents["n1"].request("replace-account", {})
+        assert store.records == before
+
+
+async def test_order_that_a_replacement_breaks_is_repeated(world):
+    config = configure("a.org")
+    world.outcomes["a.org"] = answered = Event()
+    async with world.open("n2", config), world.open("n1", config, is_holder=True):
+        await until(lambda: world.orders)
+        await world.agents["n2"].request("replace-account", {})
+        answered.set()
+        await until(lambda: world.list_served("n2"), ["a.org"])

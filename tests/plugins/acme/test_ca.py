@@ -1,6 +1,9 @@
 """The agent's process orders from Pebble, and says why an order fails."""
 
+import io
 import json
+import subprocess
+import sys
 import threading  # noqa: TID251 -- the stub serves beside the test's event loop
 import time
 from contextlib import contextmanager
@@ -10,6 +13,7 @@ from types import SimpleNamespace
 
 import anyio
 import pytest
+import requests
 from acme import messages
 from tests.support.certificates import Authority
 from tests.support.servers.pebble import DAY, HMAC_KEY, open_pebble
@@ -18,7 +22,7 @@ from tests.support.users import outside_user_namespace
 from kubevip import Duration
 from kubevip.testing import free_port, make_host
 from kubevip_acme import _client
-from kubevip_acme._ca import Ca, CaError
+from kubevip_acme._ca import Ca, CaError, _describe_account
 from kubevip_acme._client import make_key
 from kubevip_acme._config import AcmeConfig, DnsCommand, ExternalAccount
 from kubevip_keeper.x509 import read_certificates
@@ -119,6 +123,78 @@ def test_ca_refuses_a_name_or_a_wrong_key(pebble, tmp_path):
         assert (error.kind, wrong in str(error)) == ("account", False)
 
 
+@pytest.fixture
+def disturb(pebble, monkeypatch):
+    """Run the client in this process. The first request to each URL meets the fault that the test chooses."""
+    send = _client._Adapter.send
+    sleep = time.sleep  # noqa: TID251 -- the client has no event loop
+
+    def publish(message):
+        record = {"KUBEVIP_ACTION": "add", "KUBEVIP_RECORD": f"_acme-challenge.{NAME}"}
+        subprocess.run(pebble.dns_command, env=record | {"KUBEVIP_VALUE": message["challenge"]}, check=True)
+
+    def choose(fault):
+        seen = set()
+
+        def send_badly(adapter, request, **keys):
+            if request.url in seen:
+                return send(adapter, request, **keys)
+            if isinstance(fault, int):
+                seen.add(request.url)
+                response = requests.Response()
+                response.status_code, response.url, response.raw = fault, request.url, io.BytesIO(LIMITED.encode())
+                response.headers["Retry-After"] = "2"
+                return response
+            if fault == "lost answer":
+                response = send(adapter, request, **keys)
+                if not response.ok:  # Pebble has rejected the nonce
+                    return response
+            seen.add(request.url)
+            raise requests.ConnectionError
+
+        monkeypatch.setattr(_client._Adapter, "send", send_badly)
+
+    monkeypatch.setattr(time, "sleep", lambda seconds: sleep(seconds / 20))
+    monkeypatch.setattr(_client, "_write", publish)
+    monkeypatch.setattr(sys, "stdin", io.StringIO("{}\n"))
+    return choose
+
+
+@pytest.mark.parametrize("fault", [503, 429, "lost request", "lost answer"])
+def test_passing_fault_at_each_step_keeps_the_order(pebble, tmp_path, disturb, fault):
+    request = _describe_account(configure(pebble, tmp_path), make_key())
+    issued = pebble.count_issued()
+    disturb(fault)
+    pem = _client.order({**request, "name": NAME, "profile": None, "challenge_type": "dns-01"}, _client._Network())
+    assert (read_certificates(pem)[0].names, pebble.count_issued()) == ((NAME,), issued + 1)
+
+
+@pytest.mark.long
+@outside_user_namespace
+def test_replaced_account_is_deactivated(pebble, tmp_path):
+    config = configure(pebble, tmp_path)
+
+    def replace(key):
+        return anyio.run(Ca(make_host(state_dir=tmp_path)).replace_account, config, key)
+
+    old, was_known = replace(make_key())
+    assert not was_known
+    (tmp_path / "hmac").write_text(HMAC_KEY[::-1])
+    with pytest.raises(CaError):  # the old account stays, because there is no new one
+        replace(old)
+    order(config, tmp_path, account_key=old)
+
+    (tmp_path / "hmac").write_text(HMAC_KEY)
+    for _ in range(2):  # the second time as after an interrupted command
+        new, was_known = replace(old)
+        assert was_known
+    with pytest.raises(CaError) as raised:
+        order(config, tmp_path, account_key=old)
+    assert raised.value.kind == "deactivated"
+    (tmp_path / "hmac").unlink()  # the new account is registered already
+    order(config, tmp_path, account_key=new)
+
+
 @contextmanager
 def serve_stub(authority, status, retry_after, body):
     """Yield the URL of a CA that answers every request alike."""
@@ -147,7 +223,7 @@ LIMITED = json.dumps({"type": "urn:ietf:params:acme:error:rateLimited", "detail"
     [
         (429, "7200", LIMITED, "rateLimited", 7200),
         (503, "DATE", "<html>", "unavailable", 7200),
-        (429, "9" * 30, LIMITED, "rateLimited", 0),
+        pytest.param(429, "9" * 30, LIMITED, "rateLimited", 0, marks=pytest.mark.long),  # the client repeats it
         (200, "7200", "[]", "directory", 0),
     ],
     ids=["seconds", "date", "too large", "junk"],

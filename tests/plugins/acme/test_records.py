@@ -69,8 +69,15 @@ def test_outage_delays_all_names_but_only_briefly():
     assert rules.choose_next([rules.note_failure(failed, NOW, "unavailable", "", DAY), other], NOW, {})[0] == NOW + DAY
 
 
-def test_attempt_with_a_wrong_clock_does_not_block():
-    assert rules.find_order_time(rules.begin_attempt(issue(90), NOW + 365 * DAY), NOW) == NOW
+@pytest.mark.parametrize("ahead", [600, DAY, 365 * DAY])
+def test_attempt_with_a_wrong_clock_does_not_block(ahead):
+    begun = rules.begin_attempt(issue(90), NOW + ahead)
+    assert rules.find_order_time(begun, NOW) == NOW
+    assert rules.find_order_time(rules.note_failure(begun, NOW + ahead, "untrusted", ""), NOW) == NOW
+
+
+def test_slightly_different_clock_keeps_the_delay():
+    assert rules.find_order_time(rules.begin_attempt(EMPTY, NOW + 30), NOW) == NOW + 150
 
 
 def test_certificate_that_is_due_at_once_makes_no_loop():
@@ -114,9 +121,12 @@ def test_stored_record_keeps_its_fields_and_digest():
     assert (record._asdict(), record.digest) == (stored, "75656eb15b18")
 
 
-@pytest.mark.parametrize("change", [{"name": "../a"}, {"name": "A.org"}, {"name": "a\n"}, {"pem": "x" * 20_001}])
-def test_invalid_record_is_refused(change):
-    assert rules.read_record(issue(90)._asdict() | change) is None
+def test_replaced_account_outranks_all_earlier_ones():
+    first, unseen = (Record(LETS_ENCRYPT, pem="key", not_before=it) for it in (NOW, 0.0))
+    second = rules.replace_account(first, "second", NOW)
+    third = rules.replace_account(second, "third", NOW - DAY)  # with a clock that is behind
+    assert third.not_before < second.not_before < unseen.not_before
+    assert third.rank > second.rank > unseen.rank > first.rank
 
 
 def test_old_ca_serves_until_the_new_one_has_issued():

@@ -124,9 +124,9 @@ class Certificates:
         # `contents` has the automatic certificates only if this listener uses them.
         named = (*wire["certificates"], (DIRECTORY, wire["folder"] or ""), AUTOMATIC)
         sources = [texts for files in named if (texts := contents.get(key_of(with_ciphers(files, wire["ciphers"]))))]
-        self._catalog: _Catalog = _find_catalog(
-            [] if self._settings.client_cas == () else sources, before and before._catalog
-        )
+        if self._settings.client_cas == ():
+            sources = []
+        self._catalog: _Catalog = _find_catalog(sources, before and before._catalog)
 
         self._callback: _Callback = _Callback() if before is None else before._callback
         self._callback.certificates = self

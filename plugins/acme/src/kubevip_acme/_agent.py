@@ -8,18 +8,22 @@ from __future__ import annotations
 import logging
 import time
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import TYPE_CHECKING
 
-from anyio import create_task_group, current_time, move_on_after, sleep
+from anyio import Lock, create_task_group, current_time, move_on_after, sleep
 
+from kubevip import in_background
 from kubevip.errors import ControlError, KubevipError
 from kubevip.status import printable, text
 from kubevip_acme import _problems as problems
 from kubevip_acme import _records as records
 from kubevip_acme._ca import Ca, CaError
+from kubevip_acme._damage import find_damage
 from kubevip_acme._members import Members
 from kubevip_acme._records import Record
 from kubevip_acme._store import Store
+from kubevip_dataplane.pem import SHARED_SELF_SIGNED
 from kubevip_keeper.tls import normalize_host_name
 from kubevip_keeper.x509 import read_certificates
 
@@ -34,6 +38,10 @@ logger = logging.getLogger("kubevip.acme")
 #: A new holder waits this long. Its address and port 80 have to be up, and members that start with it may have newer
 #: records.
 START_SECONDS = 10.0
+#: How long the listeners may need to find the self-signed certificate.
+SELF_SIGNED_SECONDS = 2.0
+#: A member that has deactivated the account publishes the new one within this time.
+REPLACE_SECONDS = 2.0
 #: How often a running attempt is published again.
 EXTEND_SECONDS = records.FIRST_DELAY_SECONDS / 2
 #: The longest sleep, because the wall clock may jump.
@@ -71,9 +79,12 @@ class AcmeAgent:
         self._ca = ca
         self._clock = clock
         self._advised_times: dict[str, float] = {}  # by `Record.pem`; only those that are earlier than usual
+        self._failed_at: dict[str, float] = {}  # by name: when this node's last order has failed
+        self._replacing = Lock()
 
     async def run(self, report: Callable[[Health], None]) -> None:
         """Order and renew, until this node loses the group."""
+        await self._offer_self_signed()
         await sleep(START_SECONDS)
         ask_windows_at = current_time()
         settings = _list_ca_settings(self._store.config)
@@ -81,6 +92,9 @@ class AcmeAgent:
             if settings != _list_ca_settings(self._store.config):
                 settings = _list_ca_settings(self._store.config)
                 await self._retry_missing()
+            await self._end_delays_of_wrong_clock()
+            if await self._offer_self_signed():
+                await sleep(SELF_SIGNED_SECONDS)
             changes = self._store.changes.value
             _, seconds_left = self._find_next()
             if seconds_left <= 0:
@@ -105,9 +119,12 @@ class AcmeAgent:
         return {"problem_details": [it._asdict() for it in found]}
 
     async def request(self, verb: str, args: Mapping[str, object]) -> object:
-        """Answer a member's `exchange`, and `renew` and `report` of `kubevip acme renew`."""
+        """Answer a member's `exchange`, and the requests of `kubevip acme`."""
         if verb == "exchange":
             return await self._members.answer(args)
+        if verb == "replace-account":
+            async with self._replacing:
+                return await self._replace_account()
         if verb not in ("renew", "report"):
             raise ControlError(f"unknown request {verb!r}")
         name = normalize_host_name(text(args, "name"))
@@ -122,6 +139,49 @@ class AcmeAgent:
             "reason": record.reason,
             "remedy": record.error and problems.find_remedy(record.error, self._store.config),
         }
+
+    async def _replace_account(self) -> Mapping[str, object]:
+        """Give all members a new account, and make all names due.
+
+        The old key stays until the CA has deactivated its account. After any failure the user can therefore start over.
+        """
+        await self._members.exchange()
+        config = self._store.config
+        old = self._store.get(records.ACCOUNT)
+        try:
+            key, was_known = await self._ca.replace_account(config, old.pem)
+        except CaError as error:
+            remedy = problems.find_remedy(error.kind, config)
+            raise ControlError(f"the account is not replaced: {printable(error)}; {remedy}, and try again") from None
+        account = records.replace_account(self._reread(old), key, self._clock())
+        await self._store.merge([account, *map(records.request_order, self._list_configured())])
+        logger.info("replaced the account")
+        await self._publish(account)  # the members fetch the other records
+        return {"names": sorted(config.hosts), "was_known": was_known}
+
+    async def _offer_self_signed(self) -> bool:
+        """Let the listeners accept a CA that is redirected to HTTPS before they have a certificate.
+
+        Return whether the offer is new.
+        """
+        config = self._store.config
+        offer = self._host.shared(SHARED_SELF_SIGNED)
+        if offer.value or config.dns is not None or records.choose_served(self._store.records.values(), config):
+            return False
+        try:
+            offer.set({"pem": await self._ca.make_self_signed()})
+        except CaError:  # the order will report the same error
+            return False
+        return True
+
+    async def _end_delays_of_wrong_clock(self) -> None:
+        """Retry the orders that seem to have failed in the future. A record cannot show that for a `Retry-After`."""
+        now = self._clock()
+        for name in [name for name, at in self._failed_at.items() if at > now + records.MAX_SKEW_SECONDS]:
+            del self._failed_at[name]
+            record = self._store.get(name)
+            if record.error:
+                await self._publish(records.end_delay(record, now))
 
     def _list_configured(self) -> list[Record]:
         return list(map(self._store.get, self._store.config.hosts))
@@ -154,20 +214,30 @@ class AcmeAgent:
             record = await self._order(config, begun)
             tasks.cancel_scope.cancel()
         if record.error:
+            self._failed_at[name] = self._clock()
             logger.warning("the order has failed name=%s: %s", name, record.reason)
-        else:
+        elif record.retry_at is None:
             logger.info("got a certificate name=%s, valid until %s", name, problems.format_time(record.not_after))
         await self._publish(record)
 
     async def _order(self, config: AcmeConfig, begun: Record) -> Record:
         """Return the record with the result of an order."""
+        account_key = ""
         try:
-            pem = await self._ca.order(config, await self._get_account_key(config.directory), begun.name)
-            return self._note_certificate(self._reread(begun), pem)
+            account_key = await self._get_account_key(config.directory)
+            pem = await self._ca.order(config, account_key, begun.name)
+            await in_background(partial(_validate_certificate, begun, pem))
+            leaf = read_certificates(pem)[0]
+            return records.note_certificate(self._reread(begun), self._clock(), pem, leaf.not_before, leaf.not_after)
         except CaError as error:
+            if error.kind in ("deactivated", "unauthorized"):  # another member may be replacing the account
+                await sleep(REPLACE_SECONDS)
+                await self._members.exchange()
             record = self._reread(begun)
             if record.pem != begun.pem:  # another node has got it meanwhile
                 return record
+            if account_key and account_key != self._reread(Record(config.directory, records.ACCOUNT)).pem:
+                return records.request_order(record)
             return records.note_failure(record, self._clock(), error.kind, printable(error), error.retry_after_seconds)
 
     async def _extend_attempt(self, begun: Record) -> None:
@@ -189,12 +259,6 @@ class AcmeAgent:
     def _reread(self, record: Record) -> Record:
         """Return the newest revision of a record, because a command or a member may have changed it meanwhile."""
         return self._store.records.get(record.key, record)
-
-    def _note_certificate(self, record: Record, pem: str) -> Record:
-        chain = read_certificates(pem)
-        if not chain or record.name not in chain[0].names or len(pem) > records.MAX_PEM_LENGTH:
-            raise CaError("ca", "the CA has sent a certificate for another name, or one that is too large")
-        return records.note_certificate(record, self._clock(), pem, chain[0].not_before, chain[0].not_after)
 
     async def _publish(self, record: Record) -> None:
         """Give a changed record to the disk and to the members."""
@@ -224,6 +288,18 @@ class AcmeAgent:
         if advised_time is not None:
             logger.info("the CA asks for an early renewal name=%s", record.name)
             self._advised_times[record.pem] = advised_time
+
+
+def _validate_certificate(begun: Record, pem: str) -> None:
+    """Raise `CaError` for a new certificate that the members would refuse. Blocks."""
+    chain = read_certificates(pem)
+    times = (chain[0].not_before, chain[0].not_after) if chain else ()
+    try:
+        damage = find_damage(Record(begun.directory, begun.name, pem, *times))
+    except OSError:  # the CA has counted this certificate, so it is kept untested
+        return
+    if damage:
+        raise CaError("ca", f"the CA's answer cannot be used: {damage}")
 
 
 def _list_ca_settings(config: AcmeConfig) -> tuple[object, ...]:

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger("kubevip.acme")
 
 #: How long the process may take for one message. Its own limits are shorter, unless the CA sends very slowly.
-STEP_SECONDS = 900.0
+STEP_SECONDS = 1200.0
 MAX_MESSAGE_BYTES = 1 << 20
 
 _END_OF_CERTIFICATE = "-----END CERTIFICATE-----"
@@ -65,19 +65,25 @@ class Ca:
         async with _start_client() as client:
             return str((await client.ask({"do": "make_key"}))["pem"])
 
+    async def make_self_signed(self) -> str:
+        """Return a new self-signed certificate and its private key in PEM."""
+        async with _start_client() as client:
+            return str((await client.ask({"do": "make_self_signed"}))["pem"])
+
+    async def replace_account(self, config: AcmeConfig, old_key: str) -> tuple[str, bool]:
+        """Register an account, and deactivate the old one. Return the new key, and whether the CA knew the old key."""
+        async with _start_client() as client:
+            answer = await client.ask({**_describe_account(config, old_key), "do": "replace_account"})
+            return answer["pem"], answer["was_known"]
+
     async def order(self, config: AcmeConfig, account_key: str, name: str) -> str:
         """Return a new certificate for `name`, with its chain and its private key."""
-        external = config.external_account
         request = {
-            **_locate_ca(config),
+            **_describe_account(config, account_key),
             "do": "order",
             "name": name,
             "profile": config.profile,
             "challenge_type": "http-01" if config.dns is None else "dns-01",
-            "account_key": account_key,
-            "email": config.email,
-            "key_id": external and external.key_id,
-            "hmac_key_file": external and str(external.hmac_key_file),
         }
         async with _start_client() as client, AsyncExitStack() as published:
             answer = await client.ask(request)
@@ -134,6 +140,17 @@ class Ca:
 
 def _locate_ca(config: AcmeConfig) -> Mapping[str, object]:
     return {"directory": config.directory, "ca_file": config.ca_file and str(config.ca_file)}
+
+
+def _describe_account(config: AcmeConfig, key: str) -> Mapping[str, object]:
+    external = config.external_account
+    return {
+        **_locate_ca(config),
+        "account_key": key,
+        "email": config.email,
+        "key_id": external and external.key_id,
+        "hmac_key_file": external and str(external.hmac_key_file),
+    }
 
 
 class _Client:

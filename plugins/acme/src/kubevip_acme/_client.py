@@ -5,6 +5,8 @@ It reads one request from its standard input, and writes one result to its stand
 | `do` | result |
 |---|---|
 | `make_key` | `pem`: a new key for the account |
+| `make_self_signed` | `pem`: a certificate without a DNS name, and its key |
+| `replace_account` | `pem`: the key of a registered account; `was_known`: whether the CA knew the old key |
 | `order` | `pem`: the chain and the private key of a new certificate |
 | `ask_windows` | `windows`: the start and end of the CA's window for each renewal, or null; `retry_after` |
 
@@ -17,10 +19,12 @@ from __future__ import annotations
 import json
 import os
 import resource
+import ssl
 import sys
 import time
 from contextlib import suppress
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
+from functools import partial
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any
 
@@ -28,7 +32,7 @@ import requests
 from acme import challenges, crypto_util, errors, messages
 from acme.client import ClientNetwork, ClientV2
 from cryptography import x509
-from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from josepy.errors import Error as JoseError
 from josepy.jwa import ES256
@@ -39,7 +43,7 @@ from kubevip_keeper.secret_files import read_secret
 from kubevip_keeper.tls import make_tls_context
 
 if TYPE_CHECKING:
-    from ssl import SSLContext
+    from collections.abc import Callable
 
 Message = dict[str, Any]  # Any: JSON values, as in the table above
 
@@ -49,8 +53,16 @@ VALIDATION_SECONDS = 120
 SIGNING_SECONDS = 600
 #: How often a request is sent while the CA rejects its nonce (RFC 8555 6.5). The library alone tries only twice.
 NONCE_TRIES = 10
+#: How long a request is repeated while the CA is busy or the connection breaks. An accepted order deserves more
+#: patience, because the CA counts it, and its key exists only in this process.
+REPEAT_SECONDS = 10
+REPEAT_SECONDS_OF_ORDER = 300
+MAX_PAUSE_SECONDS = 15
 #: The library reads a response of any size.
 MAX_MEMORY_BYTES = 512 << 20
+
+
+_BROKEN_CONNECTION = (requests.ConnectionError, requests.Timeout, requests.exceptions.ChunkedEncodingError)
 
 
 class Failure(Exception):
@@ -64,7 +76,7 @@ class Failure(Exception):
 class _Adapter(HTTPAdapter):
     """Makes `requests` use kubevip's TLS policy and CAs, instead of those of the package certifi."""
 
-    def __init__(self, context: SSLContext) -> None:
+    def __init__(self, context: ssl.SSLContext) -> None:
         super().__init__()
         self._context = context
 
@@ -83,17 +95,22 @@ class _Network(ClientNetwork):
         super().__init__(alg=ES256, user_agent="kubevip", timeout=REQUEST_SECONDS)
         self.last_response = requests.Response()
         self.has_order = False  # whether the CA has accepted the order
+        self.repeats = 0  # how often a request was sent again that the CA may have carried out
+        self._new_order_url = ""
         self.session.hooks["response"].append(self._keep)
 
     def _keep(self, response: requests.Response, **_: object) -> None:
         self.last_response = response
+        self.has_order |= response.ok and response.url == self._new_order_url
 
     def connect(self, directory: str, ca_file: str | None) -> ClientV2:
         """Fetch the CA's directory."""
         self.session.adapters.clear()  # no plain HTTP, wherever the CA refers to
         self.session.mount("https://", _Adapter(make_tls_context(ca_file=ca_file)))
         try:
-            return ClientV2(ClientV2.get_directory(directory, self), self)
+            resources = ClientV2.get_directory(directory, self)
+            self._new_order_url = getattr(resources, "newOrder", "")
+            return ClientV2(resources, self)
         except (errors.Error, JoseError, TypeError, AttributeError):  # the last two for JSON that is no object
             if self.is_refusing:
                 raise
@@ -106,7 +123,30 @@ class _Network(ClientNetwork):
         status = self.last_response.status_code or 0
         return status == HTTPStatus.TOO_MANY_REQUESTS or status >= HTTPStatus.INTERNAL_SERVER_ERROR
 
+    def get(self, *args: Any, **kwargs: Any) -> requests.Response:
+        return self._repeat(partial(super().get, *args, **kwargs))
+
     def post(self, *args: Any, **kwargs: Any) -> requests.Response:
+        return self._repeat(partial(self._post_with_valid_nonce, *args, **kwargs))
+
+    def _repeat(self, send: Callable[[], requests.Response]) -> requests.Response:
+        """Send a request until the CA answers it, or until the next pause would take too long."""
+        deadline = time.monotonic() + (REPEAT_SECONDS_OF_ORDER if self.has_order else REPEAT_SECONDS)
+        backoff = 1.0
+        while True:
+            previous = self.last_response
+            try:
+                return send()
+            except (errors.Error, *_BROKEN_CONNECTION) as error:
+                is_busy = self.last_response is not previous and self.is_refusing
+                pause = max(backoff, self.read_retry_after()) if is_busy else backoff
+                if not (is_busy or _is_connection_broken(error)) or time.monotonic() + pause > deadline:
+                    raise
+            time.sleep(pause)  # noqa: TID251 -- this process has no event loop
+            backoff = min(2 * backoff, MAX_PAUSE_SECONDS)
+            self.repeats += 1
+
+    def _post_with_valid_nonce(self, *args: Any, **kwargs: Any) -> requests.Response:
         for _ in range(NONCE_TRIES - 1):
             try:
                 return super().post(*args, **kwargs)
@@ -122,6 +162,11 @@ class _Network(ClientNetwork):
         return 0.0
 
 
+def _is_connection_broken(error: Exception) -> bool:
+    is_untrusted = isinstance(_find_innermost(error), ssl.SSLCertVerificationError)
+    return isinstance(error, _BROKEN_CONNECTION) and not is_untrusted
+
+
 def make_key() -> str:
     """Return a new private key in PEM."""
     key = ec.generate_private_key(ec.SECP256R1())
@@ -129,6 +174,49 @@ def make_key() -> str:
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
     return encoded.decode()
+
+
+def make_self_signed() -> str:
+    """Return a certificate and its key. It has no DNS name, so a listener serves it only if it has no other."""
+    pem = make_key()
+    key = serialization.load_pem_private_key(pem.encode(), None)
+    assert isinstance(key, ec.EllipticCurvePrivateKey)
+    name = x509.Name.from_rfc4514_string("CN=kubevip has no certificate yet")
+    now = datetime.now(UTC)
+    builder = x509.CertificateBuilder(name, name, key.public_key(), x509.random_serial_number())
+    builder = builder.not_valid_before(now - timedelta(days=1)).not_valid_after(now + timedelta(days=365))
+    return builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM).decode() + pem
+
+
+def replace_account(request: Message, network: _Network) -> Message:
+    """Register a new account, and then deactivate the old one, if there is one."""
+    client = network.connect(request["directory"], request["ca_file"])
+    pem = make_key()
+    network.key = JWKEC.load(pem.encode())
+    _register(client, network, network.key, request)
+    was_known = not request["account_key"] or _deactivate(client, network, request)
+    return {"pem": pem, "was_known": was_known}
+
+
+def _deactivate(client: ClientV2, network: _Network, request: Message) -> bool:
+    """Deactivate the account for good (RFC 8555 7.3.6). Return False if the CA has no account with its key."""
+    network.key = JWKEC.load(request["account_key"].encode())
+    try:
+        _log_in(client, network, network.key, request, registers_unknown_key=False)
+    except Failure as failure:
+        if failure.kind == "deactivated":
+            return True
+        raise
+    if network.account is None:
+        return False
+    repeats = network.repeats
+    try:
+        change = messages.UpdateRegistration(status="deactivated")
+        network.post(network.account.uri, change, new_nonce_url=client.directory["newNonce"])
+    except messages.Error as error:
+        if error.code != "unauthorized" or network.repeats == repeats:  # otherwise only the first answer was lost
+            raise
+    return True
 
 
 def order(request: Message, network: _Network) -> str:
@@ -143,7 +231,7 @@ def order(request: Message, network: _Network) -> str:
     network.has_order = True
     for authorization in pending.authorizations:
         if authorization.body.status == messages.STATUS_PENDING:  # the CA may remember an earlier proof
-            _answer_challenge(client, account_key, authorization.body, request["challenge_type"])
+            _answer_challenge(client, network, account_key, authorization.body, request["challenge_type"])
             _wait_for_validation(client, authorization)
     deadline = datetime.now() + timedelta(seconds=SIGNING_SECONDS)
     chain = x509.load_pem_x509_certificates(client.finalize_order(pending, deadline).fullchain_pem.encode())
@@ -153,15 +241,27 @@ def order(request: Message, network: _Network) -> str:
     return b"".join(it.public_bytes(serialization.Encoding.PEM) for it in chain).decode() + key
 
 
-def _log_in(client: ClientV2, network: _Network, key: JWK, request: Message) -> None:
+def _log_in(
+    client: ClientV2, network: _Network, key: JWK, request: Message, *, registers_unknown_key: bool = True
+) -> None:
     """Find the account of `key`, or else register it. The credentials for a registration may be valid only once."""
     contact = messages.Registration.from_data(email=request["email"])
     try:
-        client.query_registration(messages.RegistrationResource(body=contact, uri=""))
-    except messages.Error:  # usually accountDoesNotExist, but some CAs refuse any request without their credentials
+        account = client.query_registration(messages.RegistrationResource(body=contact, uri=""))
+    except messages.Error as error:
         if network.is_refusing:
             raise
-        _register(client, network, key, request)
+        if error.code == "accountDoesNotExist" and not registers_unknown_key:
+            return
+        try:
+            _register(client, network, key, request)  # some CAs refuse any request without their credentials
+        except (Failure, FileNotFoundError):
+            if error.code != "unauthorized" or network.is_refusing:  # RFC 8555 7.3.6
+                raise
+            raise Failure("deactivated", _explain(error)[1]) from None
+    else:
+        if network.last_response.json().get("status") in ("deactivated", "revoked"):
+            raise Failure("deactivated", f"the CA has closed the account {account.uri}")
 
 
 def _register(client: ClientV2, network: _Network, key: JWK, request: Message) -> None:
@@ -186,7 +286,9 @@ def _register(client: ClientV2, network: _Network, key: JWK, request: Message) -
         raise Failure("account", _explain(error)[1]) from None
 
 
-def _answer_challenge(client: ClientV2, key: JWK, authorization: messages.Authorization, kind: str) -> None:
+def _answer_challenge(
+    client: ClientV2, network: _Network, key: JWK, authorization: messages.Authorization, kind: str
+) -> None:
     for offer in authorization.challenges:
         challenge = offer.chall
         if isinstance(challenge, challenges.KeyAuthorizationChallenge) and challenge.typ == kind:
@@ -195,7 +297,12 @@ def _answer_challenge(client: ClientV2, key: JWK, authorization: messages.Author
             if not sys.stdin.readline():  # the daemon has ended
                 sys.exit(1)
             if offer.status == messages.STATUS_PENDING:  # the previous holder may have answered it
-                client.answer_challenge(offer, response)
+                repeats = network.repeats
+                try:
+                    client.answer_challenge(offer, response)
+                except messages.Error:  # a CA may refuse a second answer, although only its first reply was lost
+                    if network.repeats == repeats or network.is_refusing:
+                        raise
             return
     raise Failure("challenge", f"the CA does not offer the challenge {kind} for this name")
 
@@ -268,7 +375,7 @@ def _explain(error: BaseException) -> tuple[str, str]:
             return "ca", f"{response.url} answers with the status {response.status_code}"
         case requests.exceptions.SSLError():
             return "untrusted", f"no TLS connection to the CA: {_find_root_cause(error)}"
-        case requests.ConnectionError() | requests.Timeout():
+        case _ if isinstance(error, _BROKEN_CONNECTION):
             return "unreachable", f"no connection to the CA: {_find_root_cause(error)}"
         case OSError(filename=str()):
             return "file", f"{error.filename}: {error.strerror}"
@@ -276,10 +383,15 @@ def _explain(error: BaseException) -> tuple[str, str]:
             return "ca", f"{type(error).__name__}: {error}"
 
 
-def _find_root_cause(error: BaseException) -> str:
+def _find_innermost(error: BaseException) -> BaseException:
     """Return the system's own error, which `requests` wraps several times."""
     while (inner := error.__cause__ or error.__context__) is not None:
         error = inner
+    return error
+
+
+def _find_root_cause(error: BaseException) -> str:
+    error = _find_innermost(error)
     return str(getattr(error, "verify_message", None) or getattr(error, "strerror", None) or error)
 
 
@@ -299,6 +411,10 @@ def main() -> None:
         match request["do"]:
             case "make_key":
                 _write({"pem": make_key()})
+            case "make_self_signed":
+                _write({"pem": make_self_signed()})
+            case "replace_account":
+                _write(replace_account(request, network))
             case "order":
                 _write({"pem": order(request, network)})
             case _:

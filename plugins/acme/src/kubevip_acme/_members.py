@@ -92,7 +92,7 @@ class Members:
 
     async def answer(self, args: Mapping[str, object]) -> Mapping[str, object]:
         """Answer the `exchange` of another member."""
-        await self._store.merge(_read_records(args))
+        await self._store.merge_from_member(_read_records(args))
         if "digests" not in args:
             return {"summary": self._store.summarize(), "names": self._store.config.hosts_digest}
         known = set(map(str, items(args, "digests")))
@@ -114,9 +114,9 @@ class Members:
             unseen = [it for it in _read_records(part(answers, member)) if it.digest not in seen]
             if not unseen:
                 return
-            # The store rejects older records. They count as seen too, or the member would send them again and again.
+            # The store rejects older and damaged records. They count as seen, or the member would repeat them.
             seen.update(it.digest for it in unseen)
-            await self._store.merge(unseen)
+            await self._store.merge_from_member(unseen)
 
     async def _ask(self, args: Mapping[str, object], member: str = "") -> dict[str, Mapping[str, object]]:
         """Send `exchange` to one member, or to all. Return the answers by member, without the errors.

@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 from kubevip.status import ProblemDetail, list_some
-from kubevip_acme._records import Record, choose_served
+from kubevip_acme._records import Record, choose_served, find_order_time
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -28,6 +28,7 @@ _REMEDIES = {
     "challenge": "add or remove the key `dns`, to use the other challenge",
     "clock": "correct the holder's clock",
     "command": "fix the command in `dns`",
+    "deactivated": "run `kubevip acme replace-account`",
     "directory": "check that `directory` is the URL of an ACME directory",
     "file": "fix that file on the holder",
     "process": "check the holder's memory, and that kubevip-acme is completely installed",
@@ -65,7 +66,10 @@ def find_remedy(kind: str, config: AcmeConfig) -> str:
     if kind != "validation":
         return _REMEDIES.get(kind, "see whether the CA reports an outage")
     if config.dns is None:
-        return "make the name's A and AAAA records lead to the virtual IP, and let the CA reach its port 80"
+        return (
+            "make the name's A and AAAA records lead to the virtual IP, and let the CA reach its port 80; "
+            "if a proxy in front verifies kubevip's certificate, add the key `dns`"
+        )
     return "make the command in `dns` wait until all name servers have the TXT record"
 
 
@@ -73,8 +77,8 @@ def _describe_failure(record: Record, served: Record | None, config: AcmeConfig,
     is_valid = served is not None and now < served.not_after
     message = f"the order for {record.name} has failed: {record.reason}"
     consequence = f"its certificate expires on {format_time(served.not_after)}" if served and is_valid else ""
-    retry = f"the next attempt is on {format_time(record.retry_at or now)}"
-    if record.error != "rateLimited":
+    retry = f"the next attempt is on {format_time(max(find_order_time(record, now), now))}"
+    if record.error not in ("deactivated", "rateLimited"):
         retry += f", or run `kubevip acme renew '{record.name}'`"
     remedy = f"{find_remedy(record.error, config)}; {retry}"
     return ProblemDetail(

@@ -9,15 +9,18 @@ from collections.abc import Iterable, Mapping, Sequence
 from hashlib import sha256
 from typing import NamedTuple
 
-from kubevip.status import read_row
-from kubevip_acme._config import AcmeConfig, is_valid_name
+from cattrs import BaseValidationError, Converter
+from cattrs.cols import namedtuple_dict_structure_factory
+
+from kubevip_acme._config import AcmeConfig
 
 #: The name of the record that has the key of the account.
 ACCOUNT = ""
 
 #: A record has to fit into a request of the control socket. A usual chain with its key has a fifth of this.
 MAX_PEM_LENGTH = 20_000
-MAX_REASON_LENGTH = 400
+#: Let's Encrypt's reason for a paused name has a link of over 400 characters.
+MAX_REASON_LENGTH = 1000
 
 RENEWAL_SHARE = 2 / 3
 
@@ -35,6 +38,10 @@ OUTAGES = ("directory", "process", "unavailable", "unreachable", "untrusted")
 MAX_OUTAGE_ATTEMPTS = 4
 #: The longest `Retry-After`. The rate limits of Let's Encrypt last a week.
 MAX_WAIT_SECONDS = 8 * 86400.0
+#: Only these kinds of failure can come with a `Retry-After`.
+_REFUSALS = ("ca", "rateLimited", "unavailable")
+#: The members' clocks may differ by this much before one of them counts as wrong.
+MAX_SKEW_SECONDS = 60.0
 
 #: The `retry_at` of an order that a user has asked for. It comes before all others.
 AT_ONCE = -1.0
@@ -46,7 +53,7 @@ class Record(NamedTuple):
     directory: str = ""  #: the URL of the CA
     name: str = ACCOUNT
     pem: str = ""  #: the chain and the private key; "" before the first certificate
-    not_before: float = 0.0  #: for the account: when its key was made
+    not_before: float = 0.0  #: for the account: when its key was made, or see `replace_account`
     not_after: float = 0.0
     revision: int = 0  #: grows with each change
     attempts: int = 0  #: the orders that have begun since the last success
@@ -80,17 +87,34 @@ class Record(NamedTuple):
         return self.not_before + share * (self.not_after - self.not_before)
 
 
+def _structure_exactly(value: object, wanted: type) -> object:
+    """Return a JSON value that has this type. By default, cattrs would convert any value."""
+    if type(value) is wanted:
+        return value
+    if wanted is float and type(value) is int:
+        return float(value)
+    raise TypeError(f"expected {wanted.__name__}")
+
+
+_converter = Converter()
+for _type in (str, int, float):
+    _converter.register_structure_hook(_type, _structure_exactly)
+_converter.register_structure_hook(Record, namedtuple_dict_structure_factory(Record, _converter))
+
+
 def read_record(value: object) -> Record | None:
-    """Return the record in the JSON of a file or a member; None if it is invalid."""
-    record = read_row(Record, value)
-    has_name = is_valid_name(record.name) or (record.name == ACCOUNT and bool(record.pem))
-    return record if has_name and record.directory and len(record.pem) <= MAX_PEM_LENGTH else None
+    """Return the record in the JSON of a file or a member; None if it has another form. See `find_damage`, too."""
+    try:
+        return _converter.structure(value, Record) if isinstance(value, Mapping) else None
+    except BaseValidationError:
+        return None
 
 
 def find_order_time(record: Record, now: float, advised_time: float | None = None) -> float:
     """Return when to order the next certificate. `advised_time` is the earlier time that the CA has asked for."""
     if record.retry_at is not None:
-        was_clock_wrong = record.retry_at > now + MAX_WAIT_SECONDS
+        max_delay = MAX_WAIT_SECONDS if record.error in _REFUSALS else _find_delay(record, now)
+        was_clock_wrong = record.retry_at > now + max_delay + MAX_SKEW_SECONDS
         return now if was_clock_wrong else record.retry_at
     return record.time_at(RENEWAL_SHARE) if advised_time is None else advised_time
 
@@ -115,6 +139,14 @@ def choose_earlier_time(record: Record, start: float, end: float, random_share: 
 def request_order(record: Record) -> Record:
     """Make the record due at once."""
     return record._replace(revision=record.revision + 1, retry_at=AT_ONCE, error="", reason="")
+
+
+def replace_account(old: Record, key: str, now: float) -> Record:
+    """Return the record of an account that outranks `old`, also on members that run kubevip 0.7.0.
+
+    The older account wins, so the time is negative. It then also outranks the accounts that this member never saw.
+    """
+    return Record(old.directory, ACCOUNT, key, not_before=min(-now, old.not_before - 1))
 
 
 def end_delay(record: Record, now: float) -> Record:

@@ -3,21 +3,27 @@
     automatic-certificates/NAME.pem             what the listeners serve; derived from the records and the configuration
     automatic-certificates/acme/CA-NAME.json    one record
 
-If the disk refuses, the records stay in memory, the members still get them, and the store tries again.
+If the disk refuses, the records stay in memory, the members still get them, and the store tries again. It also
+writes a file again that has been deleted or changed.
 """
 
 from __future__ import annotations
 
 import json
 import logging
+import os
+from contextlib import suppress
 from functools import lru_cache, partial
 from hashlib import sha256
 from typing import TYPE_CHECKING
 
-from anyio import CapacityLimiter, move_on_after, to_thread
+from anyio import CapacityLimiter, current_time, move_on_after, to_thread
 
 from kubevip import Latest, in_background, in_turns, save_file
-from kubevip_acme._records import Record, choose_served, is_needed, read_record
+from kubevip.status import list_some
+from kubevip_acme._damage import find_damage, is_other_copy
+from kubevip_acme._records import Record, choose_served, is_needed, read_record, request_order
+from kubevip_dataplane.pem import stamp_file
 from kubevip_keeper.tls import AUTOMATIC_DIRECTORY
 
 if TYPE_CHECKING:
@@ -28,7 +34,9 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.acme")
 
-RETRY_SECONDS = 10.0
+#: How often the store looks for lost and changed files, and repeats failed writes. With many files it pauses longer.
+POLL_SECONDS = 5.0
+POLL_SECONDS_PER_FILE = 0.01
 #: How often the records of removed names are examined, to delete those that have expired.
 CLEANUP_SECONDS = 3600.0
 
@@ -52,6 +60,9 @@ class Store:
         self._directory = state_dir / AUTOMATIC_DIRECTORY
         self._clock = clock
         self._on_disk: _Files = {}
+        self._stamps: dict[str, object] = {}  # of the files in `_on_disk`, when they had that content
+        self._polled_at = current_time()
+        self._damaged: set[tuple[str, str]] = set()  # the keys of members' records that the log has named
         self._handled_changes = Latest(0)
         self._thread = CapacityLimiter(1)
 
@@ -64,13 +75,44 @@ class Store:
         return self.records.get((self.config.directory, name)) or Record(self.config.directory, name)
 
     async def merge(self, records: Iterable[Record]) -> None:
-        """Keep those of `records` that outrank the known ones."""
+        """Keep those of `records` that outrank the known ones. They have to be intact."""
         async for record in in_turns(records):
+            if self._is_better(record):
+                self._keep(record)
+
+    async def merge_from_member(self, records: Iterable[Record]) -> None:
+        """Keep those of a member's `records` that are intact, and outrank the known ones."""
+        for record in records:
             known = self.records.get(record.key)
-            if is_needed(record, self.config, self._clock()) and (known is None or record.rank > known.rank):
-                self.records[record.key] = record
-                self.digests[record.key] = record.digest
-                self._note_change()
+            if not self._is_better(record) and not (known and is_other_copy(known, record)):
+                continue
+            try:
+                damage = await in_background(partial(find_damage, record, known.pem if known else ""))
+            except OSError:  # the next exchange brings the record again
+                continue
+            if not damage:
+                self._merge_intact(record)
+            elif record.key not in self._damaged:
+                self._damaged.add(record.key)
+                logger.warning("a member's record is damaged (%s), and is ignored name=%r", damage, record.name[:80])
+
+    def _merge_intact(self, record: Record) -> None:
+        known = self.records.get(record.key)
+        if known is None or not is_other_copy(known, record):
+            if self._is_better(record):
+                self._keep(record)
+        elif known.retry_at is None:
+            logger.warning("a member has another chain for the same certificate; renewing it name=%s", record.name)
+            self._keep(request_order(known))
+
+    def _is_better(self, record: Record) -> bool:
+        known = self.records.get(record.key)
+        return is_needed(record, self.config, self._clock()) and (known is None or record.rank > known.rank)
+
+    def _keep(self, record: Record) -> None:
+        self.records[record.key] = record
+        self.digests[record.key] = record.digest
+        self._note_change()
 
     def reconfigure(self, config: AcmeConfig) -> bool:
         """Apply an edit; see `Host.on_reconfigure`."""
@@ -83,6 +125,7 @@ class Store:
 
         :raises OSError: when they cannot be read. Without its records, the node would order everything again.
         """
+        self._stamps = await in_background(partial(_stamp_files, self._directory), self._thread)
         self._on_disk = await in_background(partial(_read_files, self._directory), self._thread)
         await self.merge(it for it in self._on_disk.values() if isinstance(it, Record))
 
@@ -98,8 +141,29 @@ class Store:
             self._forget_unneeded()
             await self._save()
             self._handled_changes.set(changes)
-            with move_on_after(RETRY_SECONDS if self.disk_error else CLEANUP_SECONDS):
-                await self.changes.wait_until(lambda count: count != changes)  # noqa: B023
+            await self._wait_for_work(changes)
+
+    async def _wait_for_work(self, changes: int) -> None:
+        """Return when the records or the files have changed, or when it is time for a retry or a cleanup."""
+        cleanup_at = current_time() + CLEANUP_SECONDS
+        while current_time() < cleanup_at:
+            pause = max(POLL_SECONDS, POLL_SECONDS_PER_FILE * len(self._on_disk))
+            with move_on_after(self._polled_at + pause - current_time()):
+                await self.changes.wait_until(lambda count: count != changes)
+                return
+            if await self._find_altered_files() or self.disk_error:
+                return
+
+    async def _find_altered_files(self) -> bool:
+        """Forget the content of the files that something else has deleted or changed. Return whether there are any."""
+        self._polled_at = current_time()
+        stamps = await in_background(partial(_stamp_files, self._directory), self._thread)
+        altered = [path for path in self._on_disk if stamps.get(path) != self._stamps.get(path)]
+        self._stamps = stamps
+        self._on_disk.update(dict.fromkeys(altered, ""))
+        if altered:
+            logger.warning("restoring deleted or changed files in %s: %s", self._directory, list_some(altered))
+        return bool(altered)
 
     def _note_change(self) -> None:
         self.changes.set(self.changes.value + 1)
@@ -114,7 +178,8 @@ class Store:
         plan = partial(_plan_writes, tuple(self.records.values()), self.config, self._on_disk)
         try:
             for path, content in (await in_background(plan, self._thread)).items():
-                await to_thread.run_sync(_write, self._directory / path, content, limiter=self._thread)
+                write = partial(_write, self._directory / path, content)
+                self._stamps[path] = await to_thread.run_sync(write, limiter=self._thread)
                 if content is None:
                     del self._on_disk[path]
                 else:
@@ -146,14 +211,25 @@ def _to_file_name(name: str) -> str:
     return name.replace("*", "_")
 
 
-def _write(path: Path, content: Record | str | None) -> None:
+def _write(path: Path, content: Record | str | None) -> object:
+    """Write or delete a file, and return its new stamp."""
     if content is None:
         path.unlink(missing_ok=True)
-        return
-    if isinstance(content, Record):
+    elif isinstance(content, Record):
         save_private_file(path, json.dumps(content._asdict()), sync=True)
     else:  # the record restores it after a crash, and a new member's listeners get all certificates within a second
         save_private_file(path, content, sync=False)
+    return stamp_file(str(path))
+
+
+def _stamp_files(directory: Path) -> dict[str, object]:
+    """Return a value for each file that changes with its content, by its path within the directory."""
+    stamps: dict[str, object] = {}
+    for prefix in ("", "acme/"):
+        parent = f"{directory}/{prefix}"
+        with suppress(OSError):
+            stamps |= {prefix + name: stamp_file(parent + name) for name in os.listdir(parent)}
+    return stamps
 
 
 def save_private_file(path: Path, text: str, *, sync: bool) -> None:
@@ -169,10 +245,11 @@ def _read_files(directory: Path) -> _Files:
     for path in directory.glob("acme/*.json"):
         try:
             record = read_record(json.loads(path.read_bytes()))
-        except ValueError:
+        except (ValueError, RecursionError):
             record = None
-        if record is None:
-            logger.warning("%s is damaged, and is ignored", path)
+        damage = "it is no record" if record is None else find_damage(record)
+        if record is None or damage:
+            logger.warning("%s is damaged (%s), and is ignored", path, damage)
         else:
             files[f"acme/{path.name}"] = record
             pems[record.pem] = record.pem

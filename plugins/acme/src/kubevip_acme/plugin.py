@@ -3,6 +3,7 @@
 | module | job |
 |---|---|
 | `_records` | what is known about a certificate, and when to order it |
+| `_damage` | whether a record is intact |
 | `_store`, `_members` | keep the records on the disk, and on the other members |
 | `_agent` | orders what is due |
 | `_ca`, `_client` | one request to the CA, in a process of its own |
@@ -68,19 +69,29 @@ def _configure(parser: argparse.ArgumentParser) -> None:
     actions = parser.add_subparsers(dest="action", required=True, metavar="ACTION")
     renew = actions.add_parser("renew", help="order new certificates at once, and wait for the result")
     renew.add_argument("names", nargs="+", metavar="NAME", help="one of the `names` of the agent acme")
-    for option in ("--instance", "--state-dir"):  # as people write it: `kubevip acme renew NAME --instance blue`
-        renew.add_argument(option, default=SUPPRESS, help=SUPPRESS)
+    replace = actions.add_parser(
+        "replace-account", help="register a new account, deactivate the old one, and renew all certificates"
+    )
+    for action in (renew, replace):
+        for option in ("--instance", "--state-dir"):  # as people write it: `kubevip acme renew NAME --instance blue`
+            action.add_argument(option, default=SUPPRESS, help=SUPPRESS)
 
 
 def _run(parsed: argparse.Namespace, client: Client) -> int:
-    from kubevip_acme._command import renew
+    from kubevip_acme._command import renew, replace_account
 
-    return renew(parsed.names, client)
+    if parsed.action == "renew":
+        return renew(parsed.names, client)
+    return replace_account(client)
 
 
 @hookimpl
 def kubevip_commands() -> Iterable[Command]:
     """Register the command."""
     yield Command(
-        name="acme", summary="renew automatic certificates", configure=_configure, run=_run, category="configure"
+        name="acme",
+        summary="renew automatic certificates, or replace their account",
+        configure=_configure,
+        run=_run,
+        category="configure",
     )
