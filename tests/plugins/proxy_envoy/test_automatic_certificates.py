@@ -2,15 +2,18 @@
 
 import json
 import logging
+from ipaddress import ip_network
 
 import aiohttp
 import anyio
+import httpx
 import pytest
 from tests.plugins.proxy_envoy.site import TEXT, Site, read_der
 from tests.stages import long_except
 from tests.support.waiting import until
 
 from kubevip_dataplane.options import BackendTls, Certificate, FrontTls
+from kubevip_dataplane.pem import SHARED_SELF_SIGNED
 from kubevip_proxy_envoy._admin import Admin
 from kubevip_proxy_envoy._automatic import DRAIN_SECONDS, MAX_RETIRED, AutomaticCertificates
 from kubevip_proxy_envoy._config import EnvoyOptions
@@ -71,6 +74,27 @@ async def test_server_name_selects_the_certificate(site, count):
         await until(lambda: site.shake_hands("site7.example"), renewed)
         site.file_of("own.wild.example").unlink()
         await until(lambda: site.shake_hands("own.wild.example"), expected["any.wild.example"])
+
+
+@pytest.mark.process
+@pytest.mark.parametrize("trusted", [(), (ip_network("127.0.0.0/8"),)], ids=["direct", "trusted"])
+async def test_final_dot_selects_the_same_certificate(site, trusted):
+    first = site.issue("*.a.example")
+    expected = {"own.a.example.": site.issue("own.a.example"), "any.b.example.": site.issue("*.b.example")}
+    expected |= {"Shop.example.": site.issue("shop.example"), "unknown.example.": first}
+    async with site.serve(EnvoyOptions(tls=OPTIONS.tls, trusted_proxies=trusted)):
+        assert {name: await site.shake_hands(name) for name in expected} == expected
+
+
+@pytest.mark.process
+async def test_self_signed_certificate_serves_until_the_first(site):
+    pair = make_certificate("kubevip has no certificate yet")
+    site.host.shared(SHARED_SELF_SIGNED).set({"pem": (pair.pem + pair.key_pem()).decode()})
+    async with site.serve(OPTIONS):
+        async with httpx.AsyncClient(verify=False) as client:
+            assert (await client.get(f"https://127.0.0.1:{site.port}/", timeout=30)).content == TEXT
+        certificate = site.issue("shop.example")
+        await until(lambda: site.shake_hands("other.example"), certificate)
 
 
 @pytest.mark.process

@@ -10,12 +10,13 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Any
 
+from kubevip_dataplane.server_names import assign_names, read_identity
 from kubevip_proxy_envoy._resources.compression import compressors
 from kubevip_proxy_envoy._resources.names import MAX_HEADERS, Resource, extension, inline, tls_certificate, typed
 from kubevip_proxy_envoy._resources.routes import OWN_CONNECTIONS, find_routes, mark_requests
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Iterator, Mapping, Sequence
     from pathlib import Path
 
     from kubevip_dataplane.options import FrontTls
@@ -23,6 +24,10 @@ if TYPE_CHECKING:
 
 #: The protocols to which a client may upgrade a connection. Browsers and kubectl use these.
 _UPGRADES = ("websocket", "SPDY/3.1")
+
+#: Up to this number of certificates, a server name may have a final dot. That takes a filter chain for each site, which
+#: costs 130 kB, and 6 ms at the start.
+MAX_DOTTED_CERTIFICATES = 100
 
 #: A line for each response, which `RequestLog` counts. Durations are in whole milliseconds.
 _LOG_LINE = "%UPSTREAM_HOST% %RESPONSE_CODE% %RESPONSE_DURATION% %DURATION%"
@@ -35,7 +40,7 @@ def listener(name: str, options: EnvoyOptions, tls: Resource | None, log: Path) 
     :param log: gets a line for each response; the file with the routes is beside it.
     """
 
-    def chain(*, is_trusted: bool) -> Resource:
+    def chain(context: Resource | None, match: Resource, *, is_trusted: bool) -> Resource:
         version = {
             "accept_http_10": True,
             "default_host_for_http_10": "localhost",
@@ -46,24 +51,50 @@ def listener(name: str, options: EnvoyOptions, tls: Resource | None, log: Path) 
         }
         manager = _connection_manager(name, options, log, is_trusted, codec_type="AUTO", http_protocol_options=version)
         resource: Resource = {"filters": [manager]}
-        if tls is not None:
-            resource["transport_socket"] = {"name": "tls", "typed_config": _with_alpn(tls, "h2", "http/1.1")}
+        if match:
+            resource["filter_chain_match"] = match
+        if context is not None:
+            resource["transport_socket"] = {"name": "tls", "typed_config": _with_alpn(context, "h2", "http/1.1")}
         return resource
 
-    chains = [chain(is_trusted=False)]
-    if options.trusted_proxies:
-        networks = dict.fromkeys(options.trusted_proxies)
-        ranges = [{"address_prefix": str(it.network_address), "prefix_len": it.prefixlen} for it in networks]
-        chains.append({**chain(is_trusted=True), "filter_chain_match": {"source_prefix_ranges": ranges}})
+    networks = dict.fromkeys(options.trusted_proxies)
+    ranges = [{"address_prefix": str(it.network_address), "prefix_len": it.prefixlen} for it in networks]
+    chains: list[Resource] = []
+    for context, match in ((tls, {}), *_split_by_dotted_name(tls)):
+        chains.append(chain(context, match, is_trusted=False))
+        if ranges:
+            chains.append(chain(context, {**match, "source_prefix_ranges": ranges}, is_trusted=True))
+    filters = [extension("proxy", "filters.listener.proxy_protocol.v3.ProxyProtocol")]
+    if options.tls is not None:
+        filters.append(extension("names", "filters.listener.tls_inspector.v3.TlsInspector"))
     if options.tls is not None and tls is None:
         chains = [{"filters": []}]  # Envoy refuses a TLS context without a certificate
     return typed(
         "config.listener.v3.Listener",
         name=name,
         address={"socket_address": {"address": "127.0.0.1", "port_value": 0}},
-        listener_filters=[extension("proxy", "filters.listener.proxy_protocol.v3.ProxyProtocol")],
+        listener_filters=filters,
         filter_chains=chains,
     )
+
+
+def _split_by_dotted_name(tls: Resource | None) -> Iterator[tuple[Resource, Resource]]:
+    """Yield the TLS settings of each site, with a match for its server names with a final dot.
+
+    Envoy compares a server name with those in the certificates literally, and serves the first certificate otherwise.
+    """
+    if tls is None or not 1 < len(tls["common_tls_context"]["tls_certificates"]) <= MAX_DOTTED_CERTIFICATES:
+        return
+    common = tls["common_tls_context"]
+    certificates = common["tls_certificates"]
+    identities = [read_identity(it["certificate_chain"]["inline_string"]) for it in certificates]
+    names_by_indexes: dict[tuple[int, ...], list[str]] = {}
+    for name, indexes in assign_names(identities).items():
+        if name and "*" not in name.removeprefix("*."):  # Envoy refuses any other wildcard
+            names_by_indexes.setdefault(indexes, []).append(f"{name}.")
+    for indexes, names in names_by_indexes.items():
+        own = {**common, "tls_certificates": [certificates[it] for it in indexes]}
+        yield {**tls, "common_tls_context": own}, {"server_names": names}
 
 
 def quic_listener(
