@@ -10,6 +10,7 @@ import subprocess
 import threading  # noqa: TID251 -- the client runs beside a test without an event loop
 import time
 from contextlib import contextmanager
+from itertools import cycle
 
 import anyio
 import pytest
@@ -412,6 +413,61 @@ def test_thousand_certificates_do_not_move_the_address():
         cluster.wait_for_site(names[200])
         assert "worker ended" not in (cluster.machines.directory / cluster.find_holder() / "log").read_text()
         assert cluster.pebble.count_orders() == 5
+
+    run_with_cluster(body)
+
+
+@pytest.mark.timed
+def test_ten_thousand_files_are_served_on_eight_addresses():
+    names = [f"site{number:05}.example.org" for number in range(10_000)]
+    addresses = [VIP, *(f"10.77.0.{it}" for it in range(101, 108))]
+
+    def body(cluster):
+        machines = cluster.machines
+        home = machines.directory / "n1"
+        authority = Authority(machines.directory / "admin/sites")
+        chain = authority.file.read_text() * 5  # as long as a real one
+        directory = machines.directory / "admin/served"
+        directory.mkdir()
+
+        def install(name):
+            issued = authority.issue(name)
+            issued.write_text(issued.read_text() + chain)
+            issued.rename(directory / issued.name)
+
+        def fetch(name, address):
+            with machines.network.hosts["admin"].entered():
+                plain = socket.create_connection((address, 443), 5)
+            with plain, client.wrap_socket(plain, server_hostname=name) as connection:
+                return connection.getpeercert()["serialNumber"]
+
+        client = authority.client()
+        for name in names:
+            install(name)
+        cluster.form("", "n2", "n3")
+        cluster.wait_until_healthy("n1", "n2", "n3")
+        config = yaml.safe_load((home / "etc/kubevip/config.yaml").read_text())
+        config["virtualIPs"] += [{"name": f"a{it[-3:]}", "address": it, "group": "web"} for it in addresses[1:]]
+        sites = yaml.safe_load(BALANCERS)[1] | {"bindTo": [it["name"] for it in config["virtualIPs"]]}
+        sites["http"]["tls"] = {"certificateDirectory": str(directory)}
+        for node in ("n1", "n2", "n3"):  # `apply` does not copy that much
+            file = machines.directory / node / "etc/kubevip/config.yaml"
+            file.write_text(yaml.safe_dump(config | {"loadBalancers": [sites]}))
+            cluster.run(node, "kubevip reload")
+        serial = wait_until(lambda: fetch(names[-1], VIP), seconds=180, ignoring=OSError)
+
+        install(names[-1])
+        for name, address in zip(names, cycle(addresses)):
+            fetch(name, address)
+        wait_until(lambda: all(fetch(names[-1], it) != serial for it in addresses))
+        cluster.wait_until_healthy("n1", "n2", "n3")
+        logs = "".join(it.read_text() for it in machines.directory.glob("n?/log"))
+        assert (logs.count("vip announced vip=web "), logs.count("worker ended")) == (1, 0)
+
+        machines.power_off(cluster.find_holder())
+        for address in addresses:
+            wait_until(lambda: fetch(names[-1], address), ignoring=OSError)  # noqa: B023
+        assert "worker ended" not in (machines.directory / cluster.find_holder() / "log").read_text()
 
     run_with_cluster(body)
 
