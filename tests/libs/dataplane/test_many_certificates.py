@@ -102,6 +102,30 @@ def test_directory_past_a_limit_is_refused_but_keeps_its_sites(tmp_path, sites, 
     assert list_names(files.contents()[pem.key_of(named)]) == ["b.org", "c.org"]
 
 
+def test_start_serves_first_and_validates_next(sites, issue, monkeypatch):
+    monkeypatch.setattr(pem, "MAX_VALIDATED_AT_START", 1)
+    named = pem.with_ciphers((pem.DIRECTORY, str(sites)), LEVEL_3)
+    issue("a.org")
+    weak = issue("b.org", is_rsa=True)
+    files = polling.Files()
+    files._snapshots = files._read_all([named])
+    assert list_names(files.contents()[pem.key_of(named)]) == ["a.org", "b.org"]
+    files._snapshots = files._read_all([named])
+    assert list_names(files.contents()[pem.key_of(named)]) == ["a.org"]
+    assert str(weak) in files.find_problem([named])
+
+
+@pytest.mark.parametrize("is_rsa", [True, False])
+def test_key_of_an_earlier_file_fits_no_other(sites, issue, is_rsa):
+    marker = "-----BEGIN PRIVATE"
+    key = marker + issue("a.org").read_text().partition(marker)[2]
+    wrong = issue("b.org", is_rsa=is_rsa)
+    wrong.write_text(wrong.read_text().partition(marker)[0] + key)
+    issue("c.org")
+    texts, error = pem.CertificateDirectory(str(sites)).read()
+    assert (list_names(texts), error.filename) == (["a.org", "c.org"], str(wrong))
+
+
 def test_upgrade_passes_on_no_more_than_it_can_read(sites, issue, monkeypatch):
     monkeypatch.setattr(polling, "MAX_HANDED_OVER_BYTES", 2000)
     listed = (str(issue("a.org")),) * 2

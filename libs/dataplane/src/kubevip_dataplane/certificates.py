@@ -26,8 +26,8 @@ if TYPE_CHECKING:
 
 __all__ = ["Certificates"]
 
-#: How many sites keep their TLS context in a worker. Each takes about 25 kB, and a millisecond to build again.
-MAX_CONTEXTS = 4096
+#: How many sites keep their TLS context in a worker. Each takes about 55 kB, and a millisecond to build again.
+MAX_CONTEXTS = 2048
 
 #: The texts of the certificates that serve one name, each with its key.
 _Pairs = tuple[tuple[str, ...], ...]
@@ -136,7 +136,10 @@ class Certificates:
         if before is not None and (before._settings, before._catalog.default) == (self._settings, default):
             self.context = before.context
         elif default:
-            self.context = _build_context(self._settings, default)
+            try:
+                self.context = _build_context(self._settings, default)
+            except ssl.SSLError:  # of a large directory, only the first certificates are validated at the start
+                self.context = _build_context(self._settings, default[:1])
             self.context.sni_callback = self._callback  # type: ignore[assignment]  # it gets the connection's owner
 
     def choose(self, connection: TlsSocket, name: str | None) -> int | None:
@@ -147,7 +150,7 @@ class Certificates:
             if found and found != self._catalog.default:
                 try:
                     connection.context = self._catalog.find_context(self._settings, found)
-                except OSError:  # no descriptor is free; the control process sends no certificate that OpenSSL refuses
+                except OSError:  # no descriptor is free, or the control process has yet to find the file invalid
                     return ssl.ALERT_DESCRIPTION_INTERNAL_ERROR
         return None
 

@@ -17,6 +17,11 @@ from kubevip_keeper.tls import AUTOMATIC_DIRECTORY, make_tls_context
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Mapping, Sequence
+    from ssl import SSLContext
+
+    #: Contexts to use again, because making one takes as long as loading a certificate. There is one for each key type,
+    #: because OpenSSL would compare a key of another type with an earlier certificate.
+    _Contexts = dict[bytes, SSLContext]
 
 __all__ = ["DIRECTORY", "PLAIN", "Contents", "PemError", "PemFiles", "key_of", "opened", "read_pem", "read_text"]
 
@@ -53,6 +58,9 @@ MAX_BYTES = 1 << 20
 MAX_CERTIFICATES = 20_000
 MAX_DIRECTORY_BYTES = 128 << 20
 MAX_NAMES = 200_000
+
+#: The first read of a directory validates only this many certificates, because 10,000 would delay a start by 20 s.
+MAX_VALIDATED_AT_START = 200
 
 #: The hashes of the texts that OpenSSL has accepted. That takes a millisecond each, and every reload asks again.
 _accepted: set[bytes] = set()
@@ -118,22 +126,32 @@ def read_pem(files: Sequence[str]) -> list[str]:
             raise error
         return texts
 
-    from hashlib import sha256  # it loads OpenSSL
-
-    by_file = {it: read_text(it).encode("ascii", "ignore").decode() for it in set(files)}  # comments have any encoding
-    texts = [by_file[file] for file in files]
-    digest = sha256(key_of([ciphers or "", *texts]).encode()).digest()
-    if digest not in _accepted:
-        _validate(files, texts, ciphers)
-        if len(_accepted) >= _MAX_ACCEPTED:
-            _accepted.clear()
-        _accepted.add(digest)
+    texts = _read_ascii(files)
+    _validate_once(files, texts, ciphers, {})
     return texts
 
 
-def _validate(files: PemFiles, texts: list[str], ciphers: str | None) -> None:
+def _read_ascii(files: PemFiles) -> list[str]:
+    by_file = {it: read_text(it).encode("ascii", "ignore").decode() for it in set(files)}  # comments have any encoding
+    return [by_file[file] for file in files]
+
+
+def _validate_once(files: PemFiles, texts: list[str], ciphers: str | None, contexts: _Contexts) -> None:
+    from hashlib import sha256  # it loads OpenSSL
+
+    digest = sha256(key_of([ciphers or "", *texts]).encode()).digest()
+    if digest not in _accepted:
+        _validate(files, texts, ciphers, contexts)
+        if len(_accepted) >= _MAX_ACCEPTED:
+            _accepted.clear()
+        _accepted.add(digest)
+
+
+def _validate(files: PemFiles, texts: list[str], ciphers: str | None, contexts: _Contexts) -> None:
     """Raise `PemError` unless OpenSSL accepts the texts of a CA file, or of a certificate and its key."""
     import ssl  # it takes 6 MB, which a node without TLS saves
+
+    from kubevip_dataplane.server_names import read_identity
 
     def refuse_password() -> bytes:  # without this OpenSSL would ask on the terminal
         raise PemError("the key is encrypted; store it without a password", files[-1])
@@ -143,10 +161,13 @@ def _validate(files: PemFiles, texts: list[str], ciphers: str | None) -> None:
     if len(files) > 1 and "PRIVATE KEY-----" not in texts[1]:
         raise PemError("it has no private key in PEM", files[1])
 
-    context = make_tls_context(is_server=True)  # its security level decides which keys are too short
-    if ciphers is not None:
-        with suppress(ssl.SSLError):  # `kubevip check` reports unknown ciphers
-            context.set_ciphers(ciphers)
+    key_type = read_identity(texts[0]).key_type
+    context = contexts.pop(key_type, None)
+    if context is None:
+        context = make_tls_context(is_server=True)  # its security level decides which keys are too short
+        if ciphers is not None:
+            with suppress(ssl.SSLError):  # `kubevip check` reports unknown ciphers
+                context.set_ciphers(ciphers)
     try:
         with opened(files, {key_of(files): texts}) as copies:
             if len(copies) == 1:
@@ -160,6 +181,8 @@ def _validate(files: PemFiles, texts: list[str], ciphers: str | None) -> None:
         if ciphers is not None and reason.endswith(("too small", "too weak")):
             reason += " for the security level in `ciphers`"
         raise PemError(reason, " or ".join(dict.fromkeys(files))) from error
+    if key_type:
+        contexts[key_type] = context
 
 
 def list_directory(directory: str) -> list[PemFiles]:
@@ -178,7 +201,7 @@ def list_directory(directory: str) -> list[PemFiles]:
 class _Entry(NamedTuple):
     """The last valid content of one certificate in a directory."""
 
-    stamp: object
+    stamp: object  #: None: the content is not validated yet
     texts: list[str]
     size: int
     name_count: int
@@ -191,6 +214,13 @@ class CertificateDirectory:
         self._path = path
         self._ciphers = ciphers
         self._entries: dict[str, _Entry] = {}  # by the file of the certificate
+        self._has_read = False
+        self._contexts: _Contexts = {}
+
+    @property
+    def is_validated(self) -> bool:
+        """Whether OpenSSL has accepted all that `read` has returned. If not, the next `read` tests the rest."""
+        return all(entry.stamp is not None for entry in self._entries.values())
 
     def read(self, *, stops_at_error: bool = False, may_be_empty: bool = False) -> tuple[list[str], OSError | None]:
         """Return each usable certificate followed by its key, and the first error. Blocks.
@@ -212,7 +242,8 @@ class CertificateDirectory:
         for files in sorted(listed, key=lambda it: it[0] not in self._entries):
             if failure is not None and stops_at_error:
                 break
-            entry, error = self._read_entry(files)
+            validates = stops_at_error or self._has_read or len(entries) < MAX_VALIDATED_AT_START
+            entry, error = self._read_entry(files, validates=validates)
             failure = failure or error
             if entry is not None:
                 size += entry.size
@@ -222,10 +253,12 @@ class CertificateDirectory:
                     failure = excess
                     break
                 entries[files[0]] = entry
+        self._has_read = True
+        self._contexts = {}
         self._entries = {file: entries[file] for file, _ in listed if file in entries}
         return [text for entry in self._entries.values() for text in entry.texts], failure
 
-    def _read_entry(self, files: PemFiles) -> tuple[_Entry | None, OSError | None]:
+    def _read_entry(self, files: PemFiles, *, validates: bool) -> tuple[_Entry | None, OSError | None]:
         from kubevip_dataplane.server_names import read_identity
 
         known = self._entries.get(files[0])
@@ -233,10 +266,18 @@ class CertificateDirectory:
         if known is not None and known.stamp == stamp:
             return known, None
         try:
-            texts = read_pem(with_ciphers(files, self._ciphers))
+            texts = _read_ascii(files)
+            if validates:
+                _validate_once(files, texts, self._ciphers, self._contexts)
         except OSError as error:
-            return known, PemError(str(error.strerror), error.filename or files[0])
-        return _Entry(stamp, texts, sum(map(len, set(texts))), len(read_identity(texts[0]).names)), None
+            last_valid = None if known is None or known.stamp is None else known
+            return last_valid, PemError(str(error.strerror), error.filename or files[0])
+        if known is not None and known.texts == texts:
+            texts = known.texts  # saves a copy in memory
+        size = sum(map(len, set(texts)))
+        if not validates:
+            return _Entry(None, texts, size, 0), None
+        return _Entry(stamp, texts, size, len(read_identity(texts[0]).names)), None
 
     def _find_excess(self, count: int, size: int, name_count: int) -> OSError | None:
         if count > MAX_CERTIFICATES:

@@ -21,19 +21,32 @@ class Identity(NamedTuple):
     key_type: bytes
 
 
+#: The results of `read_identity`, by the hash of the text, so that no old key stays in memory.
+_identities: dict[int, Identity] = {}
+_MAX_IDENTITIES = 50_000
+
+
 class IdentifiedText(str):
     """The text of a PEM file that has been parsed. A worker has no time to parse thousands when a listener opens."""
 
     __slots__ = ("identity",)
 
     def __init__(self, text: str) -> None:
-        self.identity: Identity = read_identity(text)
+        self.identity: Identity = _parse_identity(text)
 
 
 def read_identity(pem: str) -> Identity:
     """Return the identity of the first certificate in a PEM file. Wildcard names are returned unchanged."""
     if isinstance(pem, IdentifiedText):
         return pem.identity
+    identity = _identities.get(hash(pem)) or _parse_identity(pem)
+    if len(_identities) >= _MAX_IDENTITIES:
+        _identities.clear()
+    _identities[hash(pem)] = identity
+    return identity
+
+
+def _parse_identity(pem: str) -> Identity:
     first, end, _ = pem.partition("-----END CERTIFICATE-----")
     certificates = read_certificates(first + end)
     if not certificates:

@@ -209,8 +209,8 @@ class _Directory:
         stamp = _stamp_automatic(self._path) if self._is_automatic else stamp_file(self._path)
         may_have_changed = bool(self._problem) or not self._is_automatic
         if stamp != self._stamp or (may_have_changed and time.monotonic() >= self._read_again_at):
-            self._stamp = stamp
             self._read()
+            self._stamp = stamp if self._reader.is_validated else None
             self._read_again_at = time.monotonic() + POLL_SECONDS_PER_CERTIFICATE * len(self._texts) / 2
         return self._texts, self._problem
 
@@ -219,7 +219,7 @@ class _Directory:
         if self._is_automatic and not os.path.isdir(self._path):  # there is no certificate yet
             texts = []
             error = None
-        if error is None:
+        if error is None and self._reader.is_validated:
             self._inherited = []
         if self._inherited:
             found = set(pair_up(texts))
