@@ -36,11 +36,6 @@ CA_BUNDLES = (
 AUTOMATIC_DIRECTORY = "automatic-certificates"
 
 
-def normalize_host_name(name: str) -> str:
-    """Return a host name as certificates and routes compare it: in lower case, and without its final dot."""
-    return name.lower().removesuffix(".")
-
-
 def make_tls_context(
     *,
     ca_file: str | os.PathLike[str] | None = None,

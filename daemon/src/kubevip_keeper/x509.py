@@ -11,7 +11,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, NamedTuple
 
-from kubevip_keeper.tls import normalize_host_name
+from kubevip_keeper.host_names import normalize_host_name
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -15,7 +15,8 @@ from weakref import WeakValueDictionary
 
 from kubevip_dataplane.pem import AUTOMATIC, DIRECTORY, key_of, opened, pair_up, with_ciphers
 from kubevip_dataplane.server_names import NameIndex, read_identity
-from kubevip_keeper.tls import make_tls_context, normalize_host_name
+from kubevip_keeper.host_names import normalize_host_name
+from kubevip_keeper.tls import make_tls_context
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -126,7 +127,7 @@ class Certificates:
         sources = [texts for files in named if (texts := contents.get(key_of(with_ciphers(files, wire["ciphers"]))))]
         if self._settings.client_cas == ():
             sources = []
-        self._catalog: _Catalog = _find_catalog(sources, before and before._catalog)
+        self._catalog: _Catalog = _find_catalog(sources, None if before is None else before._catalog)
 
         self._callback: _Callback = _Callback() if before is None else before._callback
         self._callback.certificates = self

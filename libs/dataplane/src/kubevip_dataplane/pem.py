@@ -232,8 +232,8 @@ class CertificateDirectory:
             listed = list_directory(self._path)
             if not listed and not may_be_empty:
                 raise PemError("it has no file *.pem or *.crt", self._path)
-        except OSError as error:
-            return [text for entry in self._entries.values() for text in entry.texts], error
+        except OSError as unlisted:
+            return [text for entry in self._entries.values() for text in entry.texts], unlisted
 
         failure = self._find_excess(len(listed), 0, 0)
         entries: dict[str, _Entry] = {}

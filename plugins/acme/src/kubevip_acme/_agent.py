@@ -24,7 +24,7 @@ from kubevip_acme._members import Members
 from kubevip_acme._records import Record
 from kubevip_acme._store import Store
 from kubevip_dataplane.pem import SHARED_SELF_SIGNED
-from kubevip_keeper.tls import normalize_host_name
+from kubevip_keeper.host_names import normalize_host_name
 from kubevip_keeper.x509 import read_certificates
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ from collections import defaultdict
 from typing import TYPE_CHECKING
 
 from kubevip_dataplane.paths import Flow, list_host_patterns
-from kubevip_keeper.tls import normalize_host_name
+from kubevip_keeper.host_names import normalize_host_name
 from kubevip_proxy_http._route_config import RequestHeaders
 
 if TYPE_CHECKING:

@@ -20,7 +20,8 @@ from kubevip._contract.roles import CertificateSource, Role
 from kubevip._structuring.roles import find_marked
 from kubevip.status import CertificateRow, list_some
 from kubevip_daemon._config.review.sections import list_sections
-from kubevip_keeper.tls import AUTOMATIC_DIRECTORY, normalize_host_name
+from kubevip_keeper.host_names import normalize_host_name
+from kubevip_keeper.tls import AUTOMATIC_DIRECTORY
 from kubevip_keeper.x509 import read_certificates
 
 if TYPE_CHECKING:

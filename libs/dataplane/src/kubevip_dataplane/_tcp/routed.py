@@ -13,7 +13,7 @@ import select
 from typing import TYPE_CHECKING
 
 from kubevip_dataplane._tcp.connection import FIRST_BYTES, Connection
-from kubevip_keeper.tls import normalize_host_name
+from kubevip_keeper.host_names import normalize_host_name
 
 if TYPE_CHECKING:
     from kubevip_dataplane.worker import End, Target

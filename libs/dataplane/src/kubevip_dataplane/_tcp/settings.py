@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Literal
 
 from kubevip_dataplane.worker import Settings
-from kubevip_keeper.tls import normalize_host_name
+from kubevip_keeper.host_names import normalize_host_name
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

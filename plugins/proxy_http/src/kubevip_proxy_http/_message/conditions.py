@@ -11,7 +11,7 @@ import re
 from typing import TYPE_CHECKING
 
 from kubevip_dataplane.patterns import Pattern
-from kubevip_keeper.tls import normalize_host_name
+from kubevip_keeper.host_names import normalize_host_name
 from kubevip_proxy_http._message.paths import encode_path, normalize_escapes, read_loosely
 
 if TYPE_CHECKING:

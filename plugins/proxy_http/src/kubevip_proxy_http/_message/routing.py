@@ -16,7 +16,7 @@ import re
 from typing import TYPE_CHECKING, NamedTuple
 
 from kubevip_dataplane.patterns import Pattern, SearchTimeoutError
-from kubevip_keeper.tls import normalize_host_name
+from kubevip_keeper.host_names import normalize_host_name
 from kubevip_proxy_http._message.conditions import Matcher
 from kubevip_proxy_http._message.grammar import Refused
 from kubevip_proxy_http._message.paths import (

@@ -11,7 +11,7 @@ import re
 from typing import TYPE_CHECKING
 
 from kubevip_dataplane.pem import key_of
-from kubevip_keeper.tls import normalize_host_name
+from kubevip_keeper.host_names import normalize_host_name
 
 if TYPE_CHECKING:
     from ssl import SSLContext, SSLSession
