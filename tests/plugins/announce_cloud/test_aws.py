@@ -9,11 +9,12 @@ import pytest
 from anyio import sleep
 from tests.plugins.announce_cloud.accounts import account
 from tests.plugins.announce_cloud.nodes import find_faults, make_vip, open_node, read_keys
-from tests.support.networks.isolated import AWS_SECRET, AWS_SESSION, isolated, run
-from tests.support.servers.aws import REGION
+from tests.support.networks.isolated import AWS_SECRET, AWS_SESSION, MAC, isolated, run
+from tests.support.servers.aws import INDEXED_FILTERS, REGION
 from tests.support.waiting import until
 
 from kubevip.testing import Wire, check_announcer, make_host
+from kubevip_announce_cloud._config import AwsConfig
 from kubevip_announce_cloud._drivers import aws_credentials
 from kubevip_announce_cloud.plugin import AWS
 
@@ -72,6 +73,33 @@ async def test_status_names_the_table_that_refuses(tmp_path, caplog):
     assert AWS_SESSION not in logged
 
 
+@isolated
+async def test_node_finds_its_interface_in_a_large_account(tmp_path):
+    def refuse(form):
+        is_limited = "MaxResults" in form or form.get("Filter.1.Name") in INDEXED_FILTERS
+        return "OperationNotPermitted" if form["Action"] == "DescribeNetworkInterfaces" and not is_limited else ""
+
+    with account() as (moto, keys):
+        moto.refuse = refuse
+        twin = moto.add_interface("10.77.0.13", MAC, subnet=moto.add_vpc()[1])
+        moto.backend.enis = {twin: moto.backend.enis[twin], **moto.backend.enis}
+        table = moto.add_table(moto.other, VIP)
+        async with open_node(AWS, keys, tmp_path, VIP) as node:
+            await node.take()
+            await until(lambda: moto.targets(table), [moto.own], explain=node.reason)
+            requests = len(moto.requests)
+            await until(lambda: len(moto.requests) > requests + 2)
+            assert node.is_healthy()
+
+
+def test_endpoint_follows_the_partition_of_the_region():
+    from botocore.loaders import Loader
+
+    for partition in Loader().load_data("partitions")["partitions"]:
+        for region in (name for name in partition["regions"] if not name.endswith("-global")):
+            assert AwsConfig(region=region).url == f"https://ec2.{region}.{partition['outputs']['dnsSuffix']}"
+
+
 @pytest.mark.long
 @isolated
 async def test_each_elastic_ip_gets_its_own_anchor(tmp_path):
@@ -96,7 +124,7 @@ async def test_each_elastic_ip_gets_its_own_anchor(tmp_path):
         moto.refuse = lambda form: "Unavailable"
         async with open_node(AWS, keys, tmp_path, *addresses) as restarted:
             await until(lambda: "Unavailable" in restarted.reason("203.0.113.7"))
-            assert [restarted.health(address).shortfall for address in addresses] == [0, 0, 1]
+            assert [restarted.health(address).shortfall for address in addresses] == [0.5, 0.5, 1]
             await until(lambda: "ip saddr 203.0.113.6 ip saddr set 10.77.1.3" in run("nft list ruleset"))
 
 

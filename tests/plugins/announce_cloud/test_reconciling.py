@@ -243,7 +243,35 @@ async def test_restarted_holder_serves_without_the_api(cloud):
         began = current_time()
         await n1.take()
         await n1.wait_until_announced(VIP)
-        assert (current_time() - began < 0.2, n1.health().shortfall) == (True, 0)
+        assert (current_time() - began < 0.2, n1.health().shortfall < 1) == (True, True)
+
+
+@pytest.mark.parametrize("has_restarted", [False, True])
+async def test_former_holder_without_the_api_is_less_fit(cloud, has_restarted):
+    saved = {ADDRESS: Location(is_here=True)}
+    async with running(cloud, "n1") as n1, running(cloud, "n2") as n2, AsyncExitStack() as stack:
+        await n1.take()
+        await sleep(5)
+        cloud.without_api = {"n1"}
+        await n1.give_up()
+        await n2.take()
+        if has_restarted:
+            n1 = await stack.enter_async_context(running(cloud, "n1", saved=saved))
+        await sleep(31)
+        assert n1.health().shortfall > n2.health().shortfall == 0
+
+        cloud.without_api = {"n1", "n2"}
+        await sleep(31)
+        assert n1.health().shortfall > n2.health().shortfall == 0
+
+        async with running(cloud, "n2", saved=saved) as restarted, running(cloud, "n3") as n3:
+            await restarted.take()
+            await sleep(1)
+            assert restarted.health().shortfall < n1.health().shortfall
+            assert 0 == n3.health().shortfall < restarted.health().shortfall
+            cloud.without_api.add("n3")
+            await sleep(31)
+            assert n1.health().shortfall < n3.health().shortfall
 
 
 async def test_failed_move_lowers_the_fitness_ever_longer(cloud):

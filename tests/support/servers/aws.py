@@ -9,6 +9,11 @@ from tests.support.networks.isolated import AWS_SECRET
 
 REGION = "us-east-1"
 WRITES = ("ReplaceRoute", "AssociateAddress")
+#: In a large account, DescribeNetworkInterfaces needs `MaxResults` or one of these filters (EC2 API Reference).
+INDEXED_FILTERS = {
+    *("attachment.instance-id", "group-id", "mac-address", "private-dns-name", "private-ip-address", "subnet-id"),
+    "vpc-id",
+}
 
 
 class Moto:
@@ -18,10 +23,16 @@ class Moto:
         from moto.core import DEFAULT_ACCOUNT_ID
         from moto.ec2.models import ec2_backends
         from moto.ec2.models.elastic_ip_addresses import ElasticAddress
+        from moto.ec2.models.elastic_network_interfaces import NetworkInterface
 
         assert os.environ["AWS_EC2_METADATA_DISABLED"] == "true"
         # moto ignores PrivateIpAddress, and always reports the primary address. AWS reports the one that was given.
         ElasticAddress.private_ip_address = property(lambda it: getattr(it, "anchor", None))
+        NetworkInterface.get_filter_value = lambda it, name: {  # moto lacks the filter mac-address
+            "mac-address": it.mac_address,
+            "network-interface-id": it.id,
+            "addresses.private-ip-address": it.private_ip_address,
+        }[name]
         self.backend = ec2_backends[DEFAULT_ACCOUNT_ID][REGION]
         self.requests = []
         self.refuse = lambda form: ""  # returns the code with which to refuse a request

@@ -12,6 +12,16 @@ from attrs import field, frozen
 
 from kubevip import CommandLine, Duration, Port, Secret
 
+#: The domains of AWS's separate partitions, by the beginning of a region's name (botocore's partitions.json).
+_AWS_DOMAINS = {
+    "cn-": "amazonaws.com.cn",
+    "eusc-": "amazonaws.eu",
+    "eu-isoe-": "cloud.adc-e.uk",
+    "us-iso-": "c2s.ic.gov",
+    "us-isob-": "sc2s.sgov.gov",
+    "us-isof-": "csp.hci.ic.gov",
+}
+
 
 # These validators import late, because the entry module of a plugin may load no other distribution.
 def _check_command(_: object, __: object, words: CommandLine) -> None:
@@ -96,7 +106,9 @@ class AwsConfig:
     kubevip finds credentials as the AWS CLI does: in the environment, or from the instance's role.
     """
     endpoint: str | None = field(default=None, validator=_check_endpoint)
-    """The URL of the EC2 API. The default is `https://ec2.REGION.amazonaws.com`."""
+    """The URL of the EC2 API. The default is `https://ec2.REGION.amazonaws.com`, or the same with the domain of the
+    region's partition, such as `amazonaws.com.cn` in China and `amazonaws.eu` in the European Sovereign Cloud.
+    """
     route_tables: tuple[str, ...] = field(default=(), validator=_check_route_tables)
     """The IDs of the route tables that kubevip may change. The default is every table of the VPC that has a host route
     to the virtual IP.
@@ -113,7 +125,8 @@ class AwsConfig:
     @property
     def url(self) -> str:
         """The URL of the EC2 API."""
-        return self.endpoint or f"https://ec2.{self.region}.amazonaws.com"
+        domains = (domain for prefix, domain in _AWS_DOMAINS.items() if self.region.startswith(prefix))
+        return self.endpoint or f"https://ec2.{self.region}.{next(domains, 'amazonaws.com')}"
 
 
 @frozen(kw_only=True)

@@ -26,11 +26,10 @@ if TYPE_CHECKING:
 
     from kubevip import IPAddress
     from kubevip_announce_cloud._config import AwsConfig
+    from kubevip_announce_cloud._drivers.machine import Link
 
 #: How long the start of the daemon waits for the first login. An upgrade has only a few seconds in all.
 _FIRST_LOGIN_SECONDS = 1.0
-#: The most addresses of this machine to search for. A holder may have thousands of virtual IPs after its own.
-_MAX_OWN_ADDRESSES = 20
 
 _UNKNOWN = (
     "no route table of the VPC has a host route to the address, and it is no Elastic IP of the region: create the "
@@ -78,6 +77,7 @@ class AwsDriver:
         self.intervals = Intervals(config.poll, config.standby_poll)
         self._api = api
         self._config = config
+        self._link: Link | None = None  # kept while EC2 knows it, because the default route may be gone for a moment
         self._interface: _Interface | None = None
         self._writes: dict[IPAddress, Sequence[_Write]] = {}  # the move of each address, as of its last read
         self._anchors: dict[IPAddress, IPv4Address] = {}  # the present or reserved anchor of each Elastic IP
@@ -150,21 +150,15 @@ class AwsDriver:
 
     async def _read_interface(self) -> _Interface:
         """Describe the interface of the default route, because replies leave through that interface."""
-        action = "DescribeNetworkInterfaces"
-        known = self._interface
-        if known is not None:
-            for described in await self._api.describe(
-                action, "networkInterfaceSet", "network-interface-id", [known.id]
-            ):
-                return _to_interface(described, known.name)
-        link = next((link for link in await read_links() if link.has_default_route), None)
-        own = [] if link is None else [str(address) for address in link.addresses if address.version == 4]
-        if link is None or not own:
+        link = self._link or next((link for link in await read_links() if link.has_default_route), None)
+        if link is None:
             raise CloudError("this machine has no IPv4 default route, by which kubevip finds its network interface")
-        own = own[:_MAX_OWN_ADDRESSES]
-        found = await self._api.describe(action, "networkInterfaceSet", "addresses.private-ip-address", own)
-        if len(found) > 1:  # private addresses repeat between VPCs
-            found = [described for described in found if text(described, "macAddress").lower() == link.mac]
+        # In an account with very many interfaces, EC2 refuses most other filters, even that for the interface's ID.
+        found = await self._api.describe("DescribeNetworkInterfaces", "networkInterfaceSet", "mac-address", [link.mac])
+        if len(found) > 1:  # a MAC address need not be unique among VPCs
+            own = set(map(str, link.addresses))
+            found = [described for described in found if text(described, "privateIpAddress") in own]
+        self._link = link if found else None
         if not found:
             raise CloudError(f"{link.name} is no network interface of this account in {self._config.region}")
         return _to_interface(found[0], link.name)

@@ -8,7 +8,8 @@ causes an outage, but never a split brain. Therefore:
 - The holder keeps reading. No API ties a write to a tenure, so a former holder's request can arrive late.
 - The holder takes an address back only after two further renewals. It may have been paused, and replaced meanwhile.
 - Standby nodes read too, so that a revoked token shows before a failover needs it.
-- Without the API, only the node at which the cloud last pointed can serve. All other nodes lower their fitness.
+- Without the API, only the node at which the cloud points can serve. An answer from before the present tenure is only a
+  guess, because other nodes may have had the API since. A node that guesses is less fit than a node that knows.
 - If another machine keeps taking the address, the holder waits longer and longer before it takes the address back.
 - Reads may lag behind a move. A stale read causes a needless correction, so only lasting corrections prove a rival.
 - A failed move lowers the fitness, so that another node tries. If no node does better, the address is at fault. Its
@@ -51,6 +52,10 @@ LAG_SECONDS = 30.0
 #: How long a failed move lowers the fitness after the tenure. No read shows whether the next move would succeed.
 FIRST_PENALTY_SECONDS = 30.0
 MAX_PENALTY_SECONDS = 600.0
+
+#: The `Health.shortfall` of a node that has only an old answer "here". Of two such nodes, the holder keeps the group.
+_GUESSING_HOLDER_SHORTFALL = 0.25
+_GUESSING_STANDBY_SHORTFALL = 0.5
 
 #: The kinds of `Cause` which show that the group has not come from a node that failed to move an address.
 _UNTRIED_KINDS = ("first", "lost", "stopped", "drained", "restarted", "returned", "upgraded")
@@ -170,7 +175,7 @@ class AddressState:
         self._note_here(now)
 
     def note_read_error(self, error: str, now: float) -> None:
-        """Record a failed read. The last answer remains valid, because nobody can move an address without the API."""
+        """Record a failed read. The last answer is kept, because the API may be down for all nodes."""
         self._read_error = error
         self._answered_at = now
         self._failures += 1
@@ -239,11 +244,14 @@ class AddressState:
     def health(self) -> Health:
         """The health of the address on this node. It lowers the fitness only if another node could do better."""
         if self.location.problem:  # a missing address is missing for all nodes, and must not move its group around
-            return _degraded(self.location.problem, is_unreachable=self.location.is_node_at_fault)
+            return _degraded(self.location.problem, shortfall=float(self.location.is_node_at_fault))
+        if self._read_error and self.location.is_here and not self._holding.is_confirmed:
+            shortfall = _GUESSING_HOLDER_SHORTFALL if self.is_held else _GUESSING_STANDBY_SHORTFALL
+            return _degraded(self._read_error, shortfall=shortfall)
         if error := self._read_error or self._move_error:
-            return _degraded(error, is_unreachable=not (self._can_serve or self._is_address_at_fault))
+            return _degraded(error, shortfall=0.0 if self._can_serve or self._is_address_at_fault else 1.0)
         if self._holding.is_contested:
-            return _degraded(CONTESTED, is_unreachable=False)
+            return _degraded(CONTESTED, shortfall=0.0)
         return Health()
 
     @property
@@ -279,5 +287,5 @@ def _double(first: float, times: int, limit: float) -> float:
     return min(first * (1 << min(times, _MAX_DOUBLINGS)), limit)
 
 
-def _degraded(reason: str, *, is_unreachable: bool) -> Health:
-    return Health(level=Level.DEGRADED, reason=reason, shortfall=float(is_unreachable), settle_seconds=PATIENCE_SECONDS)
+def _degraded(reason: str, *, shortfall: float) -> Health:
+    return Health(level=Level.DEGRADED, reason=reason, shortfall=shortfall, settle_seconds=PATIENCE_SECONDS)
