@@ -48,7 +48,7 @@ HEARS_N3 = {"elections": [{"members": [{"name": "n3", "address": "127.0.0.13:1",
 
 @cache
 def load_registry():
-    return load_plugins(options_from({}, {"KUBEVIP_PLUGINS": "raft,arp,tcp,nft,exec,cluster,cloud,bgp"}))
+    return load_plugins(options_from({}, {"KUBEVIP_PLUGINS": "raft,arp,tcp,nft,exec,cluster,cloud,bgp,metrics"}))
 
 
 class Machine:

@@ -1,17 +1,22 @@
 """`kubevip apply` and the ports of other programs. The three members share this machine's sockets."""
 
+import os
 import socket
 from ipaddress import ip_address
 
 import pytest
 from tests.plugins.cluster.loopback import VIP
 
+from kubevip.errors import ConfigError
 from kubevip.status import ListenerRow, Status
 from kubevip.testing import free_port
 from kubevip_cluster._commands.sessions import IncompleteError, UnchangedError
 from kubevip_cluster._versions.effects import TakenPort, find_blocked
 from kubevip_daemon._config.loading import load
 from kubevip_dataplane import ports
+from kubevip_dataplane._control.port_owner import Process
+
+NGINX = Process(pid="42", name="nginx")
 
 
 def write_file(*balancers):
@@ -32,9 +37,17 @@ def start(machines, *balancers):
 
 
 @pytest.fixture
-def taken():
+def own():
+    """A port on which this process listens, as the daemon does for its metrics."""
     with socket.create_server(("0.0.0.0", 0)) as server:
         yield server.getsockname()[1]
+
+
+@pytest.fixture
+def taken(own, monkeypatch):
+    """A port on which another program seems to listen."""
+    monkeypatch.setattr(ports, "find_processes", lambda inodes: dict.fromkeys(inodes, NGINX))
+    return own
 
 
 @pytest.mark.parametrize("bind_to", ["bindTo: [web]", "bindTo: [127.0.0.1]", "bindTo: all"])
@@ -72,6 +85,27 @@ def test_load_balancers_may_swap_their_ports(machines, capsys):
     with socket.create_server(("0.0.0.0", first)), socket.create_server(("0.0.0.0", second)):
         machines[0].apply(write_file(site(second), site(first, "bindTo: all", "other")))
     assert "taken" not in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("listen", ["0.0.0.0", "127.0.0.1"])
+def test_load_balancer_may_get_the_port_of_the_metrics(machines, own, capsys, listen):
+    start(machines, site(free_port(), "bindTo: all"))
+    moved = write_file(site(own, "bindTo: all")) + "observers: {metrics: {listen: '%s:%d'}}\n"
+    with pytest.raises(ConfigError, match="metrics"):
+        machines[0].apply(moved % (listen, own))
+    machines[0].apply(moved % (listen, free_port()))
+    assert "taken" not in capsys.readouterr().out
+
+
+def test_own_socket_hides_no_other_on_its_port(monkeypatch):
+    with socket.create_server(("127.0.0.1", 0)) as first:
+        port = first.getsockname()[1]
+        with socket.create_server(("127.0.0.2", port)) as second:
+            inodes = [os.fstat(it.fileno()).st_ino for it in (first, second)]
+            for ordered in (inodes, inodes[::-1]):
+                owners = dict(zip(ordered, (Process(pid="self", name="python"), NGINX), strict=True))
+                monkeypatch.setattr(ports, "find_processes", lambda _, owners=owners: owners)
+                assert list(ports.find_programs([ports.Endpoint(None, port)], []).values()) == ["nginx"]
 
 
 def test_port_that_another_balancer_waits_for_is_taken(machines, taken):
@@ -127,6 +161,7 @@ def test_port_has_to_be_taken_on_every_member(other, is_blocked):
 
 @pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="no IPv6 here")
 @pytest.mark.parametrize("has_ipv4", [False, True])
+@pytest.mark.usefixtures("taken")
 def test_ipv6_socket_takes_the_port_only_with_dual_stack(has_ipv4):
     with socket.create_server(("::", 0), family=socket.AF_INET6, dualstack_ipv6=has_ipv4) as server:
         endpoint = ports.Endpoint(ip_address(VIP), server.getsockname()[1])
@@ -138,5 +173,4 @@ def test_thousand_addresses_read_the_tables_once(taken, monkeypatch):
     read = ports.read_listening_sockets
     monkeypatch.setattr(ports, "read_listening_sockets", lambda: reads.append(1) or read())
     found = ports.find_programs([ports.Endpoint(ip_address("10.0.0.0") + it, taken) for it in range(1000)], [])
-    with open("/proc/self/comm") as name:
-        assert (len(found), set(found.values()), reads) == (1000, {name.read().strip()}, [1])
+    assert (len(found), set(found.values()), reads) == (1000, {"nginx"}, [1])

@@ -30,6 +30,9 @@ class Endpoint(NamedTuple):
 def find_programs(wanted: Collection[Endpoint], own: Collection[Endpoint]) -> Mapping[Endpoint, str]:
     """Return the `wanted` endpoints that are taken, each with the program's name, or "" if it is not visible. Blocks.
 
+    The sockets of this process do not count. A configuration is valid only if its plugins leave the ports of its load
+    balancers free, so the daemon is about to close such a socket.
+
     :param own: the endpoints of kubevip's listeners, whose sockets do not count.
     """
     by_port = defaultdict[int, list[ListeningSocket]](list)
@@ -37,12 +40,14 @@ def find_programs(wanted: Collection[Endpoint], own: Collection[Endpoint]) -> Ma
         is_own_wildcard = found.address.is_unspecified and Endpoint(None, found.port) in own
         if not is_own_wildcard and Endpoint(found.address, found.port) not in own:
             by_port[found.port].append(found)
-    inodes: dict[Endpoint, int] = {}
-    for endpoint in wanted:
-        if obstacle := next((it for it in by_port[endpoint.port] if _is_in_the_way(it, endpoint)), None):
-            inodes[endpoint] = obstacle.inode
-    processes = find_processes(inodes.values())
-    return {endpoint: processes[inode].name if inode in processes else "" for endpoint, inode in inodes.items()}
+    obstacles = [(it, found.inode) for it in wanted for found in by_port[it.port] if _is_in_the_way(found, it)]
+    processes = find_processes(inode for _, inode in obstacles)
+    programs: dict[Endpoint, str] = {}
+    for endpoint, inode in obstacles:
+        process = processes.get(inode)
+        if process is None or process.pid != "self":
+            programs.setdefault(endpoint, process.name if process else "")
+    return programs
 
 
 def _is_in_the_way(found: ListeningSocket, endpoint: Endpoint) -> bool:
