@@ -27,7 +27,7 @@ def commands(tmp_path, monkeypatch):
 def test_unit_is_started_with_a_writable_directory(commands, tmp_path):
     installation = Installation(service._DEFAULTS._replace(node="n1"))
     assert service.start(installation, Client(tmp_path), is_wanted=True)
-    assert commands == ["daemon-reload", "enable", "start"]
+    assert commands == ["daemon-reload", "enable", "restart"]
     assert Unit(SAMPLE).refuses_writing(Path("/etc/kubevip/files/new.pem"))
     assert not Unit([*SAMPLE, *service.DROP_IN.read_text().splitlines()]).refuses_writing(
         Path("/etc/kubevip/files/new.pem")
@@ -36,6 +36,34 @@ def test_unit_is_started_with_a_writable_directory(commands, tmp_path):
     service.stop(installation, Client(tmp_path))
     assert commands[3:] == ["disable", "daemon-reload"]
     assert not service.DROP_IN.exists()
+
+
+class Daemon:
+    """A daemon that the package has started. It answers a few more requests after systemd was told to restart it."""
+
+    def __init__(self, commands):
+        self.commands = commands
+        self.late_answers = 2
+
+    def request(self, verb):
+        self.late_answers -= "restart" in self.commands
+        return {"incarnation": 1 if self.late_answers >= 0 else 2}
+
+
+def test_running_daemon_is_restarted_for_a_new_drop_in(commands, monkeypatch):
+    monkeypatch.setattr(service, "POLL_SECONDS", 0)
+    installation = Installation(service._DEFAULTS._replace(node="n1"))
+    daemon = Daemon(commands)
+    assert service.start(installation, daemon, is_wanted=True)
+    assert daemon.request("process") == {"incarnation": 2}
+    assert service.start(installation, daemon, is_wanted=True)
+    assert commands.count("restart") == 1
+
+
+def test_no_start_asks_for_the_restart(commands, capsys):
+    assert service.start(Installation(service._DEFAULTS._replace(node="n1")), Daemon(commands), is_wanted=False)
+    assert commands == ["daemon-reload"]
+    assert "systemctl restart kubevip" in capsys.readouterr().out
 
 
 def test_unit_is_left_alone_for_other_paths(commands, tmp_path, capsys):

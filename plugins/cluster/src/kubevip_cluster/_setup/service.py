@@ -7,7 +7,7 @@ import subprocess
 import time
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from kubevip import save_file
 from kubevip.cli import options_from
@@ -18,7 +18,7 @@ from kubevip_cluster._setup.resilience import Cluster
 from kubevip_netfilter.unit import DIRECTORIES, find_unit
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
+    from collections.abc import Callable, Collection, Mapping
 
     from kubevip.control import Client
     from kubevip.status import Status
@@ -47,14 +47,21 @@ ReadWritePaths=-{directory}
 def start(installation: Installation, client: Client, *, is_wanted: bool) -> bool:
     """Start the daemon and enable it at boot, or say how to start it. Return whether it runs or is starting."""
     has_unit = _has_unit(installation)
+    # The package starts the daemon as soon as it finds a restored configuration. A drop-in applies only at a start.
+    needs_restart = has_unit and not DROP_IN.exists()
     if has_unit:
         _prepare_unit(installation)
     if has_unit and is_wanted and _RUNS_SYSTEMD.is_dir():
         _systemctl("enable", UNIT)
-        _systemctl("start", "--no-block", UNIT)  # the start lasts until the node has joined
+        if needs_restart:
+            _restart(client)
+        else:
+            _systemctl("start", "--no-block", UNIT)  # the start lasts until the node has joined
         print("kubevip runs, and starts at boot.")
         return True
     if is_running(client):
+        if needs_restart and _RUNS_SYSTEMD.is_dir():
+            print("`kubevip apply` will not work until you restart the daemon:\n    systemctl restart kubevip")
         return True
     if has_unit and not is_wanted:
         print("Start kubevip with:\n    systemctl enable --now kubevip")
@@ -159,6 +166,22 @@ def _prepare_unit(installation: Installation) -> None:
     unit = find_unit(installation.options.instance, installation.options.state_dir)
     if unit is not None and unit.user != "root":
         installation.give_to(unit.user)
+
+
+def _restart(client: Client) -> None:
+    """Start the unit again, and wait until a daemon that was running has ended, so that it gets no further request."""
+    before = _read_incarnation(client)
+    _systemctl("restart", "--no-block", UNIT)
+    if before is not None and not _poll(lambda: _read_incarnation(client) != before):
+        raise SetupError("the daemon does not restart: run `systemctl restart kubevip`, and then this command again")
+
+
+def _read_incarnation(client: Client) -> int | None:
+    """Return the number of the daemon's present start; None if it does not answer."""
+    try:
+        return cast("Mapping[str, int]", client.request("process"))["incarnation"]
+    except KubevipError:
+        return None
 
 
 def _reload_units() -> None:
