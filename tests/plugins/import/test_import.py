@@ -501,8 +501,6 @@ def test_second_backup_waits_for_the_first() -> None:
         "stick match dst",
         "http-request set-header X-Two b if { path / }",
         "http-request set-header X-Real-Port %[src_port]",
-        "http-request set-header X-Two ${HOME}",
-        "http-request deny if { hdr(host) $DOMAIN }",
         "http-request redirect location https://%[hdr(host)]/",
         "http-response set-header X-Two b if { status 404 }",
         "tcp-request content reject if { path / }",
@@ -520,7 +518,6 @@ def test_line_for_http_is_lost_where_kubevip_would_act_otherwise(line) -> None:
 @pytest.mark.parametrize(
     "line",
     [
-        "setenv PORT 80",
         "h1-case-adjust host HOST",
         "tune.http.maxhdr 500",
         ".if 0",

@@ -80,15 +80,16 @@ class Draft:
     remarks: list[Remark] = field(factory=list[Remark])
     lost_restrictions: list[Remark] = field(factory=list[Remark])
     advice: list[str] = field(factory=list[str])
+    shown_words: dict[tuple[str, int], tuple[str, ...]] = field(factory=dict[tuple[str, int], tuple[str, ...]])
+    """The words that remarks show instead of those of a line, by file and line. They have no values of variables."""
     # The addresses that load balancers listen on, by (is UDP, port).
     _ports: dict[tuple[bool, int], set[str]] = field(factory=dict[tuple[bool, int], set[str]])
 
     def remark(self, kind: RemarkKind, statement: Statement, reason: str, *, opens_access: bool | None = None) -> None:
         """Record why one line is not kept as it is."""
         statement.is_handled = True
-        text = " ".join(
-            json.dumps(it) if " " in it or not it.isprintable() else it for it in statement.written or statement.words
-        )
+        words = self.shown_words.get((statement.file, statement.line)) or statement.written or statement.words
+        text = " ".join(json.dumps(it) if " " in it or not it.isprintable() else it for it in words)
         text = _SECRET.sub(r"\1 ...", text[:_MAX_SHOWN_LENGTH])
         self.remarks.append(
             Remark(

@@ -15,7 +15,7 @@ from attrs import frozen
 
 from kubevip_import._draft import RemarkKind, find_typo, parse_address, without_empty, write_duration
 from kubevip_import._haproxy.checks import read_check
-from kubevip_import._haproxy.keywords import KEYWORDS
+from kubevip_import._haproxy.keywords import KEYWORDS, SERVER_ARGUMENTS
 from kubevip_import._haproxy.server_tls import read_server_tls, remark_on_tls, use_own_names
 from kubevip_import._haproxy.syntax import read_options, read_seconds, read_timeout
 from kubevip_import._statement import Statement
@@ -29,22 +29,13 @@ if TYPE_CHECKING:
 
 #: The keys that kubevip refuses if a route has backends.
 SWITCHING_KEYS = ("singleBackend", "closeBackupConnections")
-#: The options of `server` that the import accepts, with the number of their arguments.
-SERVER_OPTIONS = {
-    **dict.fromkeys(("check", "no-check", "backup", "disabled", "ssl", "check-ssl", "send-proxy", "send-proxy-v2"), 0),
-    **dict.fromkeys(("weight", "port", "inter", "rise", "fall", "maxconn", "maxqueue", "slowstart", "verify"), 1),
-    **dict.fromkeys(("ca-file", "verifyhost", "on-marked-down", "cookie", "id", "init-addr", "resolve-prefer"), 1),
-    "resolvers": 1,
-    "check-sni": 1,
-    "downinter": 1,
-    "fastinter": 1,
-    "minconn": 1,
-    "on-marked-up": 1,
-    "source": 1,
-    "sni": 1,
-    "ciphers": 1,
-    "tfo": 0,
-}
+#: The options of `server` that the import accepts.
+SERVER_OPTIONS = (
+    *("check", "no-check", "backup", "disabled", "ssl", "check-ssl", "send-proxy", "send-proxy-v2", "weight", "port"),
+    *("inter", "rise", "fall", "maxconn", "maxqueue", "slowstart", "verify", "ca-file", "verifyhost", "on-marked-down"),
+    *("cookie", "id", "init-addr", "resolve-prefer", "resolvers", "check-sni", "downinter", "fastinter", "minconn"),
+    *("on-marked-up", "source", "sni", "ciphers", "tfo"),
+)
 BALANCES = {"roundrobin": None, "static-rr": None, "source": None, "random": None, "leastconn": "leastConnections"}
 _MODES = ("http-keep-alive", "http-server-close", "httpclose")
 #: The options of `cookie` that kubevip's cookie lacks, and whose loss browsers or servers would notice.
@@ -177,12 +168,13 @@ def _list_servers(backend: Proxy, settings: Statement, draft: Draft) -> Iterator
     base = settings.value("ca-base")
     for line in backend.servers:
         line.is_handled = True
-        server = read_options(line, 3 if line.word(0) == "server" else 1, SERVER_OPTIONS)
-        # Only the first is explained, because the words after it may be its arguments.
-        unknown = next((option.word(0) for option in server.children if option.word(0) not in SERVER_OPTIONS), None)
-        if unknown is not None:
-            reason = find_typo(unknown, KEYWORDS, "HAProxy") or f"kubevip lacks the option {unknown}"
+        server = read_options(line, 3 if line.word(0) == "server" else 1, SERVER_ARGUMENTS)
+        for lacking in (option.word(0) for option in server.children if option.word(0) not in SERVER_OPTIONS):
+            name = lacking.partition("(")[0]
+            reason = find_typo(name, KEYWORDS, "HAProxy") or f"kubevip lacks the option {name}"
             draft.remark(RemarkKind.LOST, line, f"the server is kept without one of its options: {reason}")
+            if name not in SERVER_ARGUMENTS:  # the words after it may be its arguments
+                break
         for option in server.children:
             if option.word(0) == "ca-file":
                 option.words = (

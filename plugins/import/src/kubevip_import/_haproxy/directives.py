@@ -88,6 +88,7 @@ GLOBAL_LEFT_OUT = {
         "server-state-base, server-state-file, noepoll, nokqueue, nopoll, nosplice, noreuseport, maxpipes, "
         "set-dumpable, zero-warning, localpeer, insecure-fork-wanted, insecure-setuid-wanted, external-check"
     ),
+    "the import has put the values of variables where they are used": _split("setenv, presetenv, unsetenv, resetenv"),
     "it tunes HAProxy's buffers, caches or scheduler": tuple(
         f"tune.{it}"
         for it in _split(

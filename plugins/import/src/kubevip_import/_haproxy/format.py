@@ -36,12 +36,11 @@ _SERVING = (
     *("server", "server-template", "dispatch", "transparent", "option transparent", "monitor-uri", "redirect"),
     *("http-request redirect", "http-request return"),
 )
-_VARIABLE = re.compile(r"\$\{?[A-Za-z_]")
 
 
 def convert(files: Sequence[File], draft: Draft) -> None:
     """Add the load balancers of all files, which are read as one."""
-    root = read_sections(files)
+    root, on_variables = read_sections(files, draft)
     settings = Statement((), children=[line for section in root.take("global") for line in section.children])
     resolvers = root.take("resolvers")
     settings.children += resolvers  # they apply to all proxies, too
@@ -73,8 +72,9 @@ def convert(files: Sequence[File], draft: Draft) -> None:
     for line in root.walk():
         if line.begins("mode") and line.word(1) not in ("tcp", "http"):
             draft.remark_lost(line, "kubevip has the modes tcp and http")
-        if line.is_handled and _VARIABLE.search(" ".join(line.words)) and not line.begins("log", "stats"):
-            draft.remark(RemarkKind.LOST, line, "kubevip reads no variables of the environment; write the value")
+    for kind, line, reason in on_variables:
+        if line.is_handled and not line.begins("log", "stats"):
+            draft.remark(kind, line, reason)
     draft.remark_unhandled(settings, GLOBAL_LEFT_OUT, _explain_loss)
     draft.remark_unhandled(root, LEFT_OUT, _explain_loss)
     draft.lost_restrictions += Restrictions(root, backends).select_lost(draft.remarks)

@@ -1,4 +1,4 @@
-"""Parses haproxy.cfg for `kubevip import`: sections, lines, quoting and times (configuration manual, 2.1 and 2.2).
+"""Parses haproxy.cfg for `kubevip import`: sections, lines, options and times (configuration manual, 2.1).
 
 The result is a tree of `Statement`s, each of which is one line split into words. Directives that newer HAProxy versions
 have removed are translated into the current syntax.
@@ -6,11 +6,13 @@ have removed are translated into the current syntax.
 
 from __future__ import annotations
 
+import os
 import re
 from typing import TYPE_CHECKING
 
 from kubevip_import._draft import RemarkKind
 from kubevip_import._haproxy.directives import RENAMED
+from kubevip_import._haproxy.variables import Variables
 from kubevip_import._statement import Statement
 
 if TYPE_CHECKING:
@@ -41,10 +43,6 @@ _OTHER_SECTIONS = (
     "namespace_list",
 )
 
-_WORD = re.compile(r"""#.*|(?:"(?:\\.|[^"\\])*"?|'[^']*'?|\\.?|[^\s"'\\#])+""")
-_PIECE = re.compile(r""""((?:\\.|[^"\\])*)"?|'([^']*)'?|(\\x[0-9a-fA-F]{2}|\\.?)""")
-_ESCAPE = re.compile(r"\\x[0-9a-fA-F]{2}|\\.?")
-_ESCAPED = {"\\r": "\r", "\\n": "\n", "\\t": "\t", **{f"\\{it}": it for it in " #\\'\"$"}}  # others stay as they are
 #: The two words of a `reqrep` whose first group keeps the method, and whose second keeps the rest of the line.
 _OLD_REWRITE = re.compile(r"\^\(\[\^ :?\][*+](?:\) | (?P<slash>/)\))(?P<pattern>\S*)\n\\1(?(slash)| )(?P<to>\S*)\\2")
 _UNITS = {"us": 1e-6, "ms": 1e-3, "": 1e-3, "s": 1, "m": 60, "h": 3600, "d": 86400}
@@ -55,22 +53,32 @@ class UnsupportedError(Exception):
     """kubevip cannot test the condition of a rule, or cannot do its action; the message says why."""
 
 
-def read_sections(files: Iterable[File]) -> Statement:
-    """Return a statement whose children are the sections of all files, and any lines before the first section."""
+def read_sections(files: Iterable[File], draft: Draft) -> tuple[Statement, list[tuple[RemarkKind, Statement, str]]]:
+    """Return a statement whose children are the sections of all files, and any lines before the first section.
+
+    Also return the remarks on variables, which matter only if their line is converted.
+    """
     root = Statement(())
     block = root
+    variables = Variables(os.environ)
+    remarks: list[tuple[RemarkKind, Statement, str]] = []
     for file in files:
-        for number, line in enumerate(file.text.split("\n"), 1):
-            words = [_PIECE.sub(_unquote, it) for it in _WORD.findall(line) if not it.startswith("#")]
+        for number, text in enumerate(file.text.split("\n"), 1):
+            variables.set_place(file.name, number, block.word(1) or block.word(0))
+            line = variables.read_line(text)
+            words = line.words
             if not words:
                 continue
-            statement = _modernize(Statement(tuple(words), file.name, number))
+            if line.shown != words:
+                draft.shown_words[file.name, number] = line.shown
+            statement = _modernize(Statement(words, file.name, number))
+            remarks += [(kind, statement, reason) for kind, reason in line.remarks]
             if words[0] in PROXIES or words[0] in _OTHER_SECTIONS:
                 block = statement
                 root.children.append(block)
             else:
                 block.children.append(statement)
-    return root
+    return root, remarks
 
 
 def read_options(line: Statement, start: int, arguments: Mapping[str, int]) -> Statement:
@@ -83,7 +91,7 @@ def read_options(line: Statement, start: int, arguments: Mapping[str, int]) -> S
     copy = Statement(line.words, line.file, line.line)
     words = iter(line.words[start:])
     for word in words:
-        option = (word, *(next(words, "") for _ in range(arguments.get(word, 0))))
+        option = (word, *(next(words, "") for _ in range(arguments.get(word.partition("(")[0], 0))))
         copy.children.append(Statement(option, line.file, line.line))
     return copy
 
@@ -122,11 +130,3 @@ def _modernize(line: Statement) -> Statement:
     name, _, value = line.word(1).partition(":")
     rest = (name, value.strip(), *line.words[2:]) if line.word(0).endswith("add") else line.words[1:]
     return Statement((*RENAMED[line.word(0)].split(), *rest), line.file, line.line, written=line.words)
-
-
-def _unquote(piece: re.Match[str]) -> str:
-    return piece[2] if piece[2] is not None else _ESCAPE.sub(_unescape, piece[1] or piece[3] or "")
-
-
-def _unescape(escape: re.Match[str]) -> str:
-    return chr(int(escape[0][2:], 16)) if len(escape[0]) == 4 else _ESCAPED.get(escape[0], escape[0])
