@@ -375,15 +375,18 @@ class SupportsSlowStart(Protocol):
 class SupportsRequests(Protocol):
     """A service that answers requests from the control socket, such as those of `kubevip raft add ...`.
 
-    One request comes from the core itself. After `kubevip move`, the core wants to know whether the new holder answers
+    Two requests come from the core itself. After `kubevip move`, the core wants to know whether the new holder answers
     for the group's addresses. It therefore sends the verb "look", with the arguments `{"group": NAME, "since": TIME}`,
     to each announcer that has this protocol. `since` is when the move began, on the clock of `anyio.current_time()`,
     or None if the node had the group already. If your announcer can see this on the network, return a mapping from the
     name of each virtual IP to True (another node answers for the address) or False.
 
+    If a move fails, the core sends "retry" with `{"group": NAME}` to the announcers of the target node. An announcer
+    that reports a fault which only a holder can test may then report good health for a while, and return True.
+
     The core logs each request of a client, with the client's user and the arguments. It does not log the verbs "list",
-    "look" and "report", because they change nothing. Nor does it log "exchange", by which the agents of the members
-    copy their state, which may be secret (see `SupportsPeers`).
+    "look" and "report", because they change nothing, or "retry". Nor does it log "exchange", by which the agents of the
+    members copy their state, which may be secret (see `SupportsPeers`).
     """
 
     async def request(self, verb: str, args: Mapping[str, object]) -> object:

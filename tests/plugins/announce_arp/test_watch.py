@@ -31,6 +31,7 @@ VIP = ip_address("10.0.0.100")
 GATEWAY = ip_address("10.0.0.254")
 #: Within this time the fitness has to follow a fault, which leaves the election half a second.
 MOVE_SECONDS = 4.5
+UNADDRESSED_MOVE_SECONDS = 7.5  # if no node has even a link-local address
 TURN_SECONDS = 2 * schedule.SLOT_SECONDS
 CLOCK_ERROR = ContextVar("CLOCK_ERROR")
 
@@ -159,6 +160,7 @@ class Switch:
         self.gateway = None
         self.has_ipv4 = True  # whether the nodes have IPv4 addresses of their own
         self.without_addresses = ()  # the numbers of the nodes that lack even a link-local address
+        self.has_virtual_route = False  # whether only the holder has the default route
         self.max_clock_error = 0.01
         self.passes = lambda sender, receiver: True
 
@@ -211,7 +213,8 @@ def open_switch(tmp_path, monkeypatch):
             yield NeighbourSockets({frames.ETHERTYPE_ARP: machine, frames.ETHERTYPE_IPV6: machine})
 
         def read_gateways():
-            return {machine.mac.hex(): GATEWAY for machine in switch.machines if switch.gateway and not machine.vlan}
+            routed = (it for it in switch.machines if VIP in it.addresses or not switch.has_virtual_route)
+            return {machine.mac.hex(): GATEWAY for machine in routed if switch.gateway and not machine.vlan}
 
         monkeypatch.setattr(network_watch, "open_neighbour_sockets", open_sockets)
         monkeypatch.setattr(network_watch, "read_default_gateways", read_gateways)
@@ -854,6 +857,113 @@ async def test_pair_without_addresses_probes_only_its_own(open_switch, has_gatew
         assert {claim.address for claim in claims if claim.is_probe} == {VIP}
 
 
+async def start_gateways(switch, has_link_local):
+    """Start a pair whose only IPv4 address on the uplink is the virtual IP."""
+    switch.has_ipv4 = False
+    switch.has_virtual_route = True
+    switch.without_addresses = () if has_link_local else (1, 2)
+    switch.add_gateway()
+    first, second = await switch.start(2)
+    # As after a start of real nodes: the standby asks who holds the address, and the holder announces it.
+    first.send(frames.announcement(VIP, first.mac, is_router=False, marks=[HERE])[0])
+    await sleep(5)
+    return first, second
+
+
+def hand_over(switch, former, holder):
+    former.addresses.remove(VIP)
+    switch.hold(holder, [VIP])
+
+
+both_uplinks = pytest.mark.parametrize("has_link_local", [True, False])
+
+
+@both_uplinks
+async def test_dead_uplink_is_found_before_any_failover(open_switch, has_link_local):
+    async with open_switch() as switch:
+        holder, standby = await start_gateways(switch, has_link_local)
+        switch.cut(holder)
+        await sleep(MOVE_SECONDS if has_link_local else UNADDRESSED_MOVE_SECONDS)
+        assert holder.is_unfit
+        await assert_stays(20, lambda: standby.health.shortfall < 0.4 < holder.health.shortfall)
+        hand_over(switch, holder, standby)
+        await sleep(3)
+        await assert_stays(60, lambda: standby.health == Health() and holder.is_unfit)
+        switch.cut()
+        await sleep(5)
+        assert holder.health == Health()
+
+
+@both_uplinks
+async def test_silent_gateway_moves_nothing(open_switch, has_link_local):
+    async with open_switch() as switch:
+        nodes = await start_gateways(switch, has_link_local)
+        switch.cut(switch.gateway)
+        await assert_stays(60, lambda: not any(node.is_unfit for node in nodes))
+
+
+async def test_hypervisor_does_not_revive_a_dead_uplink(open_switch):
+    async with open_switch() as switch:
+        former, holder = await start_gateways(switch, has_link_local=True)
+        hypervisor = Neighbour(switch, 50)
+        hypervisor.addresses.add(ip_address("fe80::50"))
+        switch.cut(former, hypervisor)
+        await sleep(MOVE_SECONDS)
+        hand_over(switch, former, holder)
+        await sleep(2)
+        hypervisor.send(frames.announcement(ip_address("fe80::50"), hypervisor.mac, is_router=False)[-1])
+        await assert_stays(60, lambda: former.is_unfit and not former.health.down_reason)
+
+
+@both_uplinks
+async def test_former_holder_is_tried_when_the_other_uplink_dies(open_switch, has_link_local):
+    async with open_switch() as switch:
+        first, second = await start_gateways(switch, has_link_local)
+        switch.cut(first)
+        await sleep(UNADDRESSED_MOVE_SECONDS)
+        hand_over(switch, first, second)
+        await sleep(20)
+        switch.cut(second)
+        await sleep(UNADDRESSED_MOVE_SECONDS)
+        assert 0 < first.health.shortfall < second.health.shortfall
+        hand_over(switch, second, first)
+        await sleep(2)
+        assert first.health == Health()
+
+
+async def test_two_dead_uplinks_are_tried_ever_more_rarely(open_switch):
+    async with open_switch() as switch:
+        holder, standby = await start_gateways(switch, has_link_local=True)
+        switch.passes = lambda sender, receiver: False
+        moves = []
+        for second in range(0, 1800, 5):
+            await sleep(5)
+            if standby.health.shortfall < holder.health.shortfall:
+                hand_over(switch, holder, standby)
+                holder, standby = standby, holder
+                moves.append(second)
+        assert len(moves) < 20
+        assert 1 <= len([it for it in moves if it > 1200]) <= 3
+
+
+@pytest.mark.parametrize("is_moved", [False, True])
+async def test_move_lets_a_former_holder_try_its_uplink(open_switch, is_moved):
+    async with open_switch() as switch:
+        former, holder = await start_gateways(switch, has_link_local=True)
+        switch.cut(former)
+        await sleep(MOVE_SECONDS)
+        hand_over(switch, former, holder)
+        await sleep(5)
+        assert [it.watch.retry_links(group) for it, group in ((holder, "web"), (former, "other"))] == [False, False]
+        assert former.watch.retry_links("web")
+        await sleep(1)
+        await assert_stays(10, lambda: former.health == Health())
+        if is_moved:
+            hand_over(switch, holder, former)
+        await sleep(MOVE_SECONDS if is_moved else 30)
+        assert former.is_unfit
+
+
 async def test_check_stays_off_if_no_node_has_an_address(open_switch):
     async with open_switch() as switch:
         switch.without_addresses = (1, 2)
@@ -878,7 +988,7 @@ async def test_former_holder_without_addresses_recovers(open_switch, nodes, faul
         await sleep(6)
         former.addresses.remove(VIP)
         switch.hold(holder, [VIP])
-        await assert_stays(30, lambda: former.is_unfit)
+        await assert_stays(30, lambda: former.health.shortfall)
         switch.cut()
         await sleep(5)
         await assert_stays(30, lambda: former.health == Health())

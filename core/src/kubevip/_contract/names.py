@@ -15,3 +15,6 @@ DEFAULT_ANNOUNCERS = ("address", "arp")
 
 #: The request that asks an announcer whether another node answers for the addresses of a group; see `SupportsRequests`.
 LOOK = "look"
+
+#: The request that asks an announcer to overlook a fault which only the group's holder can test.
+RETRY = "retry"

@@ -15,8 +15,9 @@ from anyio import current_time, move_on_after, sleep
 from attrs import asdict
 
 from kubevip._contract.desired import Backend, Kind, Placement
+from kubevip._contract.fitness import FitnessScale
 from kubevip._contract.health import Level
-from kubevip._contract.names import LOOK
+from kubevip._contract.names import LOOK, RETRY
 from kubevip._contract.toolbox.sizes import CHEAP_PER_TURN
 from kubevip._contract.toolbox.turns import in_turns
 from kubevip._runtime.resolved import Resolved
@@ -46,6 +47,11 @@ UNSEEN_SECONDS = 3.0
 
 #: How long after a move this node may still report the previous holder.
 STALE_HOLDER_SECONDS = 1.0
+
+#: How long a node may take to become fit for a move after it was told to overlook a fault, and how long the election
+#: then gets to learn of that.
+RETRY_SECONDS = 5.0
+FITNESS_SECONDS = 1.0
 
 #: How long a command waits for its change to take effect. A reload can then name the interruptions.
 APPLY_SECONDS = 5.0
@@ -112,7 +118,9 @@ class Requests:
                 node = text(request.args, "node") or None
                 return await self._ask_peers(_read_text(request.args, "verb"), part(request.args, "args"), node)
             case "move":
-                return await self._move(_read_text(request.args, "group"), _read_text(request.args, "to"))
+                return await self._move_or_retry(_read_text(request.args, "group"), _read_text(request.args, "to"))
+            case "retry":
+                return await self._retry_here(_read_text(request.args, "group"))
             case "drain":
                 flags = {name: _read_flag(request.args, name) for name in ("undo", "persist", "wait")}
                 return await self._node_drain.change(text(request.args, "node") or None, **flags)
@@ -190,6 +198,36 @@ class Requests:
             while not is_applied:  # one pause more: bound listeners take an edit in a task of their own
                 is_applied = self._sources.is_merged and self._reconciler.applied.value is self._sources.wanted.value
                 await sleep(POLL_SECONDS / 5)
+
+    async def _move_or_retry(self, group: str, to: str) -> str:
+        """Move a group. If that is refused, let the node `to` overlook a fault that only a holder can test."""
+        try:
+            return await self._move(group, to)
+        except KubevipError:
+            if not await self._retry_on(to, group):
+                raise
+        return await self._move(group, to)
+
+    async def _retry_on(self, node: str, group: str) -> bool:
+        """Call `_retry_here` on a node; return False if that node cannot be asked."""
+        if spell_member(node, [self._store.node]) == self._store.node:
+            return await self._retry_here(group)
+        with move_on_after(RETRY_SECONDS + 2 * FITNESS_SECONDS), suppress(KubevipError):
+            return (await self._observers.ask_peers(RETRY, {"group": group}, node)).get(node) is True
+        return False
+
+    async def _retry_here(self, group: str) -> bool:
+        """Tell the announcers to overlook such faults; return whether that has made this node fit for the group."""
+        read_status = self._store.groups.get(group)
+        if read_status is None or read_status().is_leading:
+            return False
+        if not any(it is True for it in await _tell_announcers(RETRY, {"group": group}, self._reconciler)):
+            return False
+        with move_on_after(RETRY_SECONDS) as waiting:
+            while read_status().fitness < FitnessScale.SERVES_ALL:
+                await sleep(POLL_SECONDS)
+        await sleep(FITNESS_SECONDS)
+        return not waiting.cancelled_caught
 
     async def _move(self, group: str, to: str) -> str:
         """Move a group to the node `to`, and wait until its addresses answer there."""
@@ -285,15 +323,22 @@ def _read_local_addresses(names: set[str], group: str, store: StatusStore) -> di
 async def _ask_announcers(group: str, since: float | None, reconciler: Reconciler) -> dict[str, bool]:
     """Return whether another node answers, for each address that an announcer can see."""
     seen: dict[str, bool] = {}
+    for answer in await _tell_announcers(LOOK, {"group": group, "since": since}, reconciler):
+        found = cast("Mapping[str, object]", answer if isinstance(answer, Mapping) else {})
+        for name, answers in found.items():
+            if isinstance(answers, bool):
+                seen[name] = answers and seen.get(name, True)  # all announcers have to agree
+    return seen
+
+
+async def _tell_announcers(verb: str, args: Mapping[str, object], reconciler: Reconciler) -> list[object]:
+    """Send a request to all announcers, and return the answers of those that know it."""
+    answers: list[object] = []
     for kind, _, task in tuple(reconciler.services()):
         if kind is Kind.ANNOUNCER and isinstance(task.service, SupportsRequests):
-            with suppress(KubevipError):  # this announcer cannot see other nodes
-                answer = await task.service.request(LOOK, {"group": group, "since": since})
-                found = cast("Mapping[str, object]", answer if isinstance(answer, Mapping) else {})
-                for name, answers in found.items():
-                    if isinstance(answers, bool):
-                        seen[name] = answers and seen.get(name, True)  # all announcers have to agree
-    return seen
+            with suppress(KubevipError):
+                answers.append(await task.service.request(verb, args))
+    return answers
 
 
 def _leader_of(group: str, store: StatusStore) -> str | None:

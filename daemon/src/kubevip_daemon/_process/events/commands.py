@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from anyio import to_thread
 from attrs import frozen
 
-from kubevip._contract.names import LOOK
+from kubevip._contract.names import LOOK, RETRY
 from kubevip.control import OFFLINE_COMMANDS_NAME
 from kubevip.errors import KubevipError
 from kubevip.status import HistoryRow, read_row, text
@@ -29,8 +29,10 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.command")
 
-#: The verbs that change nothing, of the core and of plugins, and "exchange", whose arguments may be secret.
-_UNLOGGED_VERBS = frozenset(("status", "groups", "process", "validate", "peers", "list", "report", "exchange", LOOK))
+#: The verbs that change nothing, a step of a logged move, and "exchange", whose arguments may be secret.
+_UNLOGGED_VERBS = frozenset(
+    ("status", "groups", "process", "validate", "peers", "list", "report", "exchange", LOOK, RETRY)
+)
 
 MAX_LENGTH = 300
 

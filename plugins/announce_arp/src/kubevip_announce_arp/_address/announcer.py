@@ -168,12 +168,11 @@ class AddressAnnouncer:
         self._is_stopping = True
 
     async def request(self, verb: str, args: Mapping[str, object]) -> object:
-        """Answer "look", which asks after a `kubevip move` whether the new holder answers for a group's addresses.
-
-        See `kubevip.abc.SupportsRequests`.
-        """
-        if verb != "look" or self._watch is None:
+        """Answer the requests "look" and "retry" of `kubevip move`; see `kubevip.abc.SupportsRequests`."""
+        if verb not in ("look", "retry") or self._watch is None:
             raise AnnounceError(f"unknown request {verb!r}")
+        if verb == "retry":
+            return self._watch.retry_links(text(args, "group"))
         return self._watch.list_answers(text(args, "group"), number(args, "since"))
 
     def _listen_on(self, vip: VirtualIP, device: Device) -> None:

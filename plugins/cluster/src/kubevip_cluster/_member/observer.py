@@ -194,6 +194,8 @@ class Member:
             case "drain":
                 flags = {flag: args.get(flag) is True for flag in ("undo", "persist")}
                 return await self._daemon.request("drain", {**flags, "wait": True, "via": caller.name})
+            case "retry":
+                return await self._daemon.request("retry", {"group": text(args, "group")})
             case "leave":
                 return await self._remove(text(args, "name"), is_lost=args.get("lost") is True)
             case "removals" if self._config.ca_key is not None:

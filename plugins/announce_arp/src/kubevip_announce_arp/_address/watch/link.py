@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING
 
 from kubevip import Health
 from kubevip_announce_arp._address.watch.address_choice import AddressChoice
+from kubevip_announce_arp._address.watch.dead_link import DeadLink
 from kubevip_announce_arp._address.watch.greetings import Greetings
 from kubevip_announce_arp._address.watch.holder_check import SUSPECTED, Answer
 from kubevip_announce_arp._address.watch.link_check import LinkCheck, State
@@ -53,6 +54,7 @@ class Link:
         self.name = name
         self.neighbours = neighbours
         self.check = LinkCheck(neighbours)
+        self.failure = DeadLink(name, self.check)
         self.holders = holders
         self.health = Health()
         self.requests = Requests(b"", ())
@@ -171,8 +173,8 @@ class Link:
         # The holder check gets one request in a slot.
         if not self._asked_for and (observed := self._addresses.find_held(neighbour.mac)):
             frame = self._ask_for(observed, neighbour.mac)
-        elif self.check.has_failed and self.requests.can_only_probe:
-            # The interface has no sender address since its virtual IP has moved. So it can only probe for a virtual IP.
+        elif (self.check.has_failed or self.check.state is State.SEARCHING) and self.requests.can_only_probe:
+            # Without its virtual IP, the interface has no sender address. So it can only probe for a virtual IP.
             probes = map(self.requests.ask_for_vip, filter(self._may_ask, self.holders.observed))
             frame = next(filter(None, probes), b"")
         else:

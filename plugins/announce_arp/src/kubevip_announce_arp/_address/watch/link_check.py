@@ -92,6 +92,12 @@ class LinkCheck:
         if self.state is State.WORKING and not self._neighbours.peers:
             self.state = State.SEARCHING
 
+    def ask_again(self) -> None:
+        """Ask quickly on a failed link, because this node can ask further neighbours now."""
+        self.state = State.FAILING
+        self._unanswered = 0
+        self._retries.clear()
+
     def choose(self, count: int, own_mac: bytes, turn: Turn, slot: int) -> list[Neighbour]:
         """Return at most `count` neighbours to ask."""
         neighbours = self._neighbours
@@ -129,12 +135,19 @@ class LinkCheck:
             self.reaches_others = False
             self._retries.clear()
             self.handle(Event.REPLY)
+        elif requests.held and not requests.addresses and self._hears_unaskable_peer(senders):
+            self.handle(Event.REPLY)
         elif self._lacks_evidence(senders, requests):
             self.handle(Event.NO_EVIDENCE)
         elif self.state is State.DEAD and senders & neighbours.peers.keys():
             self.handle(Event.PEER_HEARD)
         elif self._unanswered >= _MAX_UNANSWERED[self.state]:
             self.handle(Event.SILENCE)
+
+    def _hears_unaskable_peer(self, senders: set[bytes]) -> bool:
+        """Return whether a peer without an address has sent a frame. Else a gateway's failure would move the group."""
+        peers = self._neighbours.peers
+        return any(peers[mac].address is None for mac in senders & peers.keys())
 
     def _lacks_evidence(self, senders: set[bytes], requests: Requests) -> bool:
         neighbours = self._neighbours

@@ -133,7 +133,8 @@ class Neighbours:
         peers = _rotate(self.peers.values(), own_mac, slot)
         others = sorted(reversed(self.others.values()), key=lambda other: other.is_silent)
         trusted = [*gateways, *(others if self.needs_others else ()), *peers[:: 1 + len(peers) // _RETRIES]]
-        first = [self.last_replier] if self.last_replier else trusted[:1]
+        last = self.last_replier
+        first = [last] if last and (last.address or not gateways) else trusted[:1]  # it may lack a way to ask a peer
         return [*first, *islice(cycle(trusted), _RETRIES - 1), *others[:1]]
 
 

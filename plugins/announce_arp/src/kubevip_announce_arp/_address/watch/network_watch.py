@@ -45,12 +45,7 @@ _logger = logging.getLogger("kubevip.address")
 
 _REPLY_SECONDS = 0.3  # leaves a busy process time until the next slot
 _ELECTION_SECONDS = 0.3  # for a node to tell its election of a fault
-#: On a link that loses more requests than this, a short silence may be chance. The holder then waits longer.
-_MAX_LOSS = 0.2
-_LOSS_SECONDS = 6.0
 _HEALTHY = Health()
-#: The share of clients that a node is presumed to miss if only machines other than its peers and its gateway reply.
-_PARTIAL_SHORTFALL = 0.5
 
 
 @define(eq=False)
@@ -140,6 +135,11 @@ class NetworkWatch:
                     answers[watched.vip.name] = is_answered
         return answers
 
+    def retry_links(self, group: str) -> bool:
+        """Let a group move here although a link has failed, if only a holder can test it; return whether one has."""
+        links = {watched.link for watched in self._watched.values() if watched.vip.group == group}
+        return any([link.failure.allow_move(current_time()) for link in links])
+
     def has_answered(self, address: IPAddress, since: float) -> bool | None:
         """Return whether another node has answered for an address after `since`; None if this node cannot tell."""
         watched = self._watched.get(address)
@@ -214,14 +214,21 @@ class NetworkWatch:
         """Tell a link its current addresses and its gateway."""
         interface = self._devices.machine().interface(device.name)
         own = interface.addresses if interface is not None else ()
-        link.requests = Requests(device.hardware_address, own)
-        # Without an address on any node, only clients could reply, and the group would move when they are off.
-        can_ask_peers = own or any(isinstance(peer.address, IPv4Address) for peer in link.neighbours.peers.values())
-        if can_ask_peers and not any(address.version == 4 for address in own):
-            held = next((address for address in self._served(link) if isinstance(address, IPv4Address)), None)
-            link.requests = Requests(device.hardware_address, own, is_ipv6_router(device.name), held)
         gateway = read_default_gateways().get(device.name)
-        link.neighbours.gateway = gateway if link.requests.can_ask(gateway) and gateway not in self._watched else None
+        if gateway in self._watched:
+            gateway = None
+        link.requests = Requests(device.hardware_address, own)
+        lacks_ipv4 = not any(address.version == 4 for address in own)
+        # Without a gateway or an address on any node, only clients could reply. The group would move when they are off.
+        can_ask_peers = own or any(isinstance(peer.address, IPv4Address) for peer in link.neighbours.peers.values())
+        held = next((it for it in self._served(link) if isinstance(it, IPv4Address)), None) if lacks_ipv4 else None
+        if lacks_ipv4 and (can_ask_peers or gateway):
+            link.requests = Requests(device.hardware_address, own, is_ipv6_router(device.name), held)
+        is_limited = lacks_ipv4 and not held and any(address.version == 4 for address in link.holders.observed)
+        link.failure.note_limit(current_time(), is_limited=is_limited)
+        # A former holder remembers its silent gateway, or it would trust machines that are cut off together with it.
+        if not (is_limited and link.check.has_failed):
+            link.neighbours.gateway = gateway if link.requests.can_ask(gateway) else None
 
     def _find_need(self, link: Link, slot: int) -> Need:
         device = self._devices.device_named(link.name)
@@ -241,7 +248,7 @@ class NetworkWatch:
 
     async def _update_health(self, link: Link) -> None:
         """Log and publish the result of the link's check, if it has changed."""
-        health = _evaluate_link(link, self._schedule.skew_seconds + _ELECTION_SECONDS)
+        health = link.failure.evaluate(current_time(), self._schedule.skew_seconds + _ELECTION_SECONDS)
         if health == link.health:
             return
         link.health = health
@@ -274,17 +281,3 @@ class NetworkWatch:
         # Without member marks, the elected node cannot tell that machine from a second holder, and becomes unfit.
         # This node must not look any fitter, or the group would be passed around.
         return Health(level=Level.FAILED, reason=reason, down_reason=reason, is_in_use=True)
-
-
-def _evaluate_link(link: Link, settle_seconds: float) -> Health:
-    """Return the health of the addresses on a link, as far as the link's check decides it."""
-    if not link.check.has_failed:
-        return _HEALTHY
-    if link.check.loss > _MAX_LOSS:
-        settle_seconds += _LOSS_SECONDS
-    failure = partial(Health, level=Level.DEGRADED, settle_seconds=settle_seconds)
-    if not link.check.reaches_others:
-        reason = f"link {link.name} has carrier, but no neighbour replies; check its VLAN and its switch port"
-        return failure(reason=reason, shortfall=1.0)
-    reason = f"link {link.name} reaches some machines, but no other node; check the VLANs and the switch ports"
-    return failure(reason=reason, shortfall=_PARTIAL_SHORTFALL)
