@@ -281,13 +281,17 @@ def test_old_version_goes_on_when_the_new_one_cannot(tmp_path: Path) -> None:
             def try_it() -> None:
                 done = reload(lab, subject, "n1")
                 goes_on = status(subject, "n1")["vips"][0]["held_since"] == since
-                seen.append([done.returncode, done.stderr.strip().rpartition(": ")[2], goes_on])
+                seen.append([done.returncode, done.stderr.strip().rpartition(": ")[2], goes_on, has_failed()])
+
+            def has_failed() -> bool:
+                return any(it["kind"] == "upgrade-failed" for it in status(subject, "n1")["problem_details"])
 
             try_it()  # nothing is installed yet
             use(tmp_path / "current", tmp_path / "new")
             broken.write_text("import nothing_like_it\n")
             try_it()
             broken.write_text(code)
+            eventually(lambda: not has_failed(), "a trial start that succeeds")
             file.write_text(text.replace("type: tcp", "type: tpc"))
             try_it()
             file.write_text(text)
@@ -303,9 +307,9 @@ def test_old_version_goes_on_when_the_new_one_cannot(tmp_path: Path) -> None:
         return seen
 
     assert sandbox.call(body) == [
-        [0, "", True],
-        [1, "No module named 'nothing_like_it'", True],
-        [1, "there is no type 'tpc', did you mean \"tcp\"?", True],
+        [0, "", True, False],
+        [1, "No module named 'nothing_like_it'", True, True],
+        [1, "there is no type 'tpc', did you mean \"tcp\"?", True, True],
         [0, "1.1.0", 0, True],
         [1, True],
     ]

@@ -42,6 +42,7 @@ upgrade_by() { # COMMAND...
     if is_allowed reload && ! "$@"; then
         echo "kubevip: the running daemon was NOT upgraded; \`journalctl -u kubevip\` says why." >&2
         echo "kubevip: fix that and run \`systemctl reload kubevip\`, or run \`systemctl restart kubevip\`." >&2
+        echo "kubevip: do NOT restart while \`kubevip status\` says that the installed version cannot start." >&2
     fi
 }
 

@@ -33,6 +33,7 @@ class ProblemKind(StrEnum):
     CONFIG_REFUSED = "config-refused"  #: The newest configuration was refused, and an older one is in effect.
     CONFIG_ITEM = "config-item"  #: An item of the configuration is left out, or has a warning.
     CERTIFICATE = "certificate"  #: A certificate has expired, expires soon, or does not fit its use.
+    UPGRADE_FAILED = "upgrade-failed"  #: An upgrade has failed, because the installed version cannot start.
     UNFENCED = "unfenced"  #: The kernel would not block a virtual IP's traffic when its lease expires.
     NO_MAJORITY = "no-majority"  #: This node hears from too few members to have a quorum.
     ELECTION_WAITS = "election-waits"  #: An election waits for something other than a quorum, such as its server.
@@ -92,6 +93,11 @@ def _of_configuration(status: Status) -> Iterator[ProblemDetail]:
             yield ProblemDetail(ProblemKind.CONFIG_REFUSED, (), message, consequence, remedy)
     for problem in status.problems:
         yield ProblemDetail(ProblemKind.CONFIG_ITEM, (), problem, remedy="correct the configuration at that place")
+    if status.failed_upgrade:
+        message = f"the upgrade has failed, and the installed version cannot start: {status.failed_upgrade}"
+        consequence = "this node may not come back after a restart"
+        remedy = "fix that cause or install the running version again, and then run `kubevip reload --upgrade`"
+        yield ProblemDetail(ProblemKind.UPGRADE_FAILED, (), message, consequence, remedy)
     if status.unfenced:
         message = f"unfenced: {status.unfenced}; a frozen process may keep its addresses longer than its lease"
         yield ProblemDetail(ProblemKind.UNFENCED, (), message, remedy="let kubevip use nf_tables")

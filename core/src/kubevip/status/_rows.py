@@ -301,3 +301,4 @@ class Status(NamedTuple):
     problems: tuple[str, ...] = ()  #: the problems of the configuration
     problem_details: tuple[ProblemDetail, ...] = ()  #: all problems
     is_drained: bool = False  #: whether `kubevip drain` has drained this node
+    failed_upgrade: str = ""  #: why the installed version could not start in an upgrade; empty once it can

@@ -148,7 +148,7 @@ class Successor:
         """How long the successor may take to take over."""
         return min(max(SECONDS_PER_TRIAL * self._start_seconds, MIN_SECONDS), MAX_SECONDS)
 
-    async def rehearse(self, needed_format: int = FORMAT) -> str:
+    async def rehearse(self) -> str:
         """Let the successor read its configuration and plugins without acting; return its version.
 
         :raises ControlError: when it does not start; the message includes its error output.
@@ -168,11 +168,16 @@ class Successor:
         error_output = done.stderr.decode(errors="replace").strip() or f"exit status {done.returncode}"
         if done.returncode != 0 or not output:
             raise ControlError(f"the installed version does not start:\n{error_output}")
-        answer = cast("dict[str, Any]", json.loads(output[-1]))
-        self._formats = answer["formats"]
-        if needed_format not in self._formats:
-            raise ControlError(f"kubevip {answer['version']} cannot read the state of this version: restart the daemon")
-        return str(answer["version"])
+        try:
+            answer = cast("dict[str, Any]", json.loads(output[-1]))
+            self._formats = answer["formats"]
+            return str(answer["version"])
+        except (ValueError, LookupError, TypeError):
+            raise ControlError(f"{self._command[0]} does not answer like kubevip") from None
+
+    def can_read(self, needed_format: int) -> bool:
+        """Return whether the successor reads handovers of a format. Call `rehearse` first."""
+        return needed_format in self._formats
 
     async def take_over(
         self,

@@ -213,7 +213,9 @@ class _Node:
         self._certificates = CertificateWatch(core.sources.wanted, options.state_dir)
         self._started = Event()
         self._stopping = Event()
-        self._upgrades = Upgrades(core.reconciler, core.context, link, self._stopping, self._real_time.pause)
+        self._upgrades = Upgrades(
+            core.reconciler, core.context, link, self._stopping, self._real_time.pause, options.state_dir
+        )
         self._exit_status = 0
         self._is_large = len(first.vips) > MANY
         self._garbage = GarbageCollection(items=core.store.count_items)
@@ -247,6 +249,7 @@ class _Node:
             tg.start_soon(core.run)
             tg.start_soon(self._backend_drain.run)
             tg.start_soon(self._watch_start)
+            tg.start_soon(self._upgrades.failure.run)
             tg.start_soon(commands.log_offline_commands, self._options.state_dir, self._started)
             tg.start_soon(self._watch_certificates)
             tg.start_soon(watch_pauses, core.context.pauses, core.observers)
@@ -354,7 +357,7 @@ class _Node:
         return await in_background(self._prepare_status(await self._core.store.take_snapshot()), self._status_thread)
 
     def _prepare_status(self, snapshot: Snapshot) -> Callable[[], Mapping[str, object]]:
-        return self._core.prepare_status(snapshot, self._certificates.rows)
+        return self._core.prepare_status(snapshot, self._certificates.rows, self._upgrades.failure.reason)
 
     def _lower_priority(self) -> None:
         """Lower this process's priority for the rest of the stop, because the next holder may run on this machine."""

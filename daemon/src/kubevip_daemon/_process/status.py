@@ -37,6 +37,7 @@ def status_of(
     drained: Collection[str] = (),
     is_drained: bool = False,
     certificates: Sequence[rows.CertificateRow] = (),
+    failed_upgrade: str = "",
     now: float | None = None,
     up_seconds: float | None = None,
 ) -> dict[str, object]:
@@ -48,6 +49,7 @@ def status_of(
     :param text_digest: names the whole file; `digest` names only the part that all nodes have to agree on.
     :param drained: the backends that `kubevip backend` has drained.
     :param is_drained: whether `kubevip drain` has drained this node.
+    :param failed_upgrade: why the installed version cannot start.
     :param now: the current time; by default the machine's.
     :param up_seconds: how long the control process runs; by default since this module was imported.
     """
@@ -101,6 +103,7 @@ def status_of(
         agents=tuple(_service(it, services) for it in snapshot.agents),
         problems=snapshot.problems,
         is_drained=is_drained,
+        failed_upgrade=failed_upgrade,
     )
     status = status._replace(problem_details=tuple(problems_of(status)))
     return row_to_json(status) | {"elections": elections, "peers": peers}

@@ -21,12 +21,14 @@ from anyio import sleep
 
 from kubevip._version import __version__
 from kubevip.errors import ControlError
+from kubevip_daemon._process.failed_upgrade import FailedUpgrade
 from kubevip_daemon._process.handover import CORE, FORMAT, Successor, find_handovers, installed_software
 from kubevip_daemon._process.keeper import KeeperLink
 from kubevip_keeper._exit_status import BAD_RESULT
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
+    from pathlib import Path
 
     from anyio import Event
 
@@ -53,6 +55,7 @@ class Upgrades:
         link: KeeperLink | NoKeeper,
         stopping: Event,
         pause: Callable[[], None],
+        state_dir: Path,
     ) -> None:
         self._reconciler = reconciler
         self._store = context.store
@@ -61,6 +64,7 @@ class Upgrades:
         self._stopping = stopping
         self._pause = pause
         self._software = installed_software()
+        self.failure = FailedUpgrade(state_dir, self._software, link.incarnation, self._store.touch)
         self._is_upgrading = False
         before = self._handed_over.pop(CORE, None)
         self._previous_state: Mapping[str, Any] = {} if before is None else before.state
@@ -97,18 +101,21 @@ class Upgrades:
         if self._is_upgrading or not self._is_in_charge:
             raise ControlError("another upgrade is in progress")
         if software == self._software:
+            await self.failure.forget()
             return f"the configuration was read again; the installed kubevip {__version__} is already running"
         if not isinstance(self._link, KeeperLink):
             raise ControlError("this daemon was started without a keeper, so it cannot be upgraded while it runs")
         self._is_upgrading = True
         try:
-            found = find_handovers(self._reconciler.services())  # refuses before the trial costs anything
             successor = Successor(program, sys.argv[1:])
-            formats = [getattr(service, "handover_format", FORMAT) for _, _, service in found]
-            version = await successor.rehearse(max([FORMAT, *formats]))
-            logger.info("kubevip %s is installed, and will take over from %s", version, __version__)
+            version = await self.failure.rehearse(successor)  # first, because the other refusals advise a restart
             handovers = find_handovers(self._reconciler.services())
-            return await successor.take_over(handovers, self._describe_node, self._link, self._pause)
+            formats = [getattr(service, "handover_format", FORMAT) for _, _, service in handovers]
+            if not successor.can_read(max([FORMAT, *formats])):
+                raise ControlError(f"kubevip {version} cannot read the state of this version: restart the daemon")
+            logger.info("kubevip %s is installed, and will take over from %s", version, __version__)
+            with self.failure.handing_over():
+                return await successor.take_over(handovers, self._describe_node, self._link, self._pause)
         finally:
             self._is_upgrading = False
 

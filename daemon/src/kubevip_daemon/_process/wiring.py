@@ -114,7 +114,7 @@ class Core:
         await self.reconciler.applied.wait_until(lambda applied: applied is self.sources.wanted.value)
 
     def prepare_status(
-        self, snapshot: Snapshot, certificates: Sequence[CertificateRow] = ()
+        self, snapshot: Snapshot, certificates: Sequence[CertificateRow] = (), failed_upgrade: str = ""
     ) -> Callable[[], Mapping[str, object]]:
         """Collect the services' statuses now; return a function that makes the JSON status, in any thread."""
         services = {(kind.value, name): task.status() for kind, name, task in self.reconciler.services()}
@@ -128,6 +128,7 @@ class Core:
             drained=self._drained_backends.names,
             is_drained=self.reconciler.is_drained,
             certificates=certificates,
+            failed_upgrade=failed_upgrade,
         )
 
     async def _merge_snapshots(self) -> None:
