@@ -157,6 +157,31 @@ async def test_move_is_done_by_the_election_of_the_group(rig: Rig) -> None:
         assert rig.record.words[-1] == "move api n2"
 
 
+@pytest.mark.parametrize("can_overlook", [False, True])
+async def test_refused_move_lets_the_target_overlook_a_fault(rig: Rig, monkeypatch, can_overlook) -> None:
+    asked = []
+    move = rig.election.move
+
+    async def move_unless_unfit(group, to):
+        if not (asked and can_overlook):
+            raise ElectionError(f"{to} cannot hold all of {group}")
+        await move(group, to)
+
+    async def ask_peers(verb, args, node):
+        asked.append((verb, args, node))
+        return {node: can_overlook}
+
+    monkeypatch.setattr(rig.election, "move", move_unless_unfit)
+    monkeypatch.setattr(rig.observers, "ask_peers", ask_peers)
+    async with rig.running():
+        if can_overlook:
+            assert await rig.ask("move", group="api", to="n2") == "api is held by n2"
+        else:
+            with pytest.raises(ElectionError, match="cannot hold all"):
+                await rig.ask("move", group="api", to="n2")
+    assert asked == [("retry", {"group": "api"}, "n2")]
+
+
 async def test_move_ignores_the_case_of_a_host_name(rig: Rig) -> None:
     rig.election.status = lambda: {"members": [{"name": "web-2"}]}
     async with rig.running():

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 from itertools import chain
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, TypeVar, cast
 
 from anyio import current_time, move_on_after, sleep
 from attrs import asdict
@@ -38,6 +39,8 @@ if TYPE_CHECKING:
     from kubevip_daemon._process.node_drain import NodeDrain
     from kubevip_daemon._process.process import Process
     from kubevip_daemon._process.upgrades import Upgrades
+
+T = TypeVar("T")
 
 #: How long the addresses of a moved group may take to answer; within the time of one request.
 ANSWER_SECONDS = 40.0
@@ -118,7 +121,7 @@ class Requests:
                 node = text(request.args, "node") or None
                 return await self._ask_peers(_read_text(request.args, "verb"), part(request.args, "args"), node)
             case "move":
-                return await self._move_or_retry(_read_text(request.args, "group"), _read_text(request.args, "to"))
+                return await self._move(_read_text(request.args, "group"), _read_text(request.args, "to"))
             case "retry":
                 return await self._retry_here(_read_text(request.args, "group"))
             case "drain":
@@ -199,14 +202,14 @@ class Requests:
                 is_applied = self._sources.is_merged and self._reconciler.applied.value is self._sources.wanted.value
                 await sleep(POLL_SECONDS / 5)
 
-    async def _move_or_retry(self, group: str, to: str) -> str:
-        """Move a group. If that is refused, let the node `to` overlook a fault that only a holder can test."""
+    async def _move_or_retry(self, group: str, to: str, move: Callable[[], Awaitable[T]]) -> T:
+        """Call `move`. If that is refused, let the node `to` overlook a fault that only a holder can test."""
         try:
-            return await self._move(group, to)
+            return await move()
         except KubevipError:
             if not await self._retry_on(to, group):
                 raise
-        return await self._move(group, to)
+        return await move()
 
     async def _retry_on(self, node: str, group: str) -> bool:
         """Call `_retry_here` on a node; return False if that node cannot be asked."""
@@ -247,7 +250,7 @@ class Requests:
         if follows_drain and not isinstance(election, SupportsPlacement):
             groups = (self._sources.wanted.value or Resolved()).groups
             placement = next((it.placement for it in groups if it.name == group), Placement())
-            return await self._pair_move.move(group, to, placement)
+            return await self._move_or_retry(group, to, partial(self._pair_move.move, group, to, placement))
         if not isinstance(election, SupportsPlacement):
             raise ControlError(f"group {group!r}: election {found.election!r} cannot move a group")
         to = spell_member(to, _list_members(election, self._store.node))
@@ -256,7 +259,7 @@ class Requests:
                 f"group {group!r}: {to} is drained and would give it away; first run kubevip drain --undo"
             )
         since = None if found.leader == to else current_time()
-        await election.move(group, to)
+        await self._move_or_retry(group, to, partial(election.move, group, to))
         return await _confirm_move(group, to, since, self._store, self._reconciler)
 
 
