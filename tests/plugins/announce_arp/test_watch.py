@@ -857,9 +857,9 @@ async def test_pair_without_addresses_probes_only_its_own(open_switch, has_gatew
         assert {claim.address for claim in claims if claim.is_probe} == {VIP}
 
 
-async def start_gateways(switch, has_link_local):
-    """Start a pair whose only IPv4 address on the uplink is the virtual IP."""
-    switch.has_ipv4 = False
+async def start_gateways(switch, has_link_local, has_ipv4=False):
+    """Start a pair in which only the holder has the default route."""
+    switch.has_ipv4 = has_ipv4
     switch.has_virtual_route = True
     switch.without_addresses = () if has_link_local else (1, 2)
     switch.add_gateway()
@@ -902,17 +902,19 @@ async def test_silent_gateway_moves_nothing(open_switch, has_link_local):
         await assert_stays(60, lambda: not any(node.is_unfit for node in nodes))
 
 
-async def test_hypervisor_does_not_revive_a_dead_uplink(open_switch):
+@pytest.mark.parametrize("has_ipv4", [False, True])
+async def test_hypervisor_does_not_revive_a_dead_uplink(open_switch, has_ipv4):
     async with open_switch() as switch:
-        former, holder = await start_gateways(switch, has_link_local=True)
+        former, holder = await start_gateways(switch, has_link_local=True, has_ipv4=has_ipv4)
         hypervisor = Neighbour(switch, 50)
         hypervisor.addresses.add(ip_address("fe80::50"))
         switch.cut(former, hypervisor)
         await sleep(MOVE_SECONDS)
+        assert former.health.shortfall > holder.health.shortfall
         hand_over(switch, former, holder)
         await sleep(2)
         hypervisor.send(frames.announcement(ip_address("fe80::50"), hypervisor.mac, is_router=False)[-1])
-        await assert_stays(60, lambda: former.is_unfit and not former.health.down_reason)
+        await assert_stays(60, lambda: former.health.shortfall and not former.health.down_reason)
 
 
 @both_uplinks
@@ -962,6 +964,10 @@ async def test_move_lets_a_former_holder_try_its_uplink(open_switch, is_moved):
             hand_over(switch, holder, former)
         await sleep(MOVE_SECONDS if is_moved else 30)
         assert former.is_unfit
+        if is_moved:
+            hand_over(switch, former, holder)
+            await sleep(2)
+        assert former.health.shortfall < 0.5  # it would take the group from a holder whose link dies
 
 
 async def test_check_stays_off_if_no_node_has_an_address(open_switch):

@@ -4,6 +4,7 @@ On an uplink with one public address, only the holder has an IPv4 address from w
 is *limited*: it can ask only its peers. Their silence may mean that their own links are dead, and a repair of its own
 link may go unnoticed. So the failed link of a limited node ranks between a working link and one that a holder has found
 dead. The node gets no failback, but takes the group from such a holder, and then asks the gateway itself.
+A standby that only lacks the default route, and so does not know the gateway, has the same rank.
 
 If all links are dead, the group would circle. So a node that has tried in vain waits ever longer before its next try.
 """
@@ -24,7 +25,8 @@ _MAX_LOSS = 0.2
 _LOSS_SECONDS = 6.0
 #: The share of clients that a node is presumed to miss if only machines other than its peers and its gateway reply.
 _PARTIAL_SHORTFALL = 0.5
-_LIMITED_SHORTFALL = 0.25
+#: The same if the fault may be a peer's, or may be over.
+_UNCERTAIN_SHORTFALL = 0.25
 _FIRST_PAUSE_SECONDS = 30.0
 _MAX_PAUSE_SECONDS = 600.0
 #: How long a limited node counts as fit when `kubevip move` has named it.
@@ -61,6 +63,7 @@ class DeadLink:
         if not (self.is_limited and self._check.has_failed):
             return False
         self._fit_until = now + _MOVE_SECONDS
+        self._pause_seconds = 0.0  # a user's try does not make the group circle
         return True
 
     def evaluate(self, now: float, settle_seconds: float) -> Health:
@@ -76,9 +79,9 @@ class DeadLink:
                 f"link {self._name} reaches no other node, and only a holder can ask other machines there; check the "
                 "VLANs and the switch ports"
             )
-            return failure(reason=reason, shortfall=1.0 if now < self._pause_until else _LIMITED_SHORTFALL)
+            return failure(reason=reason, shortfall=1.0 if now < self._pause_until else _UNCERTAIN_SHORTFALL)
         if not check.reaches_others:
             reason = f"link {self._name} has carrier, but no neighbour replies; check its VLAN and its switch port"
-            return failure(reason=reason, shortfall=1.0)
+            return failure(reason=reason, shortfall=_UNCERTAIN_SHORTFALL if check.relies_on_one_peer else 1.0)
         reason = f"link {self._name} reaches some machines, but no other node; check the VLANs and the switch ports"
         return failure(reason=reason, shortfall=_PARTIAL_SHORTFALL)

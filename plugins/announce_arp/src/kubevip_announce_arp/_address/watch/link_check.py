@@ -75,6 +75,11 @@ class LinkCheck:
         """Whether the link is reported as dead."""
         return self.state in (State.FAILING, State.DEAD)
 
+    @property
+    def relies_on_one_peer(self) -> bool:
+        """Whether the link has no gateway, and the failure of a single peer would explain its silence."""
+        return self._neighbours.gateway is None and self._neighbours.needs_others
+
     def restore(self, peers: Mapping[bytes, IPAddress | None]) -> None:
         """Begin again with these peers, which have replied in the past. Their greetings are due now."""
         self._neighbours.peers = {

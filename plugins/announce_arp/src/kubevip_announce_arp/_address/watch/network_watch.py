@@ -226,9 +226,10 @@ class NetworkWatch:
             link.requests = Requests(device.hardware_address, own, is_ipv6_router(device.name), held)
         is_limited = lacks_ipv4 and not held and any(address.version == 4 for address in link.holders.observed)
         link.failure.note_limit(current_time(), is_limited=is_limited)
-        # A former holder remembers its silent gateway, or it would trust machines that are cut off together with it.
-        if not (is_limited and link.check.has_failed):
-            link.neighbours.gateway = gateway if link.requests.can_ask(gateway) else None
+        if link.requests.can_ask(gateway):
+            link.neighbours.gateway = gateway
+        elif not link.check.has_failed:  # a former holder would otherwise trust machines that are cut off with it
+            link.neighbours.gateway = None
 
     def _find_need(self, link: Link, slot: int) -> Need:
         device = self._devices.device_named(link.name)
