@@ -101,7 +101,7 @@ def test_setup_replaces_an_old_environment_without_a_python(offline, tmp_path):
     """As in a checkout of 0.7.0 on Debian 12 after `git pull`. The new Python also builds extension modules."""
     if not shutil.which("apt-get") or not shutil.which("cc"):
         pytest.skip("this needs Debian's apt-get, and a C compiler")
-    checkout = copy_checkout(tmp_path / "a checkout", "commands")
+    checkout = copy_checkout(tmp_path / "a checkout", "commands", "netfilter")
     make_old_python(checkout / ".venv/bin/python")
     shutil.copy(make_old_python(tmp_path / "old/python3"), tmp_path / f"old/python{VERSION}")
 
