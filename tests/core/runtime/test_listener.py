@@ -19,7 +19,7 @@ from kubevip._runtime.slot import Slot
 from kubevip._runtime.status_store import StatusStore
 from kubevip.abc import Proxy
 from kubevip.errors import ProxyError
-from kubevip.testing import FakeProxy, Recorder, make_tenure
+from kubevip.testing import FakeProxy, FakeStandbyProxy, Recorder, make_tenure
 
 pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
@@ -179,6 +179,22 @@ async def test_listener_tries_a_taken_port_again(rig: Rig) -> None:
         await sleep(2)
         assert rig.shown == [("shop", "*:80", True, "")]
         assert rig.health[-1] == Health()
+        tg.cancel_scope.cancel()
+
+
+async def test_failure_in_a_past_tenure_leaves_the_status(rig: Rig) -> None:
+    proxy = FakeStandbyProxy(rig.record)
+    proxy.deafness = ProxyError("the lease has expired")
+    rig.slot.put(proxy)
+    task = rig.task(address=IPv4Address("192.0.2.1"), tenure=make_tenure())
+    async with create_task_group() as tg:
+        tg.start_soon(task.run)
+        await task.settled.wait()
+        await task.close()
+        await sleep(0.1)
+        assert rig.shown == [("shop", "192.0.2.1:80", False, "the lease has expired")]
+        await sleep(5)
+        assert (task.is_ready, rig.shown, rig.health[-1]) == (True, [], Health())
         tg.cancel_scope.cancel()
 
 

@@ -244,6 +244,8 @@ class ListenerTask:
             self._is_down = False
             if not self._reports.proxy_health.problem:  # the proxy may have reported one while it was entered
                 self._reports.update_fitness("")
+                if self._tenure is None:  # else `relay` replaces the row of an earlier failure
+                    self._update_status(self._reports.proxy_health)
             try:
                 with self._standby_scope:
                     if self._tenure is not None:
