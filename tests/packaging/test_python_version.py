@@ -37,6 +37,7 @@ def test_all_files_name_the_same_python():
     assert {it["project"]["requires-python"] for it in projects} == {f">={VERSION}"}
     tools = projects[0]["tool"]
     assert tools["mypy"]["python_version"] == tools["pyright"]["pythonVersion"] == VERSION
+    assert tools["ruff"]["target-version"] == f"py{VERSION.replace('.', '')}"
     assert runpy.run_path(str(ROOT / "tools/install"))["VERSION"] == VERSION
     for file in (ROOT / "Containerfile", *ROOT.glob(".github/workflows/*")):
         assert set(re.findall(r"python:([\d.]+)", file.read_text())) == {VERSION}, file

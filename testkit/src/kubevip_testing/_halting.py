@@ -45,7 +45,7 @@ class Freezer:
             self._released.set()
 
     @types.coroutine
-    def run(self, work: Awaitable[None]) -> Generator[Any, Any, None]:  # Any: what an event loop and its tasks exchange
+    def run(self, work: Awaitable[None]) -> Generator[Any, Any]:  # Any: what an event loop and its tasks exchange
         """Await `work`, and pass on each wake-up and each cancellation; but not while it is halted."""
         inner = work.__await__()
         sent = None

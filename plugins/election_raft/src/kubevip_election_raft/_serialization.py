@@ -132,7 +132,7 @@ def _copy_for_each(model: Any, key: str, names: list[str]) -> list[Any]:
     for field, _ in writers(cls):
         values = names if field == key else repeat(getattr(model, field))
         fill: Callable[[object, object], None] = getattr(cls, field).__set__
-        deque(map(fill, copies, values), maxlen=0)  # runs the map, and keeps nothing
+        deque(map(fill, copies, values, strict=False), maxlen=0)  # runs the map, and keeps nothing
     return copies
 
 

@@ -71,7 +71,7 @@ def _scores_by_machine(target: Target) -> Sequence[float]:
         return _scores_of(str(target.address), target.weight)
     scores = _scores_by_port(target.address, target.port, target.weight)
     delays = _delays_of(target.address, target.machine)
-    return array("d", map(MachineRendezvous.add_delay, scores, delays))
+    return array("d", map(MachineRendezvous.add_delay, scores, delays, strict=False))
 
 
 @lru_cache(maxsize=4096)
@@ -90,7 +90,7 @@ def _delays_of(address: IPAddress, machine: frozenset[tuple[int, int]]) -> Seque
     weights = MachineRendezvous.weigh_drained(dict(machine))
     of_ports = zip(*(_scores_by_port(address, port, weight) for port, weight in weights.items()), strict=True)
     of_machine = _scores_of(str(address), sum(weights.values()))
-    return array("d", map(MachineRendezvous.find_delay, of_machine, of_ports))
+    return array("d", map(MachineRendezvous.find_delay, of_machine, of_ports, strict=False))
 
 
 #: The order for each value of `Balanced.draws`.

@@ -115,7 +115,7 @@ def holds_all_of(new: Any, old: Any) -> bool:
     if isinstance(old, dict):
         return all(name in new and holds_all_of(new[name], value) for name, value in old.items())
     if isinstance(old, list):
-        return len(new) == len(old) and all(map(holds_all_of, new, old))
+        return len(new) == len(old) and all(map(holds_all_of, new, old, strict=False))
     return bool(new == old)
 
 

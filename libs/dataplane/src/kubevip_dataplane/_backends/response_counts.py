@@ -38,8 +38,8 @@ class Tally:
 
     def absorb(self, other: Tally) -> None:
         """Add the counts of `other`."""
-        self._by_digit = list(map(add, self._by_digit, other._by_digit))
-        self._by_latency = list(map(add, self._by_latency, other._by_latency))
+        self._by_digit = list(map(add, self._by_digit, other._by_digit, strict=False))
+        self._by_latency = list(map(add, self._by_latency, other._by_latency, strict=False))
         self._seconds += other._seconds
 
     def wire(self) -> tuple[list[int], list[int], float]:

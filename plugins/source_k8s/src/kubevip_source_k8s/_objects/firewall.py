@@ -8,7 +8,7 @@ outlives its Service, its Pod or its address.
 from __future__ import annotations
 
 import re
-from ipaddress import collapse_addresses, ip_network
+from ipaddress import IPv4Network, IPv6Network, collapse_addresses, ip_network
 from typing import TYPE_CHECKING, Any
 
 from attrs import evolve
@@ -79,8 +79,8 @@ def read_egress(annotation: Callable[[str], str]) -> Egress | None:
 def cluster_networks(configured: Sequence[Network], of_nodes: Iterable[str]) -> list[str]:
     """Return the fewest networks that cover the configured ones and those of the Nodes' Pods."""
     found = [*configured, *(ip_network(it, strict=False) for it in of_nodes)] or [_USUAL_POD_NETWORK]
-    four = collapse_addresses(it for it in found if it.version == 4)
-    six = collapse_addresses(it for it in found if it.version == 6)
+    four = collapse_addresses(it for it in found if isinstance(it, IPv4Network))
+    six = collapse_addresses(it for it in found if isinstance(it, IPv6Network))
     return [*map(str, four), *map(str, six)]
 
 
