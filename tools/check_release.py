@@ -64,7 +64,7 @@ def read_attempts(directory: Path) -> list[Attempt]:
     for each in sorted(directory.glob("[0-9][0-9][0-9]")):
         try:
             attempts.append(Attempt(each, **json.loads((each / "result.json").read_text())))
-        except (FileNotFoundError, json.JSONDecodeError):
+        except FileNotFoundError, json.JSONDecodeError:
             attempts.append(Attempt(each))
     return attempts
 

@@ -129,7 +129,7 @@ class Clients:
                 response = stack.enter_context(closing(http.client.HTTPResponse(sock, method=knock.method)))
                 response.begin()
                 return _describe(response, seen)
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return {"status": "refused"}
 
 

@@ -38,7 +38,7 @@ def parameters(function: Any) -> Iterator[str]:
     """Yield the parameters that a caller may use: `x`, `x=` with a default, `*, x` by name only."""
     try:
         found = inspect.signature(function).parameters.values()
-    except (TypeError, ValueError):  # an alias of types
+    except TypeError, ValueError:  # an alias of types
         return
     for parameter in found:
         if parameter.name in ("self", "cls") or parameter.name.startswith("_"):

@@ -91,7 +91,7 @@ def daemon(folder: Path, capabilities: list[str]) -> Iterator[Callable[[], dict[
     def status() -> dict[str, Any]:
         try:
             answer: Any = Client(folder / "state", timeout_seconds=5).request("status")
-        except (NoDaemonError, ControlError):
+        except NoDaemonError, ControlError:
             answer = {"vips": []}
         return dict(answer)
 

@@ -173,7 +173,7 @@ def follow(place: Path | str, group: str | None = None) -> Generator[Mapping[str
             if len(up) < len(led):  # the full status is expensive, so read it only until an address is up
                 vips = read_status(Client(place, timeout_seconds=5.0).request("status")).vips
                 up |= {it.group for it in vips if it.is_held} | (led.keys() - {it.group for it in vips})
-        except (NoDaemonError, HungUpError):
+        except NoDaemonError, HungUpError:
             held = {}
             changes = None
             lease_seconds = 2.0

@@ -126,7 +126,7 @@ def _prepare(function: str) -> None:
     """Import the function's module; an import error is reported when the will is carried out."""
     try:
         importlib.import_module(function.partition(":")[0])
-    except (Exception, SystemExit):
+    except Exception, SystemExit:
         pass
 
 

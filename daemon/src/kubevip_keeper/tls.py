@@ -82,7 +82,7 @@ def list_ciphers(text: str) -> list[str]:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     try:
         context.set_ciphers(text)
-    except (ssl.SSLError, ValueError):
+    except ssl.SSLError, ValueError:
         return []
     return [cipher["name"] for cipher in context.get_ciphers()]
 

@@ -141,7 +141,7 @@ async def test_changed_files_are_used_and_broken_ones_are_not(provider, tmp_path
     async def is_served(who):
         try:
             return await rig.who(1, trusting(who)) == {"one"}
-        except (ssl.SSLError, ConnectionError):
+        except ssl.SSLError, ConnectionError:
             return False
 
     async with open_rig(provider, tmp_path) as rig:

@@ -60,7 +60,7 @@ async def ask(port: int) -> str:
             await stream.send(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
             while True:
                 answer += await stream.receive()
-    except (OSError, EndOfStream, BrokenResourceError):
+    except OSError, EndOfStream, BrokenResourceError:
         return answer[-1:].decode() if b" 200 " in answer else ""
 
 

@@ -47,7 +47,7 @@ async def read_to_end(stream: SocketStream) -> bytes:
         try:
             while True:
                 text += await stream.receive()
-        except (anyio.EndOfStream, anyio.BrokenResourceError):
+        except anyio.EndOfStream, anyio.BrokenResourceError:
             return text
 
 

@@ -26,7 +26,7 @@ def answers(address: str, patience: float) -> bool:
         try:
             sock.sendto(b"x", sock.getsockname())
             return sock.recv(1) == b"x"
-        except (PermissionError, TimeoutError):
+        except PermissionError, TimeoutError:
             return False
 
 

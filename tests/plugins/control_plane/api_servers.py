@@ -44,7 +44,7 @@ class ApiServer:
         async with plain:
             try:
                 await self._answer(plain)
-            except (ssl.SSLError, BrokenResourceError, EndOfStream):
+            except ssl.SSLError, BrokenResourceError, EndOfStream:
                 return  # the check refused the server, or was cut short
 
     async def _answer(self, plain: SocketStream) -> None:

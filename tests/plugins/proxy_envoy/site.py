@@ -49,7 +49,7 @@ class Site:
                 try:
                     with context.wrap_socket(connection, server_hostname=name) as stream:
                         return stream.getpeercert(binary_form=True)
-                except (ssl.SSLError, ConnectionError):
+                except ssl.SSLError, ConnectionError:
                     return None
 
         return await anyio.to_thread.run_sync(shake)

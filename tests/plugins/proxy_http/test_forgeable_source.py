@@ -77,7 +77,7 @@ def ask_as_office(port, path, key):
                 connection.send(b"PROXY TCP4 192.168.7.5 127.0.0.1 40000 80\r\n")
             connection.request("GET", path, headers={"X-Forwarded-For": "192.168.7.5"})
             return connection.getresponse().status
-        except (ConnectionResetError, BrokenPipeError):
+        except ConnectionResetError, BrokenPipeError:
             return None
 
 

@@ -164,7 +164,7 @@ class Pod:
         while True:
             try:
                 await self._run_member()
-            except* (AwaitedFileError, GroupFileChangedError, search.NoClusterError):
+            except* AwaitedFileError, GroupFileChangedError, search.NoClusterError:
                 await sleep(supervise.POLL_SECONDS)
 
     async def _run_member(self):

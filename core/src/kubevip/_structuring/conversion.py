@@ -84,7 +84,7 @@ def _union_hook(wanted: Any, converter: Converter) -> _Hook:
         for member in fitting:
             try:
                 return converter.structure(value, member)
-            except (BaseValidationError, ValueError, TypeError):
+            except BaseValidationError, ValueError, TypeError:
                 continue  # the next member may take it
         raise Unexpected(phrase(expected), cast("object", value))
 
@@ -115,7 +115,7 @@ def _list_hook(wanted: Any, converter: Converter) -> _Hook:
 def _is_valid(value: object, expected: Any, hook: _Hook) -> bool:
     try:
         hook(value, expected)
-    except (BaseValidationError, ValueError, TypeError):
+    except BaseValidationError, ValueError, TypeError:
         return False
     return True
 

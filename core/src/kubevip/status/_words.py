@@ -91,5 +91,5 @@ def date(seconds: float | None) -> str:
         return "-"
     try:
         return time.strftime("%m-%d %H:%M:%SZ", time.gmtime(seconds))
-    except (OverflowError, ValueError, OSError):  # a year that the calendar does not have
+    except OverflowError, ValueError, OSError:  # a year that the calendar does not have
         return "?"

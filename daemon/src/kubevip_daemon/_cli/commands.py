@@ -118,7 +118,7 @@ def cleanup(parsed: argparse.Namespace, options: Options) -> int:
     except LockHeldError as error:
         who = f" (pid {error.pids[0]})" if error.pids else ""
         raise ControlError(f"instance {options.instance!r} runs{who}, so nothing was removed; stop it first") from None
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         pass  # the instance never ran, or its state was removed: its leftovers may still be on the machine
     except OSError as error:
         raise NotPermittedError(f"{error.filename}: {error.strerror}; run kubevip cleanup as root") from None

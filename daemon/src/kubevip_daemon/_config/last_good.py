@@ -67,7 +67,7 @@ class LastGood:
             if self.path.read_bytes() == unless:
                 return None
             kept = load(self._options._replace(config=self.path, is_config_named=True), self._registry)
-        except (OSError, ConfigError):
+        except OSError, ConfigError:
             return None
         kept = evolve(kept, base=base_of(self._options.config))
         return None if validate((kept.base,), kept.file, self._registry).errors else kept

@@ -83,7 +83,7 @@ def _is_missing(path: Path) -> bool:
     """Return whether the file is missing; a file that this user may not see counts as present."""
     try:
         path.stat()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return True
     except OSError:
         return False

@@ -189,7 +189,7 @@ async def _accept(
             await wait_readable(listening)
             try:
                 connection, _ = listening.accept()
-            except (BlockingIOError, ConnectionError):
+            except BlockingIOError, ConnectionError:
                 continue
             except OSError as exc:  # out of descriptors or memory (accept(2)): that must not end the daemon
                 _logger.warning("a client of the control socket has to wait: %s", exc.strerror)
@@ -231,7 +231,7 @@ async def _serve_client(
                 return
             for line in requests:
                 await _send(connection, await _handle_request(line, uid, answer, answer_seconds), idle_seconds)
-    except (TimeoutError, OSError):  # only this client is affected
+    except TimeoutError, OSError:  # only this client is affected
         return
 
 
@@ -295,7 +295,7 @@ async def _send(connection: socket.socket, message: Mapping[str, object], second
     """Send a message as one line of JSON, within `seconds`."""
     try:
         line = "".join([piece async for piece in in_turns(_encode(message))]).encode() + b"\n"
-    except (TypeError, ValueError, RecursionError):
+    except TypeError, ValueError, RecursionError:
         _logger.exception("an answer is not JSON-compatible")
         line = b'{"error":"internal error; the daemon\'s log has it"}\n'
     view = memoryview(line)

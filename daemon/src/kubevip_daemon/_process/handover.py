@@ -172,7 +172,7 @@ class Successor:
             answer = cast("dict[str, Any]", json.loads(output[-1]))
             self._formats = answer["formats"]
             return str(answer["version"])
-        except (ValueError, LookupError, TypeError):
+        except ValueError, LookupError, TypeError:
             raise ControlError(f"{self._command[0]} does not answer like kubevip") from None
 
     def can_read(self, needed_format: int) -> bool:

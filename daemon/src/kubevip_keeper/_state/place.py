@@ -60,7 +60,7 @@ def _own_namespace(environment: Mapping[str, str]) -> str:
     try:
         with open(NAMESPACE_FILE, encoding="ascii") as file:
             return file.read(254).strip()
-    except (OSError, UnicodeDecodeError):
+    except OSError, UnicodeDecodeError:
         return ""
 
 

@@ -95,7 +95,7 @@ class EventWriter:
         body = event_of(notice, controller=self._controller, node=self._node, now=micro_time(datetime.now(UTC)))
         try:
             await self._api.request("POST", EVENTS.path(namespace), body=body, timeout_seconds=REQUEST_SECONDS)
-        except (AlreadyExists, NotFound):  # another node was faster; or the namespace has gone
+        except AlreadyExists, NotFound:  # another node was faster; or the namespace has gone
             pass
         except ApiError as error:
             level = logging.DEBUG if self._is_refused else logging.WARNING

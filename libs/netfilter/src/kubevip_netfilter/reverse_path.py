@@ -36,7 +36,7 @@ def setting(device: str, key: str, sysctls: Path = SYSCTLS) -> int:
     def read(where: str) -> int:
         try:
             return int((sysctls / where / key).read_text())
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return 0
 
     return max(read("all"), read(device))

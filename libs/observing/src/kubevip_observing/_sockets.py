@@ -36,7 +36,7 @@ async def accept(listener: socket.socket) -> Connection:
         await wait_readable(listener)
         try:
             return Connection(listener.accept()[0])
-        except (BlockingIOError, ConnectionError):
+        except BlockingIOError, ConnectionError:
             continue
         except OSError:
             await sleep(EXHAUSTED_SECONDS)

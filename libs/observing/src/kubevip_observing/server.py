@@ -158,7 +158,7 @@ class _Clients:
                         stream.send_eof()
                         if answer.status != OK:
                             await _drain(stream)
-        except (ConnectionError, EndOfStream):
+        except ConnectionError, EndOfStream:
             self._logger.debug("a client left before it had its answer")
 
     @contextmanager

@@ -168,7 +168,7 @@ class _Client:
                 answer: dict[str, Any] = json.loads(await self._stdout.receive_until(b"\n", MAX_MESSAGE_BYTES))
         except TimeoutError:
             raise CaError("ca", f"the CA has not finished within {STEP_SECONDS:g} s") from None
-        except (BrokenResourceError, IncompleteRead, DelimiterNotFound, ValueError):
+        except BrokenResourceError, IncompleteRead, DelimiterNotFound, ValueError:
             raise CaError("process", "the ACME client has ended without a result") from None
         if "error" in answer:
             raise CaError(answer["error"], answer["reason"], answer["retry_after"])

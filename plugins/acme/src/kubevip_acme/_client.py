@@ -111,7 +111,7 @@ class _Network(ClientNetwork):
             resources = ClientV2.get_directory(directory, self)
             self._new_order_url = getattr(resources, "newOrder", "")
             return ClientV2(resources, self)
-        except (errors.Error, JoseError, TypeError, AttributeError):  # the last two for JSON that is no object
+        except errors.Error, JoseError, TypeError, AttributeError:  # the last two for JSON that is no object
             if self.is_refusing:
                 raise
             status = self.last_response.status_code
@@ -255,7 +255,7 @@ def _log_in(
             return
         try:
             _register(client, network, key, request)  # some CAs refuse any request without their credentials
-        except (Failure, FileNotFoundError):
+        except Failure, FileNotFoundError:
             if error.code != "unauthorized" or network.is_refusing:  # RFC 8555 7.3.6
                 raise
             raise Failure("deactivated", _explain(error)[1]) from None

@@ -65,7 +65,7 @@ def find_damage(record: Record, intact_pem: str = "") -> str:
             _verify_account_key(record.pem)
         else:
             _verify_chain_and_key(record.pem)
-    except (ssl.SSLError, ValueError):
+    except ssl.SSLError, ValueError:
         return "its key or its chain is invalid"
     return ""
 

@@ -245,7 +245,7 @@ def _read_files(directory: Path) -> _Files:
     for path in directory.glob("acme/*.json"):
         try:
             record = read_record(json.loads(path.read_bytes()))
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             record = None
         damage = "it is no record" if record is None else find_damage(record)
         if record is None or damage:

@@ -100,6 +100,6 @@ def read_lease(text: str) -> Lease | None:
             via=read_hardware_address(found["via"]),
             client_id=read_client_id(found.get("clientId", "")),
         )
-    except (ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError):
+    except ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError:
         return None
     return lease if math.isfinite(lease.ends_at) else None

@@ -91,7 +91,7 @@ async def _wait_for_end(pid: int) -> None:
     if sys.platform == "linux":
         try:
             descriptor = os.pidfd_open(pid)
-        except (OSError, AttributeError):  # the process has just exited, or pidfd is unsupported
+        except OSError, AttributeError:  # the process has just exited, or pidfd is unsupported
             while _name_of(pid) is not None:
                 await sleep(POLL_SECONDS)
             return

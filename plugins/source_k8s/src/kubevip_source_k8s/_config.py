@@ -426,5 +426,5 @@ def own_namespace(path: Path = NAMESPACE_FILE) -> str | None:
     """Return the namespace of the Pod that this process runs in; None outside of one."""
     try:
         return path.read_text().strip() or None
-    except (OSError, UnicodeDecodeError):
+    except OSError, UnicodeDecodeError:
         return None

@@ -64,7 +64,7 @@ class Peers:
                 with fail_after(TIMEOUT_SECONDS):
                     answer = await _get(host, self._port, "/report", cookie)
                 report = await to_thread.run_sync(decode_report, answer, limiter=self._thread)
-            except (OSError, TimeoutError, EndOfStream, BrokenResourceError, ValueError):
+            except OSError, TimeoutError, EndOfStream, BrokenResourceError, ValueError:
                 self._retry_at[name] = current_time() + RETRY_SECONDS
             else:
                 if report.node == name:

@@ -33,7 +33,7 @@ def world():
 def released_agent():
     try:
         return load_released_agent()
-    except (subprocess.CalledProcessError, FileNotFoundError):
+    except subprocess.CalledProcessError, FileNotFoundError:
         pytest.skip(f"this checkout lacks the commit {RELEASE}")
 
 

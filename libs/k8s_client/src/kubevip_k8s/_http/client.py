@@ -176,7 +176,7 @@ class HttpApi:
             text = b""
         try:
             answer: object = json.loads(text)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             answer = text.decode(errors="replace")
         error = error_of_status(response.status, answer, _seconds(response.headers.get("Retry-After")))
         if isinstance(error, Unauthorized):
@@ -248,7 +248,7 @@ async def _read_whole(what: str, response: aiohttp.ClientResponse, max_bytes: in
 def _decoded(what: str, text: bytes) -> JsonObject:
     try:
         value: Any = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise BadAnswer(f"{what}: not JSON: {text[:80].decode(errors='replace')!r}") from None
     if not isinstance(value, dict):
         raise BadAnswer(f"{what}: expected an object, got {text[:80].decode(errors='replace')!r}")

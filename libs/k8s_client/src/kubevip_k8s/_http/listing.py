@@ -74,7 +74,7 @@ class Listing:
     def _value(self) -> object:
         try:
             value, end = self._raw_decode(self._text, self._position)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             raise self._broken() from None
         self._move_to(end)
         return value

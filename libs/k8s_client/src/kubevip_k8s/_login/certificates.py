@@ -68,5 +68,5 @@ def _parse(content: bytes) -> Mapping[str, object]:
 
     try:
         return part({"document": yaml.safe_load(content)}, "document")
-    except (yaml.YAMLError, ValueError, RecursionError):
+    except yaml.YAMLError, ValueError, RecursionError:
         return {}

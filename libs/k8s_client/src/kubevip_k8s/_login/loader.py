@@ -163,7 +163,7 @@ def _read_context(files: list[str], name: str | None) -> tuple[Entry, Entry]:
         raise ValueError(f"it is not YAML: {line}{error.problem}") from None
     except (yaml.YAMLError, RecursionError) as error:
         raise ValueError(f"it is not YAML: {error}") from None
-    except (ConfigException, AttributeError, LookupError, TypeError):  # The package quotes whole users, with tokens.
+    except ConfigException, AttributeError, LookupError, TypeError:  # The package quotes whole users, with tokens.
         raise ValueError(
             "expected a mapping with the lists clusters, contexts and users, each item with a name"
         ) from None
@@ -291,7 +291,7 @@ def _current_token(name: str, config: Entry) -> tuple[str, datetime | None]:
         raise ValueError("the id-token is not a JWT, which has three parts with a dot between them")
     try:
         end = json.loads(urlsafe_b64decode(found[1] + "==")).get("exp")  # RFC 7519, 4.1.4
-    except (ValueError, AttributeError, RecursionError):
+    except ValueError, AttributeError, RecursionError:
         raise ValueError("the id-token is not a JWT: its second part is not JSON in base64url") from None
     return token, _read_time(end)
 
@@ -309,7 +309,7 @@ def _renew(name: str, config: Entry) -> Values:
         given = CommandTokenSource(program, rest, None, None).token()
     except (ConfigException, OSError) as error:
         raise ValueError(f"{program} failed: {str(error)[:300]}") from None
-    except (LookupError, TypeError, AttributeError):
+    except LookupError, TypeError, AttributeError:
         raise ValueError(f"{program} printed no credential.access_token and credential.token_expiry") from None
     return {"access-token": given.token, "expiry": given.expiry.isoformat()}
 
@@ -377,7 +377,7 @@ def _read_time(written: object) -> datetime | None:
         if isinstance(written, int | float) or str(written).isdecimal():
             return datetime.fromtimestamp(float(str(written)), UTC)
         time = datetime.fromisoformat(str(written).strip().upper())
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         raise ValueError(f"the token's expiry is not a time: {str(written)[:40]!r}") from None
     return time.replace(tzinfo=UTC) if time.tzinfo is None else time.astimezone(UTC)
 

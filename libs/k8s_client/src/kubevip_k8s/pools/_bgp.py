@@ -146,7 +146,7 @@ def _read_password(spec: Spec, secrets: Mapping[str, str]) -> str:
         name = "passwordSecret"
         try:
             password = base64.b64decode(secrets[secret], validate=True).decode()
-        except (KeyError, ValueError):
+        except KeyError, ValueError:
             message = f'found no Secret "{secret[:80]}" of the type kubernetes.io/basic-auth with the key password'
             raise spec.refuse(name, message) from None
     spec.convert(name, password, bgp_options.check_password)

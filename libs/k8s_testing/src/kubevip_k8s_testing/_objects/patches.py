@@ -81,7 +81,7 @@ def _steps(pointer: object) -> list[str]:
 def _child(container: Any, step: str) -> Any:
     try:
         return container[int(step) if isinstance(container, list) else step]
-    except (KeyError, IndexError, ValueError, TypeError):
+    except KeyError, IndexError, ValueError, TypeError:
         raise unprocessable() from None
 
 

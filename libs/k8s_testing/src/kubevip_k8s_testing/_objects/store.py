@@ -70,7 +70,7 @@ def _of_token(token: str) -> tuple[int, tuple[str, str]]:
     try:
         version, namespace, name = json.loads(base64.urlsafe_b64decode(token))
         return int(version), (str(namespace), str(name))
-    except (binascii.Error, ValueError, TypeError):
+    except binascii.Error, ValueError, TypeError:
         raise bad_request("continue key is not valid: it cannot be decoded") from None
 
 

@@ -212,7 +212,7 @@ def _install(fence: Fence, instance: str, parked: Sequence[bytes]) -> Fence:
         fence.install()
         fence.probe()
         fence.install()  # again, to drop the dummy group that `probe` added
-    except (OSError, FenceError):
+    except OSError, FenceError:
         fence.close_sockets()
         with suppress(AnnounceError):
             _remove_tables(table_name(instance))

@@ -56,7 +56,7 @@ def _read_clocks() -> tuple[float, float]:
     """Return by how much the hardware clock and the wall clock are ahead of the kernel's; NaN for a missing one."""
     try:
         hardware = float(HARDWARE_CLOCK.read_bytes())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         hardware = math.nan
     wall = time.time()  # noqa: TID251 -- only its jumps count
     kernel = time.monotonic()

@@ -216,7 +216,7 @@ def main() -> None:
     die_with_parent()
     try:
         Speaker().run()
-    except (EOFError, BrokenPipeError):
+    except EOFError, BrokenPipeError:
         pass
     except TimeoutError as error:
         sys.stderr.write(f"kubevip: announcer bgp: {error}, and is killed\n")

@@ -86,7 +86,7 @@ class Credentials:
             with fail_after(LOGIN_SECONDS):
                 done = await run_process(_LOGIN, env=self._environment(), stderr=subprocess.DEVNULL, check=False)
             answer: dict[str, Any] = json.loads(done.stdout)  # Any: see aws_login.py
-        except (OSError, ValueError):
+        except OSError, ValueError:
             answer = {"error": "the search for them did not finish"}
         if "error" not in answer:
             keys = Keys(*answer["keys"])

@@ -93,7 +93,7 @@ class HetznerApi:
             return answer
         try:
             code = read_code(json.loads(reply.body)["error"]["code"], reply.status)
-        except (ValueError, LookupError, TypeError):  # a proxy's page
+        except ValueError, LookupError, TypeError:  # a proxy's page
             code = read_code(None, reply.status)
         remedy = f"; {_REMEDIES[code]}" if code in _REMEDIES else ""
         raise ApiError(f"Hetzner refuses {method} {path.partition('?')[0]}: {code}{remedy}", code)

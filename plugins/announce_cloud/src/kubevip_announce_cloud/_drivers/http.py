@@ -99,7 +99,7 @@ def expecting_replies_of(provider: str) -> Generator[None]:
     """Turn the errors of reading a reply that has an unexpected form into a `CloudError`."""
     try:
         yield
-    except (LookupError, TypeError, ValueError, AttributeError, SyntaxError, RecursionError):
+    except LookupError, TypeError, ValueError, AttributeError, SyntaxError, RecursionError:
         raise CloudError(f"the reply is not one of the API of {provider}: check `endpoint`") from None
 
 

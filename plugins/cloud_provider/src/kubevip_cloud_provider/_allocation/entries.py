@@ -81,6 +81,6 @@ def _entries(config_map: JsonObject) -> list[JsonObject]:
     """Return the entries of a ConfigMap; text that is no such list has none."""
     try:
         found = json.loads(fields.text(config_map, "data", KEY) or "{}")
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return []
     return [as_mapping(entry) for entry in as_sequence(as_mapping(found).get("services"))]

@@ -80,7 +80,7 @@ class Lists:
                 break
             try:
                 self._written[namespace] = version_of(await self._send(namespace, config_map, text))
-            except (AlreadyExists, Conflict, NotFound):
+            except AlreadyExists, Conflict, NotFound:
                 config_map = await self._read(namespace)
                 if config_map is None and not given:
                     break

@@ -60,7 +60,7 @@ class ServiceWriter:
                 )
                 if claim.is_served:
                     _check_condition(answer)
-        except (Conflict, NotFound):
+        except Conflict, NotFound:
             return False
         except Invalid as error:  # concerns this Service alone, until it changes
             self.report_refusal(outcome, error)

@@ -94,7 +94,7 @@ class Document:
         self._aliases: list[Node] = []
         try:
             roots = [self._read(event) for event in self._events if isinstance(event, yaml.NodeEvent)]
-        except (yaml.YAMLError, KeyError, RecursionError):  # version 0 is whatever the file had
+        except yaml.YAMLError, KeyError, RecursionError:  # version 0 is whatever the file had
             roots = []
         self.root = next((root for root in roots if not root.is_null), Node())
 

@@ -107,7 +107,7 @@ def _is_ufw_old() -> bool:
     """Return whether this machine's ufw refuses `proto vrrp`; False if it cannot be asked. This function blocks."""
     try:
         answer = subprocess.run(["ufw", "--version"], capture_output=True, timeout=10, check=True)
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return False
     version = re.search(rb"\d+(\.\d+)+", answer.stdout)
     return version is not None and tuple(map(int, version[0].split(b"."))) < _FIRST_UFW_WITH_VRRP

@@ -44,7 +44,7 @@ def parse_since(text: str) -> float:
         if text.endswith(("s", "m", "h")):
             return now - structure(Section(provider="", data={"age": text}), _Age).age
         return datetime.fromisoformat(text).timestamp()
-    except (ConfigError, ValueError, OverflowError):
+    except ConfigError, ValueError, OverflowError:
         raise argparse.ArgumentTypeError(
             f"expected an age like 30m, 12h or 3d, or a time like '2026-11-22 03:00', got {text[:60]!r}"
         ) from None
@@ -124,7 +124,7 @@ def render(records: Sequence[HistoryRow]) -> list[str]:
 def _write_time(seconds: float) -> str:
     try:
         return datetime.fromtimestamp(seconds).isoformat(" ", "milliseconds")
-    except (OverflowError, ValueError, OSError):  # the year is out of range
+    except OverflowError, ValueError, OSError:  # the year is out of range
         return "?"
 
 

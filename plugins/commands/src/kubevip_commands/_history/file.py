@@ -38,7 +38,7 @@ def _parse(lines: Iterable[bytes]) -> Iterator[HistoryRow]:
     for line in lines:
         try:
             record = read_row(HistoryRow, json.loads(line))
-        except (ValueError, RecursionError):  # a power failure or a full disk left an incomplete line
+        except ValueError, RecursionError:  # a power failure or a full disk left an incomplete line
             continue
         if record.kind:
             yield record

@@ -49,7 +49,7 @@ def read_pool(text: str) -> Pool:
         raise ValueError(f"--pool: {_EXPECTED}, got {text!r}")
     try:
         networks = tuple(network for part in ranges.split(",") for network in _networks(part.strip()))
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         raise ValueError(f"--pool: {_EXPECTED}, got {text!r}") from None
     for address in (end for network in networks for end in (network[0], network[-1])):
         if why_unusable(address) or address.is_link_local:

@@ -181,7 +181,7 @@ class LeaseElection:
                 seconds = self._config.timing.renew_seconds
                 try:
                     await self._api.request("DELETE", path, body=found.delete_options(), timeout_seconds=seconds)
-                except (Conflict, NotFound):
+                except Conflict, NotFound:
                     continue  # it is in use again, or another node was faster: the watch will show it
                 except ApiError as error:
                     logger.warning("lease=%s cannot be deleted, although its group is gone: %s", found.name, error)

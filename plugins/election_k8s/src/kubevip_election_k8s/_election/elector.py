@@ -276,7 +276,7 @@ class Elector:
         except get_cancelled_exc_class():
             candidate.apply_cancelled()
             raise
-        except (Conflict, AlreadyExists):
+        except Conflict, AlreadyExists:
             candidate.apply_conflict(self._clock.now(), self._draw_jitter())
         except NotFound as error:
             if isinstance(decision, Write) and decision.lease is None:

@@ -163,7 +163,7 @@ def _resume(
         rotation = KeyRotation(config, host.node_name, keys, directory)
         storage = Storage(host.state_dir / "raft", cluster=rotation.previous.cluster, member=host.node_name)
         saved = storage.load(read_only=True)
-    except (KeysError, StorageError):  # certificates for another name, or state of another cluster
+    except KeysError, StorageError:  # certificates for another name, or state of another cluster
         return None, ()
     state = saved.snapshot.state.after(saved.entries)
     return rotation, (*state.members, *state.guests)

@@ -180,7 +180,7 @@ def _read_origin(directory: Path) -> Mapping[str, object]:
     """Return the record of the shared key that made the keys in `directory`; nothing for keys that were copied."""
     try:
         made: object = json.loads((directory / MADE_BY).read_text())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return {}
     return cast("Mapping[str, object]", made) if isinstance(made, dict) else {}
 

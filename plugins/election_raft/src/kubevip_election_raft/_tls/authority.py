@@ -79,7 +79,7 @@ def is_issued_by(certificate: bytes, authority: bytes) -> bool:
     """
     try:
         _certificate(certificate).verify_directly_issued_by(_certificate(authority))
-    except (ValueError, TypeError, InvalidSignature):
+    except ValueError, TypeError, InvalidSignature:
         return False
     return True
 
@@ -132,7 +132,7 @@ def _certificate(pem: bytes) -> x509.Certificate:
 def _private_key(authority: Issued) -> ec.EllipticCurvePrivateKey:
     try:
         key = load_pem_private_key(authority.key, None)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         raise KeysError("the key of the CA cannot be read") from None
     if not isinstance(key, ec.EllipticCurvePrivateKey):
         raise KeysError("the key of the CA has a type that kubevip does not create")

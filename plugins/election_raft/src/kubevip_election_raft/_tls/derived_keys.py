@@ -72,7 +72,7 @@ def _keep_previous(directory: Path, authority_name: str) -> None:
     try:
         is_other = json.loads((directory / MADE_BY).read_text())["authority"] != authority_name
         files = {file: (directory / file).read_bytes() for file in (*FILES, MADE_BY)}
-    except (FileNotFoundError, ValueError, KeyError, TypeError):
+    except FileNotFoundError, ValueError, KeyError, TypeError:
         return
     if is_other and not (directory / PREVIOUS).exists():
         fresh = directory / f".{PREVIOUS}.new"
@@ -86,7 +86,7 @@ def _secret_of(pem: bytes) -> bytes:
     """Return the numbers that a private key is made of, regardless of its file's format."""
     try:
         key = load_pem_private_key(pem, None)
-    except (ValueError, TypeError):  # TypeError: it is encrypted
+    except ValueError, TypeError:  # TypeError: it is encrypted
         raise KeysError("there is no private key in it that can be read; expected PEM without a password") from None
     match key:
         case rsa.RSAPrivateKey():

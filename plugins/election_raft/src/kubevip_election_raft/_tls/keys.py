@@ -142,7 +142,7 @@ def load_removed(directory: Path) -> frozenset[str]:
     """Return the names whose certificates are refused; none if `REMOVED_FILE` is missing or damaged. May block."""
     try:
         entries = part({"": json.loads((directory / REMOVED_FILE).read_bytes())}, "")
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return frozenset()
     return frozenset(name for name in entries if part(entries, name).get("is_removed") is True)
 
@@ -193,7 +193,7 @@ def _context(directory: Path, *, is_server: bool) -> ssl.SSLContext:
         context.num_tickets = 0  # connections are long-lived, so sessions are never resumed
     try:
         context.load_verify_locations(cadata=(directory / CA_FILE).read_text("ascii"))
-    except (ssl.SSLError, ValueError):  # ValueError: not ASCII, or empty
+    except ssl.SSLError, ValueError:  # ValueError: not ASCII, or empty
         raise WrongKeysError(f"{directory / CA_FILE}: there is no certificate of a CA in it that can be read") from None
     try:
         context.load_cert_chain(directory / CERTIFICATE_FILE, directory / KEY_FILE, password=_refuse_to_ask)

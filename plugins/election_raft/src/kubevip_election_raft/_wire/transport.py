@@ -310,7 +310,7 @@ class Transport:
         try:
             while await connection.read():
                 pass
-        except (OSError, ChannelError):
+        except OSError, ChannelError:
             pass  # the same as its end
 
     # Incoming
@@ -320,7 +320,7 @@ class Transport:
             await wait_readable(listener)
             try:
                 connection, source = listener.accept()
-            except (BlockingIOError, ConnectionError):
+            except BlockingIOError, ConnectionError:
                 continue  # gone before it was accepted
             except OSError as error:  # out of descriptors or memory: the listener stays readable, so wait
                 logger.warning("cannot accept a connection now: %s", error.strerror)

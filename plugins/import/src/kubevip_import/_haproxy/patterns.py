@@ -35,7 +35,7 @@ def count_groups(pattern: str) -> int:
     try:
         if not _DIALECT.search(pattern):
             return re.compile(pattern.encode()).groups
-    except (re.error, ValueError, OverflowError, RecursionError):
+    except re.error, ValueError, OverflowError, RecursionError:
         pass
     raise UnsupportedError("kubevip reads regular expressions as Python does; write this one in that syntax")
 

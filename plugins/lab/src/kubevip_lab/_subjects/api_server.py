@@ -83,7 +83,7 @@ def _read_kubeconfig_and_version(process: subprocess.Popen[bytes], log: Path) ->
     try:
         info = json.loads(line)
         return Path(str(info["kubeconfig"])), str(info["version"])
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         last_lines = log.read_text(errors="replace").strip().splitlines()[-1:] or ["it gave no reason"]
         hint = f"; {how_to_install('lab', 'k8s')}" if "No module named" in last_lines[0] else ""
         raise KubevipError(f"the API server did not start: {last_lines[0]}{hint}") from None

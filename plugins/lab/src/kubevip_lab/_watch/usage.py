@@ -60,7 +60,7 @@ def _read_switches_by_thread(process: Path) -> dict[int, int]:
     for thread in (process / "task").iterdir():
         try:
             fields = _fields((thread / "status").read_text())
-        except (FileNotFoundError, ProcessLookupError):  # the thread has just ended
+        except FileNotFoundError, ProcessLookupError:  # the thread has just ended
             continue
         switches[int(thread.name)] = fields["voluntary_ctxt_switches"] + fields["nonvoluntary_ctxt_switches"]
     return switches

@@ -201,7 +201,7 @@ class _Role:
         try:  # an object that is there need not be created
             path = right.resource.path(right.namespace, right.name)
             await self._api.request("GET", path, timeout_seconds=REQUEST_SECONDS)
-        except (NotFound, Forbidden):
+        except NotFound, Forbidden:
             return False
         return True
 

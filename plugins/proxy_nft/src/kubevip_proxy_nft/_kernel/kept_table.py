@@ -301,7 +301,7 @@ class KeptTable(ABC):
                 self._install(changes)
             elif changes:
                 self._netlink.commit(changes)
-        except (FileNotFoundError, FileExistsError):  # the table differs from the known one: make it again
+        except FileNotFoundError, FileExistsError:  # the table differs from the known one: make it again
             self._is_installed = False
             raise
 

@@ -152,5 +152,5 @@ def subnet_interfaces(machine: Machine) -> tuple[str, ...]:
 def _read(name: str) -> int | None:
     try:
         return int(Path("/proc/sys", *name.split(".")).read_text())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None

@@ -116,7 +116,7 @@ def _read_field_docstrings(cls: type) -> dict[str, str]:
     for base in reversed(cls.__mro__[:-1]):
         try:
             definition = ast.parse(textwrap.dedent(inspect.getsource(base))).body[0]
-        except (OSError, TypeError, SyntaxError):
+        except OSError, TypeError, SyntaxError:
             continue
         for pair in pairwise(definition.body if isinstance(definition, ast.ClassDef) else ()):
             match pair:

@@ -271,7 +271,7 @@ class FormerLeases:
         body = {"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"}
         try:
             review = await self._api.request("POST", _REVIEWS, body=body, timeout_seconds=REQUEST_SECONDS)
-        except (Forbidden, NotFound):
+        except Forbidden, NotFound:
             return []
         return owners_of(review, self._base.namespace)
 
@@ -306,7 +306,7 @@ class FormerLeases:
         version = lease.version
         try:
             made = await (self._shorten(name) if self._only_waits else self._take(name))
-        except (AlreadyExists, Conflict, Invalid, NotFound):
+        except AlreadyExists, Conflict, Invalid, NotFound:
             lease.postpone(current_time() + RETRY_SECONDS)  # another node was faster; the watch will show it
         except ApiError as error:
             if str(error) != self._last_error:

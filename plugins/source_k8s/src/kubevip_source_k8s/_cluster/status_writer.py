@@ -221,7 +221,7 @@ class StatusClient:
             return await self._api.request(
                 "PATCH", path, body=patch, content_type=kind, timeout_seconds=REQUEST_SECONDS
             )
-        except (Conflict, NotFound):
+        except Conflict, NotFound:
             return None
         except Invalid as error:
             log.warning("the server refuses the status of Service %s/%s: %s", *key, error)

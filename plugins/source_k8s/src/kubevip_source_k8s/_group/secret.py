@@ -85,7 +85,7 @@ class GroupSecret:
                     made = await self._fill(found, patch)
                 else:
                     return found
-            except (AlreadyExists, Conflict):
+            except AlreadyExists, Conflict:
                 continue  # another node was faster
             if founding_of(made) == new:
                 log.info("wrote a key into Secret %s: this node bootstraps the cluster", self._config.secret)

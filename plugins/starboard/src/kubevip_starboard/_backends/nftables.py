@@ -97,7 +97,7 @@ class NftablesBackend:
                 return False
             try:
                 netlink.commit(rules.change(self._table, before, wanted))
-            except (FileNotFoundError, FileExistsError):  # another program has just changed the table
+            except FileNotFoundError, FileExistsError:  # another program has just changed the table
                 netlink.install([INET], rules.install(self._table, wanted))
         else:
             netlink.install([INET], rules.install(self._table, wanted))

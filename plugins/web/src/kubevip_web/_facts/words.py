@@ -33,7 +33,7 @@ def format_time(seconds: float | None) -> str:
     """Format a wall-clock time as "2026-11-22 10:14:58 UTC". Return "" if it is unknown or out of range."""
     try:
         return "" if seconds is None else f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%d %H:%M:%S} UTC"
-    except (OverflowError, ValueError, OSError):
+    except OverflowError, ValueError, OSError:
         return ""
 
 

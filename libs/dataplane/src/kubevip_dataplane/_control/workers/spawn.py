@@ -88,7 +88,7 @@ class WorkerProcess:
             has_run = ran != self._ran
             self._ran = ran
             return int(waited) / 1e9 if has_run or not self._is_runnable() else None
-        except (OSError, IndexError, ValueError):
+        except OSError, IndexError, ValueError:
             return None
 
     def _is_runnable(self) -> bool:

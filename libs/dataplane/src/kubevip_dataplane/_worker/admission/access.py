@@ -110,7 +110,7 @@ class HeaderReader:
                 self._end(None)
         except BlockingIOError:
             return
-        except (OSError, ValueError):
+        except OSError, ValueError:
             self._end(None)
 
     def _end(self, origin: Origin | None) -> None:

@@ -41,7 +41,7 @@ class PeerRecord:
             self._content = {**part({"file": stored}, "file"), **self._content}
             peers = part(self._content, interface)
             return {bytes.fromhex(key): ip_address(text(peers, key)) if peers[key] else None for key in peers}
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return {}
 
     def save(self, interface: str, peers: Mapping[bytes, IPAddress | None]) -> None:

@@ -134,7 +134,7 @@ def founding_of(secret: JsonObject) -> Founding:
     for name in (KEY, FOUNDER):
         try:
             found[name] = base64.b64decode(text(secret, "data", name), validate=True).decode()
-        except (binascii.Error, UnicodeDecodeError):
+        except binascii.Error, UnicodeDecodeError:
             found[name] = ""
         if not found[name]:
             raise GroupError(f"{name} is missing in the Secret; remove all its data, and the nodes make a new group")
