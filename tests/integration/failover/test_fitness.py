@@ -340,6 +340,8 @@ def test_table_has_a_fault_for_every_kind_of_problem():
     # These need a cluster from `init`; see tests/plugins/cluster.
     shown |= {"cluster-outdated", "cluster-file-changed", "cluster-key-rotation", "cluster-removed"}
     shown |= {"cluster-removal-unsaved", "file-unapplied"}
+    # This needs a second installation; see tests/integration/changes/test_upgrade.py.
+    shown |= {"upgrade-failed"}
     # These need a CA; see tests/plugins/acme.
     shown |= {"acme-differs", "acme-failed", "acme-missing", "acme-unsaved", "acme-unshared"}
     assert shown == {*ProblemKind, *declared}
