@@ -382,7 +382,7 @@ class SupportsRequests(Protocol):
     name of each virtual IP to True (another node answers for the address) or False.
 
     If a move fails, the core sends "retry" with `{"group": NAME}` to the announcers of the target node. An announcer
-    that reports a fault which only a holder can test may then report good health for a while, and return True.
+    that reports a fault which only a holder can test may then overlook it for a while, and return True.
 
     The core logs each request of a client, with the client's user and the arguments. It does not log the verbs "list",
     "look" and "report", because they change nothing, or "retry". Nor does it log "exchange", by which the agents of the

@@ -5,8 +5,8 @@ from anyio import create_task_group, current_time, move_on_after, sleep
 
 from kubevip import Placement
 from kubevip.errors import ControlError
-from kubevip_daemon._process import pair_move
-from kubevip_daemon._process.pair_move import PairMove
+from kubevip_daemon._process.moving import pair_move
+from kubevip_daemon._process.moving.pair_move import PairMove, UnfitError
 
 pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 
@@ -29,7 +29,7 @@ class Pair:
         self.drained = set()
         self.unreachable = set()
         self.changes = []
-        self.fitness = 100
+        self.fitness = {"n1": 100, "n2": 100}
         self.takes_seconds = 1.0
         self.assigns_seconds = 1.0
         self.health = {"level": "good"}
@@ -47,7 +47,9 @@ class Pair:
         return {
             "node": node,
             "is_drained": node in self.drained,
-            "groups": [{"name": it, "is_leading": is_leading, "fitness": self.fitness} for it in self.groups],
+            "groups": [
+                {"name": it, "is_leading": is_leading, "fitness": self.fitness.get(node, 0)} for it in self.groups
+            ],
             "vips": [{"name": "web", "is_held": is_held, "health": self.health if is_leading else {}}],
         }
 
@@ -94,16 +96,23 @@ async def test_move_to_the_holder_changes_nothing():
         {"drained": {"n1"}},
         {"drained": {"n2"}},
         {"unreachable": {"n2"}},
-        {"fitness": 0},
+        {"fitness": {"n1": 100, "n2": 48}},
+        {"fitness": {"n1": 0, "n2": 0}},
     ],
     ids=str,
 )
 async def test_move_refuses_and_names_drain(obstacle):
     pair = Pair()
     vars(pair).update(obstacle)
-    with pytest.raises(ControlError, match="use kubevip drain"):
+    with pytest.raises(ControlError, match="use kubevip drain") as refusal:
         await pair.move()
-    assert pair.changes == []
+    assert (pair.changes, refusal.type is UnfitError) == ([], "fitness" in obstacle)
+
+
+async def test_move_ignores_a_fault_that_both_members_have():
+    pair = Pair()
+    pair.fitness = {"n1": 46, "n2": 46}
+    assert await pair.move() == "web is held by n2"
 
 
 async def test_move_to_a_stranger_lists_the_members():

@@ -160,10 +160,11 @@ async def test_move_is_done_by_the_election_of_the_group(rig: Rig) -> None:
 @pytest.mark.parametrize("can_overlook", [False, True])
 async def test_refused_move_lets_the_target_overlook_a_fault(rig: Rig, monkeypatch, can_overlook) -> None:
     asked = []
+    began = current_time()
     move = rig.election.move
 
     async def move_unless_unfit(group, to):
-        if not (asked and can_overlook):
+        if not (asked and can_overlook and current_time() > began + 4):  # a standby's fitness rises slowly
             raise ElectionError(f"{to} cannot hold all of {group}")
         await move(group, to)
 

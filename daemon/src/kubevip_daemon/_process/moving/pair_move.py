@@ -35,6 +35,10 @@ UNDO_SECONDS = 10.0
 POLL_SECONDS = 0.2
 
 
+class UnfitError(ControlError):
+    """The target is less fit than the holder, and nothing else prevents the move."""
+
+
 class PairMove:
     """Moves the only group of two members. `status` makes this node's status."""
 
@@ -68,6 +72,7 @@ class PairMove:
             obstacle = _find_obstacle(other, target)
             if obstacle:
                 raise _refuse(group, obstacle)
+            _require_fitness(other, target)
             try:
                 await self._drain_until_held(group, other.node, to)
             finally:
@@ -161,12 +166,16 @@ def _find_obstacle(holder: Status, target: Status) -> str:
     for status in (target, holder):
         if status.is_drained:
             return f"{status.node} is drained (undo with: kubevip drain --undo {status.node})"
-    (group,) = target.groups
-    if group.fitness < FitnessScale.SERVES_ALL:
-        return f"{target.node} is unfit ({group.problem or 'a health check fails'})"
     if _leads(holder) == _leads(target):
         return "both nodes hold it" if _leads(holder) else "no node holds it"
     return ""
+
+
+def _require_fitness(holder: Status, target: Status) -> None:
+    """Raise `UnfitError` if `target` would not take the only group, or would give it back."""
+    (group,) = target.groups
+    if not group.fitness or group.fitness < min(holder.groups[0].fitness, FitnessScale.SERVES_ALL):
+        raise _refuse(group.name, f"{target.node} is unfit ({group.problem or 'a health check fails'})", UnfitError)
 
 
 def _leads(status: Status) -> bool:
@@ -177,5 +186,5 @@ def _holds(status: Status) -> bool:
     return _leads(status) and all(vip.is_held for vip in status.vips)
 
 
-def _refuse(group: str, reason: str) -> ControlError:
-    return ControlError(f"cannot move group {group!r}: {reason}. To take a node out of service, use kubevip drain")
+def _refuse(group: str, reason: str, error: type[ControlError] = ControlError) -> ControlError:
+    return error(f"cannot move group {group!r}: {reason}. To take a node out of service, use kubevip drain")

@@ -1,0 +1,1 @@
+"""`kubevip move`: gives a group to the node that the user names."""
