@@ -1,9 +1,9 @@
 """A failed upgrade stays in the status until the installed version could start."""
 
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 
 import pytest
-from anyio import create_task_group, sleep
+from anyio import create_task_group, move_on_after, sleep
 
 from kubevip.errors import ControlError
 from kubevip_daemon._process import failed_upgrade
@@ -23,6 +23,7 @@ def without_threads(monkeypatch):
 class Installed:
     error = "the installed version does not start:\nTraceback\nno plugin provides envoy"
     trials = 0
+    program = "/usr/lib/kubevip/2.0.0/bin/python"
 
     async def rehearse(self):
         self.trials += 1
@@ -63,4 +64,27 @@ async def test_restarted_version_knows_of_a_failed_handover(tmp_path, software, 
             tasks.start_soon(failure.run)
             await sleep(600)
             tasks.cancel_scope.cancel()
-        assert (bool(failure.reason), list(tmp_path.iterdir())) == (has_failed, [])
+        assert (bool(failure.reason), any(tmp_path.iterdir())) == (has_failed, has_failed)
+
+
+@pytest.mark.parametrize("has_failed_in_trial", [False, True])
+async def test_failure_outlives_crashes_of_the_control_process(tmp_path, monkeypatch, has_failed_in_trial):
+    installed = Installed()
+    monkeypatch.setattr(failed_upgrade, "Successor", lambda program, _: {installed.program: installed}[program])
+
+    async def start(incarnation):
+        failure = FailedUpgrade(tmp_path, "old", incarnation, lambda: None)
+        with move_on_after(MAX_PAUSE_SECONDS):
+            await failure.run()
+        return bool(failure.reason)
+
+    first = FailedUpgrade(tmp_path, "old", 1, lambda: None)
+    with ExitStack() as stack:
+        if has_failed_in_trial:
+            with suppress(ControlError):
+                await first.rehearse(installed)
+        else:
+            stack.enter_context(first.handing_over())
+        assert [await start(2), await start(4)] == [True, True]
+        installed.error = ""
+        assert [await start(5), await start(6)] == [not has_failed_in_trial] * 2

@@ -139,6 +139,7 @@ class Successor:
     """
 
     def __init__(self, program: str, arguments: Iterable[str]) -> None:
+        self.program = program
         self._command = [program, "-P", "-m", "kubevip", *arguments]
         self._start_seconds = 0.0
         self._formats: Sequence[int] = (FORMAT,)
