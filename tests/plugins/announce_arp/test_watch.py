@@ -336,7 +336,7 @@ async def test_client_tells_the_only_node_whose_link_works(open_switch, has_clie
         await sleep(MOVE_SECONDS)
         now = current_time()
         assert nodes[-1].watch.end_outage(VIP, now) == pytest.approx(began if has_client else now, abs=1)
-        expected = [(Level.DEGRADED, 1.0)] * 2 + [(Level.DEGRADED, 0.5 if has_client else 1.0)]
+        expected = [(Level.DEGRADED, 1.0)] * 2 + [(Level.DEGRADED, 0.125 if has_client else 1.0)]
         await assert_stays(20, lambda: [(node.health.level, node.health.shortfall) for node in nodes] == expected)
 
 
@@ -347,8 +347,8 @@ async def test_nodes_that_reach_only_a_client_stay_equally_fit(open_switch):
         client.send(frames.arp_request(VIP, client.mac, client.address))
         await sleep(2)
         switch.passes = lambda sender, receiver: client in (sender, receiver)
-        await assert_stays(20, lambda: all(node.health.shortfall <= 0.5 for node in nodes))
-        assert [node.health.shortfall for node in nodes] == [0.5] * 3
+        await assert_stays(20, lambda: all(node.health.shortfall <= 0.125 for node in nodes))
+        assert [node.health.shortfall for node in nodes] == [0.125] * 3
 
 
 @pytest.mark.computing
@@ -968,6 +968,58 @@ async def test_move_lets_a_former_holder_try_its_uplink(open_switch, is_moved):
             hand_over(switch, former, holder)
             await sleep(2)
         assert former.health.shortfall < 0.5  # it would take the group from a holder whose link dies
+
+
+async def test_move_excuses_a_dead_uplink_for_one_group_only(open_switch):
+    async with open_switch() as switch:
+        former, holder = await start_gateways(switch, has_link_local=True)
+        switch.cut(former)
+        await sleep(MOVE_SECONDS)
+        hand_over(switch, former, holder)
+        vip = VirtualIP(name="db", address=VIP + 1, group="db")
+        with former.watch.watching(vip, former.devices[0], Latest(Health())) as health:
+            await sleep(5)
+            assert former.watch.retry_links("web")
+            await sleep(1)
+            await assert_stays(10, lambda: former.health == Health() and health.value.shortfall)
+
+
+@pytest.mark.parametrize(("has_link_local", "has_hypervisor"), [(False, False), (True, False), (True, True)])
+async def test_former_holder_remembers_its_dead_uplink(open_switch, has_link_local, has_hypervisor):
+    async with open_switch() as switch:
+        former, holder = await start_gateways(switch, has_link_local)
+        hypervisor = Neighbour(switch, 50)
+        hypervisor.addresses.add(ip_address("fe80::50"))
+        switch.cut(former, hypervisor)
+        await sleep(UNADDRESSED_MOVE_SECONDS)
+        hand_over(switch, former, holder)
+
+        async def restart():
+            await sleep(5)
+            former.stop()
+            switch.tasks.start_soon(former.run, ("n",))
+            await sleep(1)
+
+        await restart()
+        if has_hypervisor:
+            hypervisor.send(frames.announcement(ip_address("fe80::50"), hypervisor.mac, is_router=False)[-1])
+        await sleep(MOVE_SECONDS)
+        await assert_stays(60, lambda: 0 < former.health.shortfall < 0.5)
+        switch.cut()
+        await restart()
+        await assert_stays(20, lambda: former.health == Health())
+
+
+async def test_holder_that_reaches_clients_beats_a_dead_standby(open_switch):
+    async with open_switch() as switch:
+        switch.has_ipv4 = False
+        client = Neighbour(switch, 50)
+        holder, *standbys = await switch.start(3)
+        client.send(frames.arp_request(VIP, client.mac, client.address))
+        await sleep(2)
+        switch.passes = lambda sender, receiver: sender not in standbys and receiver not in standbys
+        await sleep(20)
+        await assert_stays(60, lambda: all(holder.health.shortfall < it.health.shortfall for it in standbys))
 
 
 async def test_check_stays_off_if_no_node_has_an_address(open_switch):

@@ -27,9 +27,11 @@ _LOSS_SECONDS = 6.0
 _PARTIAL_SHORTFALL = 0.5
 #: The same if the fault may be a peer's, or may be over.
 _UNCERTAIN_SHORTFALL = 0.25
+#: The same if other machines reply, and no gateway is silent. All peers may be down, and a limited one must not win.
+_LIKELY_WORKING_SHORTFALL = 0.125
 _FIRST_PAUSE_SECONDS = 30.0
 _MAX_PAUSE_SECONDS = 600.0
-#: How long a limited node counts as fit when `kubevip move` has named it.
+#: How long a limited node counts as fit for a group when `kubevip move` has named both.
 _MOVE_SECONDS = 30.0
 
 
@@ -42,7 +44,7 @@ class DeadLink:
         self._check = check
         self._pause_seconds = 0.0  # after the next tenure on the failed link
         self._pause_until = -math.inf
-        self._fit_until = -math.inf
+        self._fit_until: dict[str, float] = {}  # by group
 
     def note_limit(self, now: float, *, is_limited: bool) -> None:
         """Note whether this node is limited. That changes when a tenure begins or ends."""
@@ -55,21 +57,25 @@ class DeadLink:
         elif self.is_limited and not is_limited:
             self._check.ask_again()
         if not is_limited:
-            self._fit_until = -math.inf
+            self._fit_until.clear()
         self.is_limited = is_limited
 
-    def allow_move(self, now: float) -> bool:
-        """Let a limited node with a failed link count as fit until it holds the group; return whether it is one."""
+    def allow_move(self, group: str, now: float) -> bool:
+        """Let a limited node with a failed link count as fit until it holds `group`; return whether it is one."""
         if not (self.is_limited and self._check.has_failed):
             return False
-        self._fit_until = now + _MOVE_SECONDS
+        self._fit_until[group] = now + _MOVE_SECONDS
         self._pause_seconds = 0.0  # a user's try does not make the group circle
         return True
+
+    def list_allowed_groups(self, now: float) -> set[str]:
+        """Return the groups for which the link counts as working, because of `allow_move`."""
+        return {group for group, until in self._fit_until.items() if now < until}
 
     def evaluate(self, now: float, settle_seconds: float) -> Health:
         """Return the health of the addresses on the link, as far as the link's check decides it."""
         check = self._check
-        if not check.has_failed or now < self._fit_until:
+        if not check.has_failed:
             return Health()
         if check.loss > _MAX_LOSS:
             settle_seconds += _LOSS_SECONDS
@@ -84,4 +90,4 @@ class DeadLink:
             reason = f"link {self._name} has carrier, but no neighbour replies; check its VLAN and its switch port"
             return failure(reason=reason, shortfall=_UNCERTAIN_SHORTFALL if check.relies_on_one_peer else 1.0)
         reason = f"link {self._name} reaches some machines, but no other node; check the VLANs and the switch ports"
-        return failure(reason=reason, shortfall=_PARTIAL_SHORTFALL)
+        return failure(reason=reason, shortfall=_PARTIAL_SHORTFALL if check.has_gateway else _LIKELY_WORKING_SHORTFALL)

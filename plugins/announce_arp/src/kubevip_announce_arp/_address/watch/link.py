@@ -57,6 +57,7 @@ class Link:
         self.failure = DeadLink(name, self.check)
         self.holders = holders
         self.health = Health()
+        self.allowed_groups = set[str]()  # to which `health` does not apply
         self.requests = Requests(b"", ())
         self._may_ask = may_ask
         self._listening_slots = 0  # that are left

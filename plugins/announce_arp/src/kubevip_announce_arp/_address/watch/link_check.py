@@ -15,6 +15,7 @@ from kubevip_announce_arp._address.watch.neighbours import Neighbour
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
+    from ipaddress import IPv4Address
 
     from kubevip import IPAddress
     from kubevip_announce_arp._address.watch.neighbours import Neighbours
@@ -76,9 +77,14 @@ class LinkCheck:
         return self.state in (State.FAILING, State.DEAD)
 
     @property
+    def has_gateway(self) -> bool:
+        """Whether this node knows of a gateway on the link."""
+        return self._neighbours.gateway is not None
+
+    @property
     def relies_on_one_peer(self) -> bool:
         """Whether the link has no gateway, and the failure of a single peer would explain its silence."""
-        return self._neighbours.gateway is None and self._neighbours.needs_others
+        return not self.has_gateway and self._neighbours.needs_others
 
     def restore(self, peers: Mapping[bytes, IPAddress | None]) -> None:
         """Begin again with these peers, which have replied in the past. Their greetings are due now."""
@@ -88,6 +94,17 @@ class LinkCheck:
         }
         self._neighbours.last_replier = None
         self.state = State.WORKING if peers else State.SEARCHING
+
+    def restore_failure(self, gateway: IPv4Address | None) -> None:
+        """Begin with a failed link, as before this node's start. Call `restore` first.
+
+        :param gateway: the gateway, if it had replied in the past.
+        """
+        if gateway is not None:
+            self._neighbours.gateway = gateway
+            self._neighbours.heard_gateway = Neighbour(gateway)
+        if gateway is not None or self._neighbours.peers:  # else this node could not ask anybody
+            self.ask_again()
 
     def handle(self, event: Event) -> None:
         """Change the state as the table says."""

@@ -138,7 +138,7 @@ class NetworkWatch:
     def retry_links(self, group: str) -> bool:
         """Let a group move here although a link has failed, if only a holder can test it; return whether one has."""
         links = {watched.link for watched in self._watched.values() if watched.vip.group == group}
-        return any([link.failure.allow_move(current_time()) for link in links])
+        return any([link.failure.allow_move(group, current_time()) for link in links])
 
     def has_answered(self, address: IPAddress, since: float) -> bool | None:
         """Return whether another node has answered for an address after `since`; None if this node cannot tell."""
@@ -161,6 +161,8 @@ class NetworkWatch:
     async def _watch_link(self, link: Link) -> None:
         """Check an interface whenever it exists, until cancelled."""
         link.restore(await self._record.read(link.name))
+        if link.name in (gateways := self._record.list_dead_links()):
+            link.check.restore_failure(gateways[link.name])
         filter_ipv6 = partial(attach, program=replies_filter())
         while True:
             device = self._devices.device_named(link.name)
@@ -248,15 +250,19 @@ class NetworkWatch:
         return watched is not None and watched.local.value == _HEALTHY
 
     async def _update_health(self, link: Link) -> None:
-        """Log and publish the result of the link's check, if it has changed."""
+        """Save, log and publish the result of the link's check, if it has changed."""
         health = link.failure.evaluate(current_time(), self._schedule.skew_seconds + _ELECTION_SECONDS)
-        if health == link.health:
+        allowed_groups = link.failure.list_allowed_groups(current_time())
+        gateway = link.neighbours.gateway if link.neighbours.heard_gateway else None
+        self._record.save_link(link.name, gateway, is_dead=link.check.has_failed)
+        if (health, allowed_groups) == (link.health, link.allowed_groups):
             return
-        link.health = health
-        if health.reason:
+        if health.reason and health != link.health:
             _logger.warning("%s", health.reason)
-        else:
+        elif health != link.health:
             _logger.info("link %s is no longer considered dead", link.name)
+        link.health = health
+        link.allowed_groups = allowed_groups
         async for address in in_turns(tuple(link.holders.observed), CHUNK_SIZE):
             self._publish(address)
 
@@ -271,7 +277,7 @@ class NetworkWatch:
         if watched.local.value != _HEALTHY:
             return watched.local.value
         if link.health != _HEALTHY:
-            return link.health
+            return _HEALTHY if watched.vip.group in link.allowed_groups else link.health
         if observed.state is not Answer.DOWN:
             return _HEALTHY
         if not observed.stranger:

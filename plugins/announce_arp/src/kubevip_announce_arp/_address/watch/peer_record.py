@@ -1,6 +1,9 @@
 """Remembers across restarts the peers on each interface, in `peers.json` in the state directory.
 
 Without this record, a node that restarts on a dead link would never begin its check (`link_check.py`), and look fit.
+
+The record also names the dead links, each with its gateway or null, because only a holder may be able to ask that:
+`{"eth1": {"020000000002": "fe80::2"}, "dead links": {"eth1": "203.0.113.1"}}`. No interface has a space in its name.
 """
 
 from __future__ import annotations
@@ -8,7 +11,7 @@ from __future__ import annotations
 import json
 from contextlib import suppress
 from functools import partial
-from ipaddress import ip_address
+from ipaddress import IPv4Address, ip_address
 from typing import TYPE_CHECKING
 
 from anyio import CapacityLimiter, to_thread
@@ -23,6 +26,8 @@ if TYPE_CHECKING:
     from anyio.abc import TaskGroup
 
     from kubevip import IPAddress
+
+_DEAD_LINKS = "dead links"
 
 
 class PeerRecord:
@@ -44,11 +49,28 @@ class PeerRecord:
         except OSError, ValueError:
             return {}
 
+    def list_dead_links(self) -> dict[str, IPv4Address | None]:
+        """Return the gateway of each dead link. Call `read` first."""
+        links = part(self._content, _DEAD_LINKS)
+        try:
+            return {name: IPv4Address(text(links, name)) if links[name] else None for name in links}
+        except ValueError:
+            return {}
+
     def save(self, interface: str, peers: Mapping[bytes, IPAddress | None]) -> None:
         """Store the peers on an interface, if they have changed."""
-        entry = {key.hex(): address and str(address) for key, address in peers.items()}
-        if entry != part(self._content, interface):
-            self._content[interface] = entry
+        self._set(interface, {key.hex(): address and str(address) for key, address in peers.items()})
+
+    def save_link(self, interface: str, gateway: IPAddress | None, *, is_dead: bool) -> None:
+        """Store whether a link is dead, if that has changed."""
+        links = {name: it for name, it in part(self._content, _DEAD_LINKS).items() if name != interface}
+        if is_dead:
+            links[interface] = gateway and str(gateway)
+        self._set(_DEAD_LINKS, links)
+
+    def _set(self, key: str, entry: Mapping[str, object]) -> None:
+        if entry != part(self._content, key):
+            self._content[key] = entry
             self._tasks.start_soon(self._write, json.dumps(self._content).encode() + b"\n")
 
     async def _write(self, content: bytes) -> None:
