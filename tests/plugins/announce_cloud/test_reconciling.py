@@ -22,6 +22,7 @@ pytestmark = [pytest.mark.anyio, pytest.mark.virtual_time]
 VIP = "203.0.113.5"
 OTHER = "203.0.113.6"
 ADDRESS = ip_address(VIP)
+SAVED_HERE = {ADDRESS: Location(is_here=True)}
 READ_SECONDS = 0.1
 MOVE_SECONDS = 1.0
 
@@ -32,6 +33,7 @@ class Cloud:
         self.reads = []  # (time, node)
         self.writes = []
         self.without_api = set()
+        self.read_seconds = {}  # of the nodes whose reads are slow
         self.read_only = set()
         self.slow = set()  # the addresses whose moves take a minute
         self.refused = {}  # the error for each address that no node can move
@@ -57,7 +59,7 @@ class Driver:
         cloud = self._cloud
         cloud.reads.append((current_time(), self._node))
         found = {it: Location(is_here=cloud.holders.get(it) == self._node, problem=cloud.problem) for it in addresses}
-        await sleep(READ_SECONDS)
+        await sleep(cloud.read_seconds.get(self._node, READ_SECONDS))
         if self._node in cloud.without_api:
             raise CloudError("no API")
         found = {it: evolve(found[it], anchor=cloud.anchor, has_worked=it in cloud.have_worked) for it in found}
@@ -75,8 +77,8 @@ class Driver:
 
 
 @asynccontextmanager
-async def running(cloud, name, addresses=(VIP,), *, saved=None, reads_all_at_once=True):
-    announcer = CloudAnnouncer(Driver(cloud, name, reads_all_at_once), Locations(saved or {}), 15.0)
+async def running(cloud, name, addresses=(VIP,), *, saved=None, reads_all_at_once=True, handed_over=None):
+    announcer = CloudAnnouncer(Driver(cloud, name, reads_all_at_once), Locations(saved or {}), 15.0, handed_over)
     async with create_task_group() as tasks:
         tasks.start_soon(announcer.run)
         async with prepared(announcer, addresses) as node:
@@ -248,7 +250,6 @@ async def test_restarted_holder_serves_without_the_api(cloud):
 
 @pytest.mark.parametrize("has_restarted", [False, True])
 async def test_former_holder_without_the_api_is_less_fit(cloud, has_restarted):
-    saved = {ADDRESS: Location(is_here=True)}
     async with running(cloud, "n1") as n1, running(cloud, "n2") as n2, AsyncExitStack() as stack:
         await n1.take()
         await sleep(5)
@@ -256,7 +257,7 @@ async def test_former_holder_without_the_api_is_less_fit(cloud, has_restarted):
         await n1.give_up()
         await n2.take()
         if has_restarted:
-            n1 = await stack.enter_async_context(running(cloud, "n1", saved=saved))
+            n1 = await stack.enter_async_context(running(cloud, "n1", saved=SAVED_HERE))
         await sleep(31)
         assert n1.health().shortfall > n2.health().shortfall == 0
 
@@ -264,7 +265,7 @@ async def test_former_holder_without_the_api_is_less_fit(cloud, has_restarted):
         await sleep(31)
         assert n1.health().shortfall > n2.health().shortfall == 0
 
-        async with running(cloud, "n2", saved=saved) as restarted, running(cloud, "n3") as n3:
+        async with running(cloud, "n2", saved=SAVED_HERE) as restarted, running(cloud, "n3") as n3:
             await restarted.take()
             await sleep(1)
             assert restarted.health().shortfall < n1.health().shortfall
@@ -272,6 +273,81 @@ async def test_former_holder_without_the_api_is_less_fit(cloud, has_restarted):
             cloud.without_api.add("n3")
             await sleep(31)
             assert n1.health().shortfall < n3.health().shortfall
+
+
+async def test_move_lets_a_guessing_standby_equal_the_holder(cloud):
+    cloud.without_api = {"n1", "n2"}
+    async with running(cloud, "n1", saved=SAVED_HERE) as n1, running(cloud, "n2", saved=SAVED_HERE) as n2:
+        await n1.take()
+        await sleep(5)
+        assert not await n2.announcer.request("retry", {"group": "other"})
+        assert n2.health().shortfall > n1.health().shortfall
+        assert await n2.announcer.request("retry", {"group": "web"})
+        await sleep(10)
+        assert n2.health().shortfall == n1.health().shortfall
+        await sleep(60)
+        assert n2.health().shortfall > n1.health().shortfall
+
+
+@pytest.mark.parametrize("was_guessing", [False, True])
+async def test_upgraded_holder_knows_what_it_knew(cloud, was_guessing):
+    cloud.holders[ADDRESS] = "n1"
+    cloud.without_api = {"n1"} if was_guessing else set()
+    async with running(cloud, "n1", saved=SAVED_HERE) as old:
+        await old.take()
+        await sleep(5)
+        async with old.announcer.hand_over(8) as describe:
+            await sleep(0.01)
+            handover = describe()
+        assert bool(old.health().shortfall) == was_guessing
+    cloud.without_api = {"n1"}
+    async with running(cloud, "n1", saved=SAVED_HERE, handed_over=handover) as new:
+        await new.take(kind="upgraded")
+        await sleep(1)
+        assert bool(new.health().shortfall) == was_guessing
+
+
+async def test_one_failed_read_costs_no_new_holder_its_group(cloud):
+    cloud.holders[ADDRESS] = "n1"
+    async with running(cloud, "n1", saved=SAVED_HERE) as n1:
+        cloud.without_api = {"n1"}
+        await n1.take()
+        await until(lambda: n1.health().shortfall)
+        cloud.without_api = set()
+        await sleep(PATIENCE_SECONDS / 2)
+        assert n1.health() == Health()
+
+
+@both_kinds
+@pytest.mark.parametrize("saved", [SAVED_HERE, {}])
+async def test_standby_is_less_fit_while_its_first_read_hangs(cloud, saved, reads_all_at_once):
+    cloud.read_seconds["n1"] = 20
+    async with running(cloud, "n1", saved=saved, reads_all_at_once=reads_all_at_once) as n1:
+        await sleep(1.5)
+        assert n1.health().shortfall >= 0.5
+        await sleep(20)
+        for _ in range(100):  # a slow API is no fault once it has answered
+            assert n1.health() == Health()
+            await sleep(1)
+
+
+async def test_former_holder_is_less_fit_while_its_read_hangs(cloud):
+    async with running(cloud, "n1") as n1:
+        await n1.take()
+        await sleep(5)
+        cloud.read_seconds["n1"] = 20
+        await n1.give_up()
+        await sleep(4)
+        assert n1.health().shortfall
+
+
+async def test_restarted_holder_stays_fit_while_its_read_is_slow(cloud):
+    cloud.read_seconds["n1"] = 20
+    async with running(cloud, "n1", saved=SAVED_HERE) as n1:
+        await sleep(5)
+        await n1.take()
+        await sleep(3)
+        assert n1.health() == Health()
 
 
 async def test_failed_move_lowers_the_fitness_ever_longer(cloud):

@@ -10,14 +10,15 @@ from __future__ import annotations
 import logging
 import math
 from contextlib import asynccontextmanager, contextmanager
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from anyio import CancelScope, Event, create_task_group, current_time, move_on_after, move_on_at, sleep
 from attrs import define, field
 
 from kubevip import Handover, Health, Latest, in_turns
+from kubevip.errors import AnnounceError
 from kubevip_announce_cloud._driver import CloudError, Location
-from kubevip_announce_cloud._reconciling.rules import AddressState, quick_interval
+from kubevip_announce_cloud._reconciling.rules import SLOW_READ_SECONDS, AddressState, quick_interval
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Collection, Generator, Mapping, Sequence
@@ -45,6 +46,7 @@ class _Address:
 
     address: IPAddress
     state: AddressState
+    group: str = ""
     health: Latest[Health] = field(factory=lambda: Latest(Health()))
     is_settled: Latest[bool] = field(factory=lambda: Latest(False))
     users: int = 0
@@ -57,7 +59,11 @@ class _Address:
 class CloudAnnouncer:
     """Keeps the cloud pointing at this node for the addresses that it holds, while `run` runs."""
 
-    def __init__(self, driver: Driver, locations: Locations, poll_seconds: float) -> None:
+    def __init__(
+        self, driver: Driver, locations: Locations, poll_seconds: float, handed_over: Handover | None = None
+    ) -> None:
+        before: Mapping[str, object] = {} if handed_over is None else handed_over.state
+        self._unconfirmed = set(cast("list[str]", before.get("unconfirmed", [])))  # of the previous version
         self._driver = driver
         self._locations = locations
         self._quick_seconds = quick_interval(poll_seconds)
@@ -80,6 +86,17 @@ class CloudAnnouncer:
     def status(self) -> Mapping[str, object]:
         """Return some of the addresses, so that `kubevip doctor` can also test those of Kubernetes Services."""
         return {"addresses": [str(address) for address in list(self._addresses)[:_FEW]]}
+
+    async def request(self, verb: str, args: Mapping[str, object]) -> bool:
+        """Answer the request "retry" of `kubevip move`; see `kubevip.abc.SupportsRequests`."""
+        if verb != "retry":
+            raise AnnounceError(f"unknown request {verb!r}")
+        is_allowed = False
+        async for entry in in_turns([it for it in self._addresses.values() if it.group == args.get("group")]):
+            if entry.state.allow_move(current_time()):
+                is_allowed = True
+                self._publish_health(entry)
+        return is_allowed
 
     @asynccontextmanager
     async def prepare(self, vip: VirtualIP) -> AsyncGenerator[Latest[Health]]:
@@ -125,7 +142,8 @@ class CloudAnnouncer:
         def describe() -> Handover:
             if self._reads or any(entry.is_moving for entry in self._addresses.values()):
                 raise BlockingIOError("the cloud is moving an address")
-            return Handover()
+            held = (it for it in self._addresses.values() if it.state.is_held)
+            return Handover(state={"unconfirmed": [str(it.address) for it in held if not it.state.was_confirmed]})
 
         self._is_paused = True
         for read in self._reads:
@@ -154,6 +172,7 @@ class CloudAnnouncer:
             entry = _Address(vip.address, AddressState(self._locations.get(vip.address), self._quick_seconds))
             self._addresses[vip.address] = entry
             self._changed.set()
+        entry.group = vip.group
         entry.users += 1
         try:
             yield entry
@@ -170,7 +189,10 @@ class CloudAnnouncer:
             self._end_tenure(entry)
         entry.tenure = tenure
         entry.state.begin_tenure(current_time(), tenure.cause)
+        if tenure.cause and tenure.cause.kind == "upgraded" and str(entry.address) not in self._unconfirmed:
+            entry.state.continue_tenure(current_time())
         entry.is_settled.set(False)
+        self._publish_health(entry)
         self._leave_check(entry)
 
     def _end_tenure(self, entry: _Address) -> None:
@@ -216,6 +238,16 @@ class CloudAnnouncer:
         for entry in entries:
             entry.request = read
         tasks.start_soon(self._check, entries, read, tasks)
+        if waiting := [it for it in entries if it.state.needs_answer]:
+            tasks.start_soon(self._watch_read, waiting, read)
+
+    async def _watch_read(self, entries: Sequence[_Address], read: CancelScope) -> None:
+        """Tell the addresses if their read is slow, because its timeout may be longer than `failBack`."""
+        await sleep(SLOW_READ_SECONDS)
+        async for entry in in_turns(entries):
+            if entry.request is read:
+                entry.state.note_slow_read()
+                self._publish_health(entry)
 
     async def _check(self, entries: Sequence[_Address], read: CancelScope, tasks: TaskGroup) -> None:
         """Read the addresses, and start a move for each held address that points elsewhere."""
@@ -292,6 +324,9 @@ class CloudAnnouncer:
         """Pass an address's state on to the core, to the log and to the disk."""
         self._locations.set(entry.address, entry.state.location)
         entry.is_settled.set(entry.state.is_settled)
+        self._publish_health(entry)
+
+    def _publish_health(self, entry: _Address) -> None:
         health = entry.state.health
         if health == entry.health.value:
             return

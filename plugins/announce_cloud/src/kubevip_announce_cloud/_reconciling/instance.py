@@ -32,7 +32,7 @@ async def open_instance(config: DriverConfig, host: Host) -> AsyncGenerator[Clou
     file = host.state_dir / _file_name(config)
     locations = Locations(await to_thread.run_sync(load, file))
     async with open_driver(config, host) as driver, create_task_group() as tasks:
-        announcer = CloudAnnouncer(driver, locations, config.poll)
+        announcer = CloudAnnouncer(driver, locations, config.poll, host.handed_over)
         tasks.start_soon(announcer.run)
         tasks.start_soon(locations.keep_saved, file)
         tasks.start_soon(locations.forget_unused, announcer.is_in_use)

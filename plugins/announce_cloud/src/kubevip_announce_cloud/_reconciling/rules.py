@@ -10,6 +10,7 @@ causes an outage, but never a split brain. Therefore:
 - Standby nodes read too, so that a revoked token shows before a failover needs it.
 - Without the API, only the node at which the cloud points can serve. An answer from before the present tenure is only a
   guess, because other nodes may have had the API since. A node that guesses is less fit than a node that knows.
+  A standby guesses too while its first read hangs. Only the user can tell whose guess is right, by `kubevip move`.
 - If another machine keeps taking the address, the holder waits longer and longer before it takes the address back.
 - Reads may lag behind a move. A stale read causes a needless correction, so only lasting corrections prove a rival.
 - A failed move lowers the fitness, so that another node tries. If no node does better, the address is at fault. Its
@@ -56,6 +57,10 @@ MAX_PENALTY_SECONDS = 600.0
 #: The `Health.shortfall` of a node that has only an old answer "here". Of two such nodes, the holder keeps the group.
 _GUESSING_HOLDER_SHORTFALL = 0.25
 _GUESSING_STANDBY_SHORTFALL = 0.5
+#: How long a guessing standby is as fit as a guessing holder when `kubevip move` has named it.
+_MOVE_SECONDS = 30.0
+#: How long a standby stays fit without an answer, in the first read after its start or its tenure.
+SLOW_READ_SECONDS = 2.0
 
 #: The kinds of `Cause` which show that the group has not come from a node that failed to move an address.
 _UNTRIED_KINDS = ("first", "lost", "stopped", "drained", "restarted", "returned", "upgraded")
@@ -66,6 +71,7 @@ CONTESTED = (
     "something else keeps moving the address away, so this node now waits before it moves the address back: look for "
     "a second cluster, a script, or a partition between the nodes"
 )
+_UNANSWERED = "the cloud's API has not answered yet"
 
 
 def quick_interval(poll_seconds: float) -> float:
@@ -113,7 +119,11 @@ class AddressState:
     is_held: bool = False
     does_group_work: bool = False
     """Whether this node holds the address, and the cloud points here for any address of the same tenure."""
+    needs_answer: bool = True
+    """Whether no read has succeeded since this node's start, or since the end of its last tenure."""
     _holding: _Holding = field(factory=_Holding)
+    _is_read_slow: bool = False
+    _named_until: float = 0.0  # see `allow_move`
     _answered_at: float | None = None  # the end of the last request; None while a first read is due
     _quick_until: float = 0.0
     _wait_until: float = 0.0  # the end of a holder's pause between two moves, or of a former holder's penalty
@@ -130,6 +140,19 @@ class AddressState:
         self._answered_at = None
         self._wait_until = now
         self._failures = 0
+        self._is_read_slow = False
+
+    def continue_tenure(self, now: float) -> None:
+        """Note that `location` is an answer from this tenure, which the previous version has begun."""
+        if self.location.is_here:
+            self._note_here(now)
+
+    def allow_move(self, now: float) -> bool:
+        """Let a guessing standby take the address from a guessing holder; return whether this node is one."""
+        if self.is_held or not self._is_guessing:
+            return False
+        self._named_until = now + _MOVE_SECONDS
+        return True
 
     def end_tenure(self, now: float) -> None:
         """Note that this node has given the address up."""
@@ -140,6 +163,8 @@ class AddressState:
         self.is_held = False
         self.does_group_work = False
         self._holding = _Holding()
+        self.needs_answer = True
+        self._named_until = 0.0
         self._answered_at = now
         self._quick_until = now + QUICK_PERIOD_SECONDS
         self._wait_until = now + self._penalty_seconds
@@ -153,6 +178,8 @@ class AddressState:
         self._answered_at = now
         self._read_error = ""
         self._failures = 0
+        self.needs_answer = False
+        self._is_read_slow = False
         if self.is_held:
             self._holding.note_read(location, now)
         elif now >= self._wait_until + MAX_PENALTY_SECONDS:  # an old fault must not slow down the next failover
@@ -173,6 +200,10 @@ class AddressState:
         self.location = evolve(self.location, is_here=True)
         self._answered_at = now
         self._note_here(now)
+
+    def note_slow_read(self) -> None:
+        """Record that a read has taken `SLOW_READ_SECONDS` so far. A holder keeps waiting, as the API may be slow."""
+        self._is_read_slow = self.needs_answer and not self.is_held
 
     def note_read_error(self, error: str, now: float) -> None:
         """Record a failed read. The last answer is kept, because the API may be down for all nodes."""
@@ -200,7 +231,8 @@ class AddressState:
         """Return when the next read is due."""
         if self._answered_at is None:
             return now
-        if self._failures and self.is_held and not self.location.is_here:  # clients wait
+        is_known_here = self.location.is_here and self._holding.is_confirmed
+        if self._failures and self.is_held and not is_known_here:  # clients wait, or the group is about to leave
             return self._answered_at + _double(self.quick_seconds / 3, self._failures - 1, 10 * self.quick_seconds)
         interval = intervals.holder if self.is_held else intervals.standby
         # A late request may take the address from a new holder, and the next holder takes it from a former one.
@@ -225,6 +257,12 @@ class AddressState:
         return self._holding.failing_since is not None
 
     @property
+    def _is_guessing(self) -> bool:
+        """Whether only an answer from before the present tenure says that clients arrive at this node."""
+        lacks_answer = bool(self._read_error) or self._is_read_slow
+        return lacks_answer and self.location.is_here and not self._holding.is_confirmed
+
+    @property
     def _can_serve(self) -> bool:
         """Whether clients arrive at this node, or no failure says that they would not after a move."""
         if self.location.problem:
@@ -245,11 +283,14 @@ class AddressState:
         """The health of the address on this node. It lowers the fitness only if another node could do better."""
         if self.location.problem:  # a missing address is missing for all nodes, and must not move its group around
             return _degraded(self.location.problem, shortfall=float(self.location.is_node_at_fault))
-        if self._read_error and self.location.is_here and not self._holding.is_confirmed:
-            shortfall = _GUESSING_HOLDER_SHORTFALL if self.is_held else _GUESSING_STANDBY_SHORTFALL
-            return _degraded(self._read_error, shortfall=shortfall)
+        if self._is_guessing:
+            is_named = (self._answered_at or 0.0) < self._named_until
+            shortfall = _GUESSING_HOLDER_SHORTFALL if self.is_held or is_named else _GUESSING_STANDBY_SHORTFALL
+            return _degraded(self._read_error or _UNANSWERED, shortfall=shortfall)
         if error := self._read_error or self._move_error:
             return _degraded(error, shortfall=0.0 if self._can_serve or self._is_address_at_fault else 1.0)
+        if self._is_read_slow:
+            return _degraded(_UNANSWERED, shortfall=1.0)
         if self._holding.is_contested:
             return _degraded(CONTESTED, shortfall=0.0)
         return Health()
