@@ -126,6 +126,43 @@ def test_remarks_name_variables_and_never_values():
     assert ("$KEY" in output, SECRET in output) == (True, False)
 
 
+@pytest.mark.parametrize(
+    "lines",
+    [
+        ['server b 192.0.2.2:80 "$KEY"'],
+        ['server b 192.0.2.2:80 "$KEY(1)"'],
+        ['server b 192.0.2.2:80 "${LIST[*]}"'],
+        ['server b 192.0.2.2:80 "${NO_KEY-s3cret}"'],
+        ['bind :81 "$KEY"'],
+        ['http-request deny if "$KEY"'],
+        ['http-request deny if !"$KEY"'],
+        ['cookie id insert domain "$KEY"', "server b 192.0.2.2:80 cookie b"],
+    ],
+    ids=str,
+)
+def test_reason_of_a_remark_has_no_value(lines):
+    settings = [f"setenv KEY {SECRET}", f'setenv LIST "check {SECRET}"']
+    _, lost, output = run(write_file("bind :80", "server a 192.0.2.1:80", *lines, settings=settings))
+    assert (bool(lost), SECRET in output) == (True, False)
+
+
+@pytest.mark.parametrize(
+    ("settings", "word", "names"),
+    [
+        ([], '"${DB-192.0.2.1}"', ["DB"]),
+        (["presetenv DB 192.0.2.1"], '"$DB"', ["DB"]),
+        (['setenv HOST "${DB-192.0.2.1}"'], '"$HOST"', ["DB"]),
+        (["setenv DB 192.0.2.1"], '"${DB-192.0.2.2}"', []),
+    ],
+)
+@pytest.mark.parametrize("line", ["server b {}:80", "http-request deny unless {{ src {} }}"])
+def test_default_is_named_because_haproxy_may_have_a_value(settings, word, names, line):
+    text = write_file("bind :80", "server a 192.0.2.9:80", line.format(word), settings=settings)
+    draft = convert([File(name="haproxy.cfg", text=text)])
+    reasons = [it.reason for it in draft.remarks if it.kind is RemarkKind.CHANGED]
+    assert re.findall(r"\bDB\b", " ".join(reasons)) == names
+
+
 @pytest.mark.parametrize("word", ["$HOME", "'$HOME'", '"\\$HOME"'])
 def test_header_has_variables_only_in_double_quotes(word):
     balancers, lost, _ = run(write_file("bind :80", "server a 192.0.2.1:80", f"http-request set-header X-A {word}"))

@@ -2,6 +2,7 @@
 
 The file's own values, from `setenv`, `presetenv` and defaults, apply everywhere. The environment of the import may have
 secrets, and the result gets copied and shared. So that environment fills only addresses, ports, times and paths.
+HAProxy's own environment usually comes from systemd, and the import does not see it. So each default gets a remark.
 """
 
 from __future__ import annotations
@@ -34,6 +35,7 @@ _OPTIONS = ("addr", "port", "source", "inter", "fastinter", "downinter", "slowst
 _CRITERIA = ("src", "dst", "src_port", "dst_port")
 _MAX_WORDS = 64  # of a line, in HAProxy
 _MAX_PROBLEM_LENGTH = 400
+_MAX_NAMES = 10  # of the variables in one remark
 
 
 class _Value(NamedTuple):
@@ -42,6 +44,7 @@ class _Value(NamedTuple):
     text: str
     is_foreign: bool = False
     problem: str = ""  # why the value is unknown
+    defaults: frozenset[str] = frozenset()  # the variables whose default, or whose `presetenv`, has given the value
 
 
 class _Reference(NamedTuple):
@@ -82,7 +85,10 @@ class Variables:
         shown = tuple(map(_show, written))
         if shown[:1] in (("setenv",), ("presetenv",)):
             if len(written) > 2 and (shown[0] == "setenv" or shown[1] not in self._values):
-                self._values[shown[1]] = self._join(written[2])
+                value = self._join(written[2])
+                if shown[0] == "presetenv":
+                    value = value._replace(defaults=value.defaults | {shown[1]})
+                self._values[shown[1]] = value
             return Line(shown[:2], (*shown[:2], "..."))
         if shown[:1] in (("unsetenv",), ("resetenv",)):
             keeps_named = shown[0] == "resetenv"
@@ -119,6 +125,10 @@ class Variables:
         if problem:
             remarks.append((RemarkKind.LOST, problem))
             return [_show(parts)]
+        if value.defaults:
+            names = ", ".join(sorted(value.defaults))
+            reason = f"the import has used the default of {names}; check that HAProxy's environment has no other value"
+            remarks.append((RemarkKind.CHANGED, reason))
         return words
 
     def _join(self, parts: _Parts) -> _Value:
@@ -132,13 +142,15 @@ class Variables:
         if problem:
             return _Value("", problem=problem)
         self._characters_left -= length
-        return _Value("".join(it.text for it in values), is_foreign=any(it.is_foreign for it in values))
+        is_foreign = any(it.is_foreign for it in values)
+        defaults = frozenset(sorted({name for it in values for name in it.defaults})[:_MAX_NAMES])
+        return _Value("".join(it.text for it in values), is_foreign=is_foreign, defaults=defaults)
 
     def _look_up(self, reference: _Reference) -> _Value:
         if reference.name in self._values:
             return self._values[reference.name]
         if reference.default is not None:
-            return _Value(reference.default)
+            return _Value(reference.default, defaults=frozenset([reference.name]))
         return _Value("", problem=f"the variable {reference.name} is not set")
 
 
