@@ -328,6 +328,11 @@ def restored(site):
     return site
 
 
+def test_restore_names_the_command_for_the_other_machines(restored):
+    assert restored.run("n1", "init", "--restore") == 0
+    assert f"    kubevip init {VIP}" in restored.output.splitlines()
+
+
 def test_restore_orders_one_bootstrap_and_keeps_the_role(restored):
     before = restored.read("n1")
     assert [restored.run("n1", "init", "--restore") for _ in range(2)] == [0, 0]

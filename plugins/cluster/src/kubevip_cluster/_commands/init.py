@@ -152,8 +152,13 @@ def _restore(installation: Installation, parsed: argparse.Namespace, client: Cli
         _check_unserved(installation)
         client.request("restore", {}, ("observer", _find_open_observer(status)))
     cluster = _wait_until_served(installation, client)
-    print(f"The cluster runs, with {', '.join(cluster.names)}. Other restored machines join by themselves.")
     found = survey(installation.options)
+    address = next((vip.address for vip in found.resolved.vips), "ADDRESS")
+    option = " --pair" if find_raft_port(found) is None else ""
+    print(f"The cluster runs, with {', '.join(cluster.names)}.")
+    print(
+        f"Run this on each other restored machine, even if it has joined by itself:\n    kubevip init {address}{option}"
+    )
     if any(vip.is_routed for vip in found.resolved.vips):
         print("If this machine's address has changed, they may not find it. Then run this on them:")
         print(f"    {write_join(found, make_token(found))}")
