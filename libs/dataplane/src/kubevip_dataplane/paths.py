@@ -15,8 +15,9 @@ from __future__ import annotations
 
 from collections import defaultdict
 from functools import cached_property
-from ipaddress import ip_address
 from typing import TYPE_CHECKING, NamedTuple
+
+from kubevip_keeper.host_names import is_ip_address, normalize_host_name
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -117,7 +118,7 @@ class Hop:
         if destination.tls_host is None:
             return None
         sent = (host or _ANY_NAME) if flow.sends_host_as_name else (flow.backend_name or destination.tls_host)
-        return "" if _is_address(sent) else sent.lower().removesuffix(".")
+        return "" if is_ip_address(sent) else normalize_host_name(sent)
 
     def find_tested(self, host: str) -> set[str]:
         """Return the parts of a request for `host` that the routes test."""
@@ -212,15 +213,6 @@ def _comes_back(origin: Hop, flow: Flow, backend: Destination, find_hop: Callabl
     hops = {hop for hop, _, _ in visited}
     has_returned = any(hop.name == origin.name for hop in hops)
     return has_returned and not _changes_route(changed, flow.host, hops)
-
-
-def _is_address(name: str) -> bool:
-    """Return whether `name` is an IP address, which TLS does not send as a server name."""
-    try:
-        ip_address(name)
-    except ValueError:
-        return False
-    return True
 
 
 def _changes_route(changed: set[str], host: str, hops: Iterable[Hop]) -> bool:

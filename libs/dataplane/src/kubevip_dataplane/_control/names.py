@@ -13,8 +13,6 @@ from __future__ import annotations
 import errno
 import logging
 import socket
-from functools import lru_cache
-from ipaddress import ip_address
 from threading import Thread  # noqa: TID251  anyio before 4.17 has no daemon threads
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -23,6 +21,7 @@ from attrs import evolve
 
 from kubevip import DrainedBackends
 from kubevip_dataplane._control.saved_addresses import SavedAddresses
+from kubevip_keeper.host_names import is_ip_address
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -56,16 +55,6 @@ BATCH_SECONDS = 0.1
 
 #: Any port would do for the test of a route, because connecting a UDP socket sends no packet.
 _DISCARD_PORT = 9
-
-
-@lru_cache(maxsize=20_000)  # called again and again for each of thousands of backends
-def is_literal(host: str) -> bool:
-    """Return whether `host` is an address and needs no lookup."""
-    try:
-        ip_address(host)
-    except ValueError:
-        return False
-    return True
 
 
 class Resolved(NamedTuple):
@@ -109,7 +98,7 @@ class Names:
 
     def follow(self, owner: object, backends: Iterable[Backend], changed: Callable[[], None]) -> None:
         """Replace the names that `owner` follows by those of `backends`, and call `changed` when a result changes."""
-        names = frozenset(backend.address for backend in backends if not is_literal(backend.address))
+        names = frozenset(backend.address for backend in backends if not is_ip_address(backend.address))
         if names:
             self._followers[owner] = names, changed
             self._wake.set()
@@ -125,7 +114,7 @@ class Names:
 
         If several backends resolve to the same address, the backend with the highest weight is used.
         """
-        if all(is_literal(backend.address) for backend in backends):
+        if all(is_ip_address(backend.address) for backend in backends):
             return Resolved(tuple(backends), {}, {})
         found: dict[str, Backend] = {}
         unknown: dict[str, str] = {}
@@ -140,7 +129,7 @@ class Names:
                 by_address = [evolve(it, weight=0) if str(it) in self._drained.names else it for it in by_address]
             for backend in by_address:
                 aliases.setdefault(str(backend), []).append(str(configured))
-            if not by_address and not is_literal(configured.address):
+            if not by_address and not is_ip_address(configured.address):
                 unknown[str(configured)] = self._problems.get(configured.address, BEING_LOOKED_UP)
                 if configured.address not in self._problems:
                     pending.add(str(configured))

@@ -26,8 +26,8 @@ from typing import TYPE_CHECKING
 
 from kubevip_dataplane._backends.differences import encode_update, find_changed
 from kubevip_dataplane._control.loops import mark_loops
-from kubevip_dataplane._control.names import is_literal
 from kubevip_dataplane.options import path_of, wire_check
+from kubevip_keeper.host_names import is_ip_address
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
@@ -254,7 +254,7 @@ class BackendWatch:
 
     def names(self) -> Iterator[str]:
         """Return the host names whose addresses are needed."""
-        return (backend.address for backend in self._configured if not is_literal(backend.address))
+        return (backend.address for backend in self._configured if not is_ip_address(backend.address))
 
     def names_changed(self) -> None:
         """Use the addresses that are known now."""

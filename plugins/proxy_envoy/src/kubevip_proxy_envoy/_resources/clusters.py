@@ -6,9 +6,9 @@ Backends may need different TLS settings. The cluster therefore lists named tran
 
 from __future__ import annotations
 
-from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
+from kubevip_keeper.host_names import is_ip_address
 from kubevip_proxy_envoy._resources.names import MAX_HEADERS, Resource, extension, inline, span, tls_certificate, typed
 
 if TYPE_CHECKING:
@@ -189,7 +189,7 @@ def _tls_for_requests(
     if tls.verify:
         validation["trusted_ca"] = {"filename": ca_bundle} if tls.ca_file is None else inline(files[tls.ca_file])
     if tls.verify and not tls.server_name_from_host:  # Envoy would demand `name` in addition to the request's host
-        matcher = {"san_type": "IP_ADDRESS" if _is_address(name) else "DNS", "matcher": {"exact": name}}
+        matcher = {"san_type": "IP_ADDRESS" if is_ip_address(name) else "DNS", "matcher": {"exact": name}}
         validation["match_typed_subject_alt_names"] = [matcher]
     return _transport(name, options, files, validation, is_h2=is_h2)
 
@@ -216,17 +216,9 @@ def _transport(
     if tls.cert_file is not None:
         key = files[tls.key_file or tls.cert_file]
         common["tls_certificates"] = [tls_certificate(files[tls.cert_file], key)]
-    sni = {"sni": name} if name and not _is_address(name) else {}
+    sni = {"sni": name} if name and not is_ip_address(name) else {}
     # A resumed handshake carries no certificates. Envoy would resume the session of one site for another without
     # verifying that site, and the backend's rules would miss the client certificate.
     sessions = {"max_session_keys": 0} if tls.server_name_from_host or tls.cert_file is not None else {}
     kind = "transport_sockets.tls.v3.UpstreamTlsContext"
     return extension("tls", kind, common_tls_context=common, **sni, **sessions)
-
-
-def _is_address(name: str) -> bool:
-    try:
-        ip_address(name)
-    except ValueError:
-        return False
-    return True

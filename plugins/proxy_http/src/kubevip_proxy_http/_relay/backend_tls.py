@@ -19,9 +19,9 @@ if TYPE_CHECKING:
     from kubevip_dataplane.worker import Message, Target
     from kubevip_proxy_http._relay.settings import HttpSettings
 
-#: Finds a `Host` that is a valid server name (RFC 6066 3): no address, and without the port and a final dot.
+#: Finds a `Host` that is a valid server name (RFC 6066 3): no address, and without the port.
 _find_host_name = re.compile(
-    rb"(?i)\r\nHost:[ \t]*(?=[^:\r]{1,253}[:\r])((?:[\w-]{1,63}\.)*(?![0-9]+\.?[:\r])[\w-]{1,63})\.?[:\r]"
+    rb"(?i)\r\nHost:[ \t]*(?=[^:\r]{1,253}[:\r])((?:[\w-]{1,63}\.)*(?![0-9]+\.?[:\r])[\w-]{1,63}\.?)[:\r]"
 ).search
 
 #: Only a full handshake verifies the backend's certificate, so sessions are resumed for no longer than this after one.
