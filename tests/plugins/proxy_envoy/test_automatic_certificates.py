@@ -19,6 +19,7 @@ from kubevip_proxy_envoy._automatic import DRAIN_SECONDS, MAX_RETIRED, Automatic
 from kubevip_proxy_envoy._config import EnvoyOptions
 
 pytest.importorskip("envoy", reason="there is no Envoy for this machine")
+import aioquic.tls
 from cryptography.hazmat.primitives.asymmetric import ec
 from tests.plugins.proxy_envoy import http3  # needs aioquic, which the same machines lack
 from tests.support.certificates import make_certificate
@@ -66,6 +67,7 @@ async def test_server_name_selects_the_certificate(site, count):
     tls = FrontTls(certificates=(Certificate(cert_file=listed),), automatic_certificates=True)
     async with site.serve(EnvoyOptions(tls=tls, http3=True)):
         assert [name for name, it in expected.items() if await site.shake_hands(name) != it] == []
+        assert await site.shake_hands("site70.example.") == expected["site70.example"]
         assert await site.shake_hands("unknown.example") == read_der(listed)
         for name in list(expected)[-5:]:
             assert await get_by_http3(site, name) == (200, TEXT)
@@ -78,12 +80,37 @@ async def test_server_name_selects_the_certificate(site, count):
 
 @pytest.mark.process
 @pytest.mark.parametrize("trusted", [(), (ip_network("127.0.0.0/8"),)], ids=["direct", "trusted"])
-async def test_final_dot_selects_the_same_certificate(site, trusted):
+async def test_any_spelling_selects_the_same_certificate(site, trusted):
     first = site.issue("*.a.example")
     expected = {"own.a.example.": site.issue("own.a.example"), "any.b.example.": site.issue("*.b.example")}
-    expected |= {"Shop.example.": site.issue("shop.example"), "unknown.example.": first}
+    expected |= dict.fromkeys(["Shop.example.", "Shop.example"], site.issue("shop.example"))
+    expected |= {"unknown.example.": first}
     async with site.serve(EnvoyOptions(tls=OPTIONS.tls, trusted_proxies=trusted)):
         assert {name: await site.shake_hands(name) for name in expected} == expected
+
+
+@pytest.mark.process
+@pytest.mark.parametrize("spelling", ["Shop.Example", "shop.example."])
+async def test_any_spelling_works_over_http3(site, spelling, monkeypatch, usual_log_of_envoy):
+    site.issue("blog.example")
+    site.issue("shop.example")
+    push = aioquic.tls.push_server_name  # the client itself refuses a final dot
+    monkeypatch.setattr(aioquic.tls, "push_server_name", lambda buffer, name: push(buffer, spelling))
+    async with site.serve(OPTIONS):
+        await until(lambda: get_by_http3(site, "shop.example"), (200, TEXT), ignoring=ConnectionError)
+
+
+@pytest.mark.process
+async def test_renewal_drains_only_its_own_site(site):
+    for name in ("a.example", "b.example", "c.example"):
+        site.issue(name)
+    async with site.serve(EnvoyOptions(tls=OPTIONS.tls)):
+        await site.shake_hands("c.example")
+        (admin_socket,) = site.host.state_dir.glob("envoy-*/admin.sock")
+        renewed = site.issue("c.example")
+        await until(lambda: site.shake_hands("c.example"), renewed)
+        stats = Admin(admin_socket)._get("/stats?format=json&filter=listener_manager.total_filter_chains_draining")
+        assert stats["stats"][0]["value"] == 1
 
 
 @pytest.mark.process

@@ -1,8 +1,8 @@
 """Limits how often Envoy gets changed automatic certificates, so that its memory stays bounded.
 
-Each change makes Envoy load all certificates of the listener again. It keeps the previous ones for `DRAIN_SECONDS`,
-with about 35 kB for each, whether or not a connection still uses them. So 1,000 renewals of 1,000 certificates would
-take 35 GB. Envoy's secret discovery (SDS) keeps nothing, but takes quadratic time: 6 s for 400 certificates.
+Each change makes Envoy keep the listener's previous settings for `DRAIN_SECONDS`, whether or not a connection still
+uses them. That takes about 12 kB for each certificate, and 35 kB more with HTTP/3. So 1,000 renewals of 1,000
+certificates would take 12 GB. Envoy's secret discovery (SDS) keeps nothing, but takes quadratic time: 6 s for 400.
 """
 
 from __future__ import annotations

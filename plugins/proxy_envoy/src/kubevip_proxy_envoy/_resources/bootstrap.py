@@ -9,6 +9,9 @@ if TYPE_CHECKING:
 
     from kubevip_proxy_envoy._resources.names import Resource
 
+#: Each site's filter chain compiles its own regular expressions, and a long one takes less memory than many short ones.
+_RUNTIME = {"re2.max_program_size.error_level": 1000}
+
 
 def bootstrap(directory: Path, node: str) -> Resource:
     """Return the bootstrap configuration of an Envoy whose admin socket and resource files are in `directory`."""
@@ -19,6 +22,7 @@ def bootstrap(directory: Path, node: str) -> Resource:
     return {
         "node": {"id": node, "cluster": "kubevip"},
         "admin": {"address": {"pipe": {"path": str(directory / "admin.sock"), "mode": 0o600}}},
+        "layered_runtime": {"layers": [{"name": "kubevip", "static_layer": _RUNTIME}]},
         "dynamic_resources": {
             "lds_config": watched("listeners.json"),
             "cds_config": watched("clusters.json"),

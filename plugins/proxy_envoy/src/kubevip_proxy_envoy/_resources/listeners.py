@@ -16,7 +16,7 @@ from kubevip_proxy_envoy._resources.names import MAX_HEADERS, Resource, extensio
 from kubevip_proxy_envoy._resources.routes import OWN_CONNECTIONS, find_routes, mark_requests
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
     from pathlib import Path
 
     from kubevip_dataplane.options import FrontTls
@@ -25,9 +25,8 @@ if TYPE_CHECKING:
 #: The protocols to which a client may upgrade a connection. Browsers and kubectl use these.
 _UPGRADES = ("websocket", "SPDY/3.1")
 
-#: Up to this number of certificates, a server name may have a final dot. That takes a filter chain for each site, which
-#: costs 130 kB, and 6 ms at the start.
-MAX_DOTTED_CERTIFICATES = 100
+#: The names that Envoy accepts in a match.
+_SERVER_NAME = re.compile(r"(\*\.)?[^*.]+(\.[^*.]+)*")
 
 #: A line for each response, which `RequestLog` counts. Durations are in whole milliseconds.
 _LOG_LINE = "%UPSTREAM_HOST% %RESPONSE_CODE% %RESPONSE_DURATION% %DURATION%"
@@ -39,31 +38,23 @@ def listener(name: str, options: EnvoyOptions, tls: Resource | None, log: Path) 
     :param tls: the result of `tls_context`. If `options` has `tls` but this is None, Envoy closes every connection.
     :param log: gets a line for each response; the file with the routes is beside it.
     """
-
-    def chain(context: Resource | None, match: Resource, *, is_trusted: bool) -> Resource:
-        version = {
-            "accept_http_10": True,
-            "default_host_for_http_10": "localhost",
-            "allow_absolute_url": True,
-            "allow_custom_methods": True,
-            "enable_trailers": True,
-            "ignore_http_11_upgrade": _match_all_but(_UPGRADES),  # else Envoy answers 403 (RFC 9110 7.8)
-        }
-        manager = _connection_manager(name, options, log, is_trusted, codec_type="AUTO", http_protocol_options=version)
-        resource: Resource = {"filters": [manager]}
-        if match:
-            resource["filter_chain_match"] = match
-        if context is not None:
-            resource["transport_socket"] = {"name": "tls", "typed_config": _with_alpn(context, "h2", "http/1.1")}
-        return resource
-
+    version = {
+        "accept_http_10": True,
+        "default_host_for_http_10": "localhost",
+        "allow_absolute_url": True,
+        "allow_custom_methods": True,
+        "enable_trailers": True,
+        "ignore_http_11_upgrade": [_match_all_but(_UPGRADES)],  # else Envoy answers 403 (RFC 9110 7.8)
+    }
+    direct = _connection_manager(name, options, log, False, codec_type="AUTO", http_protocol_options=version)
+    trusted = _connection_manager(name, options, log, True, codec_type="AUTO", http_protocol_options=version)
     networks = dict.fromkeys(options.trusted_proxies)
     ranges = [{"address_prefix": str(it.network_address), "prefix_len": it.prefixlen} for it in networks]
     chains: list[Resource] = []
-    for context, match in ((tls, {}), *_split_by_dotted_name(tls)):
-        chains.append(chain(context, match, is_trusted=False))
+    for context, match in [(None, {})] if tls is None else _split_by_name(tls):
+        chains.append(_chain(direct, context, match))
         if ranges:
-            chains.append(chain(context, {**match, "source_prefix_ranges": ranges}, is_trusted=True))
+            chains.append(_chain(trusted, context, {**match, "source_prefix_ranges": ranges}))
     filters = [extension("proxy", "filters.listener.proxy_protocol.v3.ProxyProtocol")]
     if options.tls is not None:
         filters.append(extension("names", "filters.listener.tls_inspector.v3.TlsInspector"))
@@ -78,23 +69,41 @@ def listener(name: str, options: EnvoyOptions, tls: Resource | None, log: Path) 
     )
 
 
-def _split_by_dotted_name(tls: Resource | None) -> Iterator[tuple[Resource, Resource]]:
-    """Yield the TLS settings of each site, with a match for its server names with a final dot.
+def _chain(manager: Resource, tls: Resource | None, match: Resource) -> Resource:
+    chain: Resource = {"filters": [manager]}
+    if match:
+        chain["filter_chain_match"] = match
+    if tls is not None:
+        chain["transport_socket"] = {"name": "tls", "typed_config": _with_alpn(tls, "h2", "http/1.1")}
+    return chain
 
-    Envoy compares a server name with those in the certificates literally, and serves the first certificate otherwise.
+
+def _split_by_name(tls: Resource) -> Iterator[tuple[Resource, Resource]]:
+    """Yield the TLS settings for all other names, and then those of each site, each with the match for its clients.
+
+    Within one chain, Envoy compares a server name with those in the certificates literally. A match ignores the case,
+    and can list the name with a final dot. Envoy's selector `on_demand_secret` knows no wildcards or resumption.
     """
-    if tls is None or not 1 < len(tls["common_tls_context"]["tls_certificates"]) <= MAX_DOTTED_CERTIFICATES:
-        return
     common = tls["common_tls_context"]
     certificates = common["tls_certificates"]
+
+    def select(indexes: Iterable[int]) -> Resource:
+        return {**tls, "common_tls_context": {**common, "tls_certificates": [certificates[it] for it in indexes]}}
+
+    if len(certificates) == 1:
+        yield tls, {}
+        return
     identities = [read_identity(it["certificate_chain"]["inline_string"]) for it in certificates]
+    assigned = assign_names(identities)
+    nameless = (index for index, it in enumerate(identities) if not it.names)  # Envoy selects them by the common name
+    yield select(sorted({*assigned[""], *nameless})), {}
+
     names_by_indexes: dict[tuple[int, ...], list[str]] = {}
-    for name, indexes in assign_names(identities).items():
-        if name and "*" not in name.removeprefix("*."):  # Envoy refuses any other wildcard
-            names_by_indexes.setdefault(indexes, []).append(f"{name}.")
+    for name, indexes in assigned.items():
+        if _SERVER_NAME.fullmatch(name):
+            names_by_indexes.setdefault(indexes, []).extend((name, f"{name}."))
     for indexes, names in names_by_indexes.items():
-        own = {**common, "tls_certificates": [certificates[it] for it in indexes]}
-        yield {**tls, "common_tls_context": own}, {"server_names": names}
+        yield {**select(indexes), "full_scan_certs_on_sni_mismatch": True}, {"server_names": names}
 
 
 def quic_listener(
@@ -120,19 +129,19 @@ def quic_listener(
     )
 
 
-def _match_all_but(words: Sequence[str]) -> list[Resource]:
-    """Return matchers for every text that is none of `words`, in any case.
+def _match_all_but(words: Sequence[str]) -> Resource:
+    """Return a matcher for every text that is none of `words`, in any case.
 
-    Envoy's regular expressions have no negation and must be short. So there is one expression for each prefix of a
-    word. It matches the texts that differ from all words right after that prefix.
+    Envoy's regular expressions have no negation, so this one describes how a text can differ at each character.
     """
-    words = [it.lower() for it in words]
-    patterns: list[str] = []
-    for start in sorted({word[:size] for word in words for size in range(len(word) + 1)}):
-        following = "".join(word[len(start) : len(start) + 1] for word in words if word.startswith(start))
-        other = f"[^{re.escape(following)}].*" if following else ".+"
-        patterns.append(f"(?i){re.escape(start)}({other}){'' if start in words else '?'}")
-    return [{"safe_regex": {"regex": it}} for it in patterns]
+
+    def differ(rests: set[str]) -> str:
+        firsts = sorted({it[0] for it in rests if it})
+        other = f"[^{re.escape(''.join(firsts))}].*" if firsts else ".+"
+        same = (re.escape(first) + differ({it[1:] for it in rests if it.startswith(first)}) for first in firsts)
+        return f"(?:{'|'.join((other, *same))}){'' if '' in rests else '?'}"
+
+    return {"safe_regex": {"regex": "(?i)" + differ({it.lower() for it in words})}}
 
 
 def _connection_manager(name: str, options: EnvoyOptions, log: Path, is_trusted: bool, **fields: Any) -> Resource:
