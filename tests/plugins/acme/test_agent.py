@@ -1,6 +1,7 @@
 """Agents in one process, with real disks. Only the CA, the wall clock and the channel are replaced."""
 
 import json
+import os
 import shutil
 import time
 from contextlib import asynccontextmanager
@@ -21,7 +22,7 @@ from kubevip_acme._ca import CaError
 from kubevip_acme._client import make_key
 from kubevip_acme._config import LETS_ENCRYPT, AcmeConfig
 from kubevip_acme._members import Members
-from kubevip_acme._records import MAX_PEM_LENGTH, MAX_REASON_LENGTH, Record
+from kubevip_acme._records import AT_ONCE, MAX_PEM_LENGTH, MAX_REASON_LENGTH, Record
 from kubevip_acme._store import Store
 from kubevip_dataplane.pem import SHARED_SELF_SIGNED
 
@@ -40,6 +41,7 @@ class World:
     def __init__(self, directory):
         self.directory = directory
         self.now = time.time()  # noqa: TID251
+        self.uptime = 0.0
         self.orders = []
         self.accounts = set()
         self.deactivated = set()
@@ -47,6 +49,10 @@ class World:
         self.agents = {}
         self.asked = []
         self.request_sizes = []
+
+    def pass_time(self, seconds):
+        self.now += seconds
+        self.uptime += seconds
 
     async def make_account_key(self):
         return make_key()
@@ -130,7 +136,9 @@ def world(tmp_path, monkeypatch):
     monkeypatch.setattr(_store, "POLL_SECONDS", 0.01)
     monkeypatch.setattr(_agent, "SELF_SIGNED_SECONDS", 0)
     monkeypatch.setattr(_agent, "REPLACE_SECONDS", 0)
-    return World(tmp_path)
+    world = World(tmp_path)
+    monkeypatch.setattr(_store, "monotonic", lambda: world.uptime)
+    return world
 
 
 async def test_failover_loses_only_the_running_order(world):
@@ -429,15 +437,52 @@ async def test_lost_or_changed_file_comes_back(world, pattern, fault):
         await until(file.read_text, text, ignoring=FileNotFoundError)
 
 
-@pytest.mark.parametrize("error", [CaError("untrusted", "expired"), CaError("unavailable", "busy", 600)], ids=str)
-async def test_corrected_clock_ends_the_delay(world, error):
+@pytest.mark.parametrize(
+    ("error", "seconds"),
+    [
+        (CaError("untrusted", "expired"), 120),
+        (CaError("ca", "reset"), 120),
+        (CaError("rateLimited", "wait", 600), 600),
+    ],
+    ids=str,
+)
+@pytest.mark.parametrize("holder", ["n1", "n2"], ids=["restart", "failover"])
+async def test_wrong_clock_does_not_lengthen_the_delay(world, error, seconds, holder):
+    config = configure("a.org")
     world.outcomes["a.org"] = error
     world.now += DAY / 4
-    async with world.open("n1", configure("a.org"), is_holder=True) as store:
+    async with world.open("n2", config) as store, world.open("n1", config, is_holder=True):
         await until(lambda: store.get("a.org").error)
-        world.outcomes.clear()
-        world.now -= DAY / 4
-        await until(lambda: world.list_served("n1"), ["a.org"])
+    world.outcomes.clear()
+    world.now -= DAY / 4
+    async with world.open(holder, config, is_holder=True):
+        world.pass_time(seconds)
+        await until(lambda: world.list_served(holder), ["a.org"])
+
+
+async def test_holder_with_a_slower_clock_waits_for_a_running_order(world):
+    config = configure("a.org")
+    world.outcomes["a.org"] = "hang"
+    async with world.open("n2", config), world.open("n1", config, is_holder=True):
+        await until(lambda: world.orders)
+        world.agents["n2"]._clock = lambda: world.now - 300
+        assert world.agents["n2"]._find_next() == ("a.org", 120)
+
+
+@pytest.mark.parametrize("pattern", ["a.org.pem", "acme/*a.org.json"])
+@pytest.mark.parametrize("part", ["key", "last signature"])
+async def test_single_node_keeps_the_copy_that_has_not_changed(world, pattern, part):
+    directory = world.directory / "n1/automatic-certificates"
+    good = issue("a.org")
+    async with world.open("n1", configure("a.org")) as store:
+        await store.merge([good])
+    damaged = damage(good, part)
+    (file,) = directory.glob(pattern)
+    file.write_text(damaged.pem if file.suffix == ".pem" else json.dumps(damaged._asdict()))
+    os.utime(file, (world.now + 60, world.now + 60))
+    async with world.open("n1", configure("a.org")) as store:
+        assert (directory / "a.org.pem").read_text() == good.pem
+        assert part == "key" or store.get("a.org").retry_at == AT_ONCE  # a failing disk changes no file's time
 
 
 async def test_holder_offers_a_self_signed_certificate_in_memory(world):
@@ -473,6 +518,13 @@ async def test_failed_replacement_keeps_the_old_account(world):
         with pytest.raises(ControlError, match="not replaced"):
             await world.agents["n1"].request("replace-account", {})
         assert store.records == before
+
+
+async def test_node_without_the_old_key_replaces_no_account(world):
+    async with world.open("n1", configure("a.org")) as store:
+        with pytest.raises(ControlError, match="no account"):
+            await world.agents["n1"].request("replace-account", {})
+        assert store.records == {}
 
 
 async def test_order_that_a_replacement_breaks_is_repeated(world):

@@ -254,3 +254,35 @@ def test_failed_validation_ends_the_order_in_any_form(monkeypatch, status, error
     with pytest.raises(_client.Failure, match=words) as raised:
         _client._wait_for_validation(SimpleNamespace(poll=lambda _: answers.pop()), None)
     assert raised.value.kind == kind
+
+
+@pytest.fixture
+def refuse_lookups(monkeypatch):
+    """Make the CA one of those that refuse every request without their credentials."""
+
+    def refuse(client, account):
+        raise messages.Error.with_code("unauthorized", detail="no credentials")
+
+    monkeypatch.setattr(_client.ClientV2, "query_registration", refuse)
+
+
+@pytest.mark.usefixtures("refuse_lookups")
+@pytest.mark.parametrize(("key_id", "file", "kind"), [("wrong", "hmac", "account"), ("customer", "missing", "file")])
+def test_wrong_credentials_are_not_called_deactivated(pebble, tmp_path, key_id, file, kind):
+    config = configure(pebble, tmp_path, external_account=ExternalAccount(key_id=key_id, hmac_key_file=tmp_path / file))
+    with pytest.raises((_client.Failure, OSError)) as raised:
+        _client.order(_describe_account(config, make_key()), _client._Network())
+    assert _client._explain(raised.value)[0] == kind
+
+
+@pytest.mark.usefixtures("refuse_lookups")
+def test_refused_key_is_not_reported_as_deactivated(pebble, tmp_path, monkeypatch):
+    register = _client._register
+    request = _describe_account(configure(pebble, tmp_path), make_key())
+
+    def register_once(*arguments):
+        register(*arguments)
+        request["key_id"] = "used up"
+
+    monkeypatch.setattr(_client, "_register", register_once)
+    assert not _client.replace_account(request, _client._Network())["was_known"]

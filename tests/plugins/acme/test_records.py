@@ -21,6 +21,10 @@ def issue(days, record=EMPTY, at=NOW):
     return rules.note_certificate(record, at, f"certificate of {at}", at, at + days * DAY)
 
 
+def find_time(record):
+    return rules.find_order_time(record, NOW)
+
+
 def list_failed_attempts(record, seconds, *, is_interrupted=False):
     """Return the times of the attempts, from the first that is due."""
     times = []
@@ -62,22 +66,26 @@ def test_short_certificate_recovers_soon_after_expiry():
 def test_outage_delays_all_names_but_only_briefly():
     other = Record(LETS_ENCRYPT, "other.example.org")
     failed = rules.note_failure(EMPTY._replace(attempts=30), NOW, "unreachable", "")
-    assert rules.choose_next([failed, other], NOW, {}) == (NOW + 960, other.name)
+    assert rules.choose_next([failed, other], find_time) == (NOW + 960, other.name)
     assert rules.note_failure(rules.begin_attempt(failed, NOW), NOW, "validation", "").retry_at < NOW + HOUR
-    assert rules.choose_next([failed, rules.request_order(other)], NOW, {})[0] < NOW
-    assert rules.choose_next([rules.note_failure(failed, NOW, "rateLimited", "", DAY), other], NOW, {})[0] < NOW
-    assert rules.choose_next([rules.note_failure(failed, NOW, "unavailable", "", DAY), other], NOW, {})[0] == NOW + DAY
+    assert rules.choose_next([failed, rules.request_order(other)], find_time)[0] < NOW
+    assert rules.choose_next([rules.note_failure(failed, NOW, "rateLimited", "", DAY), other], find_time)[0] < NOW
+    unavailable = rules.note_failure(failed, NOW, "unavailable", "", DAY)
+    assert rules.choose_next([unavailable, other], find_time)[0] == NOW + DAY
 
 
 @pytest.mark.parametrize("ahead", [600, DAY, 365 * DAY])
 def test_attempt_with_a_wrong_clock_does_not_block(ahead):
     begun = rules.begin_attempt(issue(90), NOW + ahead)
-    assert rules.find_order_time(begun, NOW) == NOW
-    assert rules.find_order_time(rules.note_failure(begun, NOW + ahead, "untrusted", ""), NOW) == NOW
+    assert rules.find_order_time(begun, NOW, age_seconds=20) == NOW + 100
+    refused = rules.note_failure(begun, NOW + ahead, "rateLimited", "", HOUR)
+    assert rules.find_order_time(refused, NOW, age_seconds=20) == NOW + HOUR - 20
 
 
-def test_slightly_different_clock_keeps_the_delay():
-    assert rules.find_order_time(rules.begin_attempt(EMPTY, NOW + 30), NOW) == NOW + 150
+def test_record_of_0_7_0_keeps_its_retry_after():
+    stored = rules.note_failure(EMPTY, NOW, "rateLimited", "", DAY)._asdict()
+    del stored["retry_after_seconds"]
+    assert find_time(rules.read_record(stored)) == NOW + DAY
 
 
 def test_certificate_that_is_due_at_once_makes_no_loop():
@@ -118,7 +126,7 @@ def test_stored_record_keeps_its_fields_and_digest():
     stored = {"directory": "https://ca/", "name": "a.org", "pem": "p", "not_before": 1.0, "not_after": 2.0}
     stored |= {"revision": 3, "attempts": 4, "retry_at": 5.0, "error": "dns", "reason": "r"}
     record = rules.read_record(stored | {"of_a_later_version": 1})
-    assert (record._asdict(), record.digest) == (stored, "75656eb15b18")
+    assert (record._asdict(), record.digest) == (stored | {"retry_after_seconds": 8 * DAY}, "75656eb15b18")
 
 
 def test_replaced_account_outranks_all_earlier_ones():
@@ -148,7 +156,7 @@ FAILED = rules.note_failure(rules.begin_attempt(issue(90), NOW), NOW, "dns", "NX
     ],
 )
 def test_problem_is_urgent_if_clients_notice_it(record, day, expected):
-    found = list(find_problems(CONFIG, {record.key: record}, NOW + day * DAY))
+    found = list(find_problems(CONFIG, {record.key: record}, NOW + day * DAY, find_time))
     assert [(it.kind, it.is_urgent) for it in found] == expected
     assert all(it.objects == (SHOP,) and it.remedy for it in found)
     assert "certificate of 1" not in repr([found, record])

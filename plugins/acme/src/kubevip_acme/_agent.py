@@ -79,7 +79,6 @@ class AcmeAgent:
         self._ca = ca
         self._clock = clock
         self._advised_times: dict[str, float] = {}  # by `Record.pem`; only those that are earlier than usual
-        self._failed_at: dict[str, float] = {}  # by name: when this node's last order has failed
         self._replacing = Lock()
 
     async def run(self, report: Callable[[Health], None]) -> None:
@@ -92,7 +91,6 @@ class AcmeAgent:
             if settings != _list_ca_settings(self._store.config):
                 settings = _list_ca_settings(self._store.config)
                 await self._retry_missing()
-            await self._end_delays_of_wrong_clock()
             if await self._offer_self_signed():
                 await sleep(SELF_SIGNED_SECONDS)
             changes = self._store.changes.value
@@ -109,7 +107,8 @@ class AcmeAgent:
     def status(self) -> Mapping[str, object]:
         """Return the problems of the certificates."""
         config = self._store.config
-        found = list(problems.find_problems(config, self._store.records, self._clock()))
+        now = self._clock()
+        found = list(problems.find_problems(config, self._store.records, now, partial(self._find_order_time, now)))
         if self._store.disk_error:
             found.append(problems.describe_disk_error(self._store.disk_error))
         if self._members.are_unknown and config.group is not None and not self._host.is_alone(config.group):
@@ -148,6 +147,11 @@ class AcmeAgent:
         await self._members.exchange()
         config = self._store.config
         old = self._store.get(records.ACCOUNT)
+        if not old.pem:  # a new account would overwrite the key on the members that are unreachable now
+            raise ControlError(
+                "this node has no account to replace; start a member that has it, "
+                "or restore `automatic-certificates/` from a backup, and try again"
+            )
         try:
             key, was_known = await self._ca.replace_account(config, old.pem)
         except CaError as error:
@@ -157,7 +161,7 @@ class AcmeAgent:
         await self._store.merge([account, *map(records.request_order, self._list_configured())])
         logger.info("replaced the account")
         await self._publish(account)  # the members fetch the other records
-        return {"names": sorted(config.hosts), "was_known": was_known}
+        return {"names": sorted(config.hosts), "was_known": was_known, "made_at": abs(old.not_before)}
 
     async def _offer_self_signed(self) -> bool:
         """Let the listeners accept a CA that is redirected to HTTPS before they have a certificate.
@@ -174,23 +178,17 @@ class AcmeAgent:
             return False
         return True
 
-    async def _end_delays_of_wrong_clock(self) -> None:
-        """Retry the orders that seem to have failed in the future. A record cannot show that for a `Retry-After`."""
-        now = self._clock()
-        for name in [name for name, at in self._failed_at.items() if at > now + records.MAX_SKEW_SECONDS]:
-            del self._failed_at[name]
-            record = self._store.get(name)
-            if record.error:
-                await self._publish(records.end_delay(record, now))
-
     def _list_configured(self) -> list[Record]:
         return list(map(self._store.get, self._store.config.hosts))
 
     def _find_next(self) -> tuple[str, float]:
         """Return the name whose order is due first, and the seconds until then."""
         now = self._clock()
-        order_time, name = records.choose_next(self._list_configured(), now, self._advised_times)
+        order_time, name = records.choose_next(self._list_configured(), partial(self._find_order_time, now))
         return name, order_time - now
+
+    def _find_order_time(self, now: float, record: Record) -> float:
+        return records.find_order_time(record, now, self._store.find_age(record), self._advised_times.get(record.pem))
 
     async def _retry_missing(self) -> None:
         """End the delays of the failed names without a valid certificate, because an edit may have fixed the cause."""
@@ -214,7 +212,6 @@ class AcmeAgent:
             record = await self._order(config, begun)
             tasks.cancel_scope.cancel()
         if record.error:
-            self._failed_at[name] = self._clock()
             logger.warning("the order has failed name=%s: %s", name, record.reason)
         elif record.retry_at is None:
             logger.info("got a certificate name=%s, valid until %s", name, problems.format_time(record.not_after))

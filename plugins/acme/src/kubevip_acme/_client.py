@@ -6,7 +6,7 @@ It reads one request from its standard input, and writes one result to its stand
 |---|---|
 | `make_key` | `pem`: a new key for the account |
 | `make_self_signed` | `pem`: a certificate without a DNS name, and its key |
-| `replace_account` | `pem`: the key of a registered account; `was_known`: whether the CA knew the old key |
+| `replace_account` | `pem`: the key of a registered account; `was_known`: whether the old account is deactivated |
 | `order` | `pem`: the chain and the private key of a new certificate |
 | `ask_windows` | `windows`: the start and end of the CA's window for each renewal, or null; `retry_after` |
 
@@ -189,24 +189,23 @@ def make_self_signed() -> str:
 
 
 def replace_account(request: Message, network: _Network) -> Message:
-    """Register a new account, and then deactivate the old one, if there is one."""
+    """Register a new account, and then deactivate the old one."""
     client = network.connect(request["directory"], request["ca_file"])
     pem = make_key()
     network.key = JWKEC.load(pem.encode())
     _register(client, network, network.key, request)
-    was_known = not request["account_key"] or _deactivate(client, network, request)
-    return {"pem": pem, "was_known": was_known}
+    return {"pem": pem, "was_known": _deactivate(client, network, request)}
 
 
 def _deactivate(client: ClientV2, network: _Network, request: Message) -> bool:
-    """Deactivate the account for good (RFC 8555 7.3.6). Return False if the CA has no account with its key."""
+    """Deactivate the account for good (RFC 8555 7.3.6). Return False if the CA does not accept its key."""
     network.key = JWKEC.load(request["account_key"].encode())
     try:
         _log_in(client, network, network.key, request, registers_unknown_key=False)
     except Failure as failure:
-        if failure.kind == "deactivated":
-            return True
-        raise
+        if network.is_refusing:
+            raise
+        return failure.kind == "deactivated"
     if network.account is None:
         return False
     repeats = network.repeats
@@ -253,15 +252,27 @@ def _log_in(
             raise
         if error.code == "accountDoesNotExist" and not registers_unknown_key:
             return
-        try:
-            _register(client, network, key, request)  # some CAs refuse any request without their credentials
-        except Failure, FileNotFoundError:
-            if error.code != "unauthorized" or network.is_refusing:  # RFC 8555 7.3.6
-                raise
+        if error.code == "unauthorized" and _looks_up_any_key(client, network):  # RFC 8555 7.3.6
             raise Failure("deactivated", _explain(error)[1]) from None
+        _register(client, network, key, request)
     else:
         if network.last_response.json().get("status") in ("deactivated", "revoked"):
             raise Failure("deactivated", f"the CA has closed the account {account.uri}")
+
+
+def _looks_up_any_key(client: ClientV2, network: _Network) -> bool:
+    """Return whether the CA answers a lookup of an unknown key. Some refuse any request without their credentials."""
+    key = network.key
+    network.key = JWKEC.load(make_key().encode())
+    try:
+        client.query_registration(messages.RegistrationResource(body=messages.Registration(), uri=""))
+    except messages.Error as error:
+        if network.is_refusing:
+            raise
+        return error.code == "accountDoesNotExist"
+    finally:
+        network.key = key
+    return True
 
 
 def _register(client: ClientV2, network: _Network, key: JWK, request: Message) -> None:

@@ -48,10 +48,11 @@ def replace_account(daemon: Client) -> int:
     """Replace the account, and renew all certificates. Return the exit status."""
     agent = _Agent(daemon)
     answer = agent.ask("replace-account")
+    made_at = format_time(number(answer, "made_at") or 0.0)
     if answer.get("was_known"):
-        print("Registered a new account, and deactivated the old one.")
+        print(f"Registered a new account, and deactivated the old one, whose key is from {made_at}.")
     else:
-        print("Registered a new account. The CA has no account with the old key.")
+        print(f"Registered a new account. The CA does not accept the old key from {made_at}, so its account stays.")
         print("If the key was stolen, the thief may have changed it: tell the CA.")
     return max(_wait_for_order(agent, str(name)) for name in items(answer, "names"))
 

@@ -50,7 +50,7 @@ def find_damage(record: Record, intact_pem: str = "") -> str:
     """
     if not record.directory or not (record.name == ACCOUNT or is_valid_name(record.name)):
         return "it has no valid name"
-    times = (record.not_before, record.not_after, record.retry_at or 0.0)
+    times = (record.not_before, record.not_after, record.retry_at or 0.0, record.retry_after_seconds)
     if not all(abs(it) <= _MAX_TIME for it in times) or min(record.revision, record.attempts) < 0:
         return "a number is out of range"
     if len(record.pem) > MAX_PEM_LENGTH or not record.pem.isascii():

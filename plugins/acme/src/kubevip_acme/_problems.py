@@ -6,10 +6,10 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 from kubevip.status import ProblemDetail, list_some
-from kubevip_acme._records import Record, choose_served, find_order_time
+from kubevip_acme._records import Record, choose_served
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
+    from collections.abc import Callable, Iterator, Mapping, Sequence
 
     from kubevip_acme._config import AcmeConfig
 
@@ -37,7 +37,9 @@ _REMEDIES = {
 }
 
 
-def find_problems(config: AcmeConfig, records: Mapping[tuple[str, str], Record], now: float) -> Iterator[ProblemDetail]:
+def find_problems(
+    config: AcmeConfig, records: Mapping[tuple[str, str], Record], now: float, find_time: Callable[[Record], float]
+) -> Iterator[ProblemDetail]:
     """Yield the problems of the configured names. The core reports the certificates that expire soon."""
     served = choose_served(records.values(), config)
     failed: list[Record] = []
@@ -50,7 +52,7 @@ def find_problems(config: AcmeConfig, records: Mapping[tuple[str, str], Record],
             missing.append(name)
 
     for record in failed[:MAX_FAILURES_SHOWN]:
-        yield _describe_failure(record, served.get(record.name), config, now)
+        yield _describe_failure(record, served.get(record.name), config, now, find_time(record))
     others = tuple(it.name for it in failed[MAX_FAILURES_SHOWN:])
     if others:
         message = f"the orders for {list_some(others)} have failed, too"
@@ -73,11 +75,13 @@ def find_remedy(kind: str, config: AcmeConfig) -> str:
     return "make the command in `dns` wait until all name servers have the TXT record"
 
 
-def _describe_failure(record: Record, served: Record | None, config: AcmeConfig, now: float) -> ProblemDetail:
+def _describe_failure(
+    record: Record, served: Record | None, config: AcmeConfig, now: float, order_time: float
+) -> ProblemDetail:
     is_valid = served is not None and now < served.not_after
     message = f"the order for {record.name} has failed: {record.reason}"
     consequence = f"its certificate expires on {format_time(served.not_after)}" if served and is_valid else ""
-    retry = f"the next attempt is on {format_time(max(find_order_time(record, now), now))}"
+    retry = f"the next attempt is on {format_time(max(order_time, now))}"
     if record.error not in ("deactivated", "rateLimited"):
         retry += f", or run `kubevip acme renew '{record.name}'`"
     remedy = f"{find_remedy(record.error, config)}; {retry}"

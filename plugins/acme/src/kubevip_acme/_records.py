@@ -5,7 +5,7 @@ agree whatever the order in which they hear of each other. All times are seconds
 """
 
 import json
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from hashlib import sha256
 from typing import NamedTuple
 
@@ -38,10 +38,6 @@ OUTAGES = ("directory", "process", "unavailable", "unreachable", "untrusted")
 MAX_OUTAGE_ATTEMPTS = 4
 #: The longest `Retry-After`. The rate limits of Let's Encrypt last a week.
 MAX_WAIT_SECONDS = 8 * 86400.0
-#: Only these kinds of failure can come with a `Retry-After`.
-_REFUSALS = ("ca", "rateLimited", "unavailable")
-#: The members' clocks may differ by this much before one of them counts as wrong.
-MAX_SKEW_SECONDS = 60.0
 
 #: The `retry_at` of an order that a user has asked for. It comes before all others.
 AT_ONCE = -1.0
@@ -60,6 +56,7 @@ class Record(NamedTuple):
     retry_at: float | None = None  #: when to order again; None: the last order has succeeded
     error: str = ""  #: the kind of the last failure; see `_problems.py`
     reason: str = ""
+    retry_after_seconds: float = MAX_WAIT_SECONDS  #: the CA's `Retry-After` in the last attempt; 0.7.0 omits it
 
     def __repr__(self) -> str:
         """Leave the private key out."""
@@ -110,24 +107,25 @@ def read_record(value: object) -> Record | None:
         return None
 
 
-def find_order_time(record: Record, now: float, advised_time: float | None = None) -> float:
-    """Return when to order the next certificate. `advised_time` is the earlier time that the CA has asked for."""
+def find_order_time(record: Record, now: float, age_seconds: float = 0.0, advised_time: float | None = None) -> float:
+    """Return when to order the next certificate.
+
+    :param age_seconds: how long this node has had this revision. A delay ends when it has lasted that long here,
+        because `retry_at` may come from a clock that was ahead.
+    :param advised_time: the earlier time that the CA has asked for.
+    """
     if record.retry_at is not None:
-        max_delay = MAX_WAIT_SECONDS if record.error in _REFUSALS else _find_delay(record, now)
-        was_clock_wrong = record.retry_at > now + max_delay + MAX_SKEW_SECONDS
-        return now if was_clock_wrong else record.retry_at
+        delay = max(_find_delay(record, now), record.retry_after_seconds)
+        return min(record.retry_at, now - age_seconds + delay)
     return record.time_at(RENEWAL_SHARE) if advised_time is None else advised_time
 
 
-def choose_next(records: Sequence[Record], now: float, advised_times: Mapping[str, float]) -> tuple[float, str]:
-    """Return the time of the next order, and its name. After an outage, all names wait for the one that has met it.
-
-    :param advised_times: the earlier times that the CA has asked for, by `Record.pem`.
-    """
-    order_time, name = min((find_order_time(it, now, advised_times.get(it.pem)), it.name) for it in records)
+def choose_next(records: Sequence[Record], find_time: Callable[[Record], float]) -> tuple[float, str]:
+    """Return the time of the next order, and its name. After an outage, all names wait for the one that has met it."""
+    order_time, name = min((find_time(it), it.name) for it in records)
     if order_time == AT_ONCE:
         return order_time, name
-    outage_ends = (find_order_time(it, now) for it in records if it.error in OUTAGES)
+    outage_ends = (find_time(it) for it in records if it.error in OUTAGES)
     return max((order_time, *outage_ends)), name
 
 
@@ -156,7 +154,7 @@ def end_delay(record: Record, now: float) -> Record:
 
 def begin_attempt(record: Record, now: float) -> Record:
     """Count an attempt in advance, so that the delay also applies if this node dies during the order."""
-    counted = record._replace(revision=record.revision + 1, attempts=record.attempts + 1)
+    counted = record._replace(revision=record.revision + 1, attempts=record.attempts + 1, retry_after_seconds=0.0)
     return counted._replace(retry_at=now + _find_delay(counted, now))
 
 
@@ -170,8 +168,8 @@ def note_failure(record: Record, now: float, error: str, reason: str, retry_afte
     failed = record._replace(revision=record.revision + 1, error=error, reason=reason[:MAX_REASON_LENGTH])
     if error in OUTAGES:
         failed = failed._replace(attempts=min(record.attempts, MAX_OUTAGE_ATTEMPTS))
-    delay = max(_find_delay(failed, now), min(retry_after_seconds, MAX_WAIT_SECONDS))
-    return failed._replace(retry_at=now + delay)
+    failed = failed._replace(retry_after_seconds=min(max(retry_after_seconds, 0.0), MAX_WAIT_SECONDS))
+    return failed._replace(retry_at=now + max(_find_delay(failed, now), failed.retry_after_seconds))
 
 
 def note_certificate(record: Record, now: float, pem: str, not_before: float, not_after: float) -> Record:

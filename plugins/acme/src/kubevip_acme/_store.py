@@ -15,6 +15,7 @@ import os
 from contextlib import suppress
 from functools import lru_cache, partial
 from hashlib import sha256
+from time import monotonic
 from typing import TYPE_CHECKING
 
 from anyio import CapacityLimiter, current_time, move_on_after, to_thread
@@ -59,6 +60,7 @@ class Store:
         self.disk_error = ""
         self._directory = state_dir / AUTOMATIC_DIRECTORY
         self._clock = clock
+        self._kept_at: dict[tuple[str, str], float] = {}  # when each record has arrived, by the monotonic clock
         self._on_disk: _Files = {}
         self._stamps: dict[str, object] = {}  # of the files in `_on_disk`, when they had that content
         self._polled_at = current_time()
@@ -73,6 +75,11 @@ class Store:
     def get(self, name: str) -> Record:
         """Return the record of a name at the configured CA; an empty one if there is none."""
         return self.records.get((self.config.directory, name)) or Record(self.config.directory, name)
+
+    def find_age(self, record: Record) -> float:
+        """Return for how many seconds this node has had its revision of a record, whatever the wall clock did."""
+        now = monotonic()
+        return now - self._kept_at.get(record.key, now)
 
     async def merge(self, records: Iterable[Record]) -> None:
         """Keep those of `records` that outrank the known ones. They have to be intact."""
@@ -112,6 +119,7 @@ class Store:
     def _keep(self, record: Record) -> None:
         self.records[record.key] = record
         self.digests[record.key] = record.digest
+        self._kept_at[record.key] = monotonic()
         self._note_change()
 
     def reconfigure(self, config: AcmeConfig) -> bool:
@@ -127,7 +135,8 @@ class Store:
         """
         self._stamps = await in_background(partial(_stamp_files, self._directory), self._thread)
         self._on_disk = await in_background(partial(_read_files, self._directory), self._thread)
-        await self.merge(it for it in self._on_disk.values() if isinstance(it, Record))
+        compare = partial(_compare_with_served, self._directory, self._on_disk)
+        await self.merge(await in_background(compare, self._thread))
 
     async def wait_for_disk(self) -> None:
         """Wait until the changes so far are on the disk, or the disk has refused them."""
@@ -173,6 +182,7 @@ class Store:
         for key in [key for key, it in self.records.items() if not is_needed(it, self.config, now)]:
             del self.records[key]
             del self.digests[key]
+            del self._kept_at[key]
 
     async def _save(self) -> None:
         plan = partial(_plan_writes, tuple(self.records.values()), self.config, self._on_disk)
@@ -257,3 +267,23 @@ def _read_files(directory: Path) -> _Files:
         pem = path.read_text(errors="replace")
         files[path.name] = pems.get(pem, pem)
     return files
+
+
+def _compare_with_served(directory: Path, files: _Files) -> list[Record]:
+    """Return the records in `files`. Those whose served file has another chain for the same certificate become due.
+
+    Only the CA's root could tell which chain is damaged. Until the renewal, clients get that of the older file.
+    """
+    records: list[Record] = []
+    for path, record in files.items():
+        if not isinstance(record, Record):
+            continue
+        served_path = f"{_to_file_name(record.name)}.pem"
+        served = record._replace(pem=str(files.get(served_path, "")))
+        if len(served.pem) != len(record.pem) or not is_other_copy(record, served) or find_damage(served):
+            records.append(record)
+            continue
+        logger.warning("the record and its file have different chains; renewing it name=%s", record.name)
+        is_served_older = (directory / served_path).stat().st_mtime <= (directory / path).stat().st_mtime
+        records.append(request_order(served if is_served_older else record))
+    return records
