@@ -108,18 +108,19 @@ class Cluster(Reader):
             self.run(node, "kubevip status --check; kubevip status --ready")
 
     @contextmanager
-    def under_a_client(self, name):
+    def under_a_client(self, name, fetch=None, *, allows_outage=True):
         """Yield the serial numbers that the client gets. Fail if it gets an invalid certificate."""
         serials, errors, stop = set(), [], threading.Event()
 
         def ask():
             while not stop.wait(0.1):
                 try:
-                    serials.add(self.fetch(name))
+                    serials.add((fetch or self.fetch)(name))
                 except ssl.SSLCertVerificationError as error:
                     errors.append(error)
-                except OSError:  # a failover
-                    pass
+                except OSError as error:
+                    if not allows_outage:
+                        errors.append(error)
 
         client = threading.Thread(target=ask)
         client.start()
@@ -435,7 +436,7 @@ def test_ten_thousand_files_are_served_on_eight_addresses():
             issued.write_text(issued.read_text() + chain)
             issued.rename(directory / issued.name)
 
-        def fetch(name, address):
+        def fetch(name, address=VIP):
             with machines.network.hosts["admin"].entered():
                 plain = socket.create_connection((address, 443), 5)
             with plain, client.wrap_socket(plain, server_hostname=name) as connection:
@@ -456,18 +457,26 @@ def test_ten_thousand_files_are_served_on_eight_addresses():
             cluster.run(node, "kubevip reload")
         serial = wait_until(lambda: fetch(names[-1], VIP), seconds=180, ignoring=OSError)
 
-        install(names[-1])
-        for name, address in zip(names, cycle(addresses)):
-            fetch(name, address)
-        wait_until(lambda: all(fetch(names[-1], it) != serial for it in addresses))
+        with cluster.under_a_client(names[-1], fetch, allows_outage=False):
+            install(names[-1])
+            for name, address in zip(names, cycle(addresses)):
+                fetch(name, address)
+            wait_until(lambda: all(fetch(names[-1], it) != serial for it in addresses))
         cluster.wait_until_healthy("n1", "n2", "n3")
         logs = "".join(it.read_text() for it in machines.directory.glob("n?/log"))
         assert (logs.count("vip announced vip=web "), logs.count("worker ended")) == (1, 0)
 
-        machines.power_off(cluster.find_holder())
-        for address in addresses:
-            wait_until(lambda: fetch(names[-1], address), ignoring=OSError)  # noqa: B023
-        assert "worker ended" not in (machines.directory / cluster.find_holder() / "log").read_text()
+        with cluster.under_a_client(names[-1], fetch):
+            first = cluster.find_holder()
+            machines.power_off(first)
+            for address in addresses:
+                wait_until(lambda: fetch(names[-1], address), ignoring=OSError)  # noqa: B023
+            second = cluster.find_holder()
+            cluster.boot(first)
+            for node in (first, second, first):  # while the restarted node's workers get the files
+                cluster.move(node)
+            wait_until(lambda: fetch(names[-1]), ignoring=OSError)
+        assert "worker ended" not in "".join(it.read_text() for it in machines.directory.glob("n?/log"))
 
     run_with_cluster(body)
 

@@ -15,10 +15,11 @@ from tests.support.certificates import Authority, make_certificate
 from tests.support.check_command import check
 from tests.support.waiting import until
 
-from kubevip import Listener
+from kubevip import Handover, Listener
 from kubevip.testing import free_port, make_host
 from kubevip_dataplane import _file_transfer, pem
 from kubevip_dataplane._control import files as polling
+from kubevip_dataplane._control.workers.predecessors import Predecessors
 from kubevip_dataplane._file_transfer import FileReceiver, FileSender
 from kubevip_dataplane.options import Certificate, WorkerTls
 from kubevip_dataplane.server_names import read_identity
@@ -56,7 +57,8 @@ def test_worker_gets_each_version_of_the_texts(versions):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(_file_transfer, "PART_BYTES", 70)
         for texts in versions:
-            for message in sender.update({"key": texts}):
+            sender.offer({"key": texts, "other": texts[::-1]})
+            for message in iter(sender.take_part, None):
                 receiver.add_part(json.loads(json.dumps(message)))
             assert receiver.complete({"pem": ["key"]}) == {"pem": {"key": texts}}
 
@@ -66,7 +68,8 @@ def test_each_text_travels_once():
     first, renewed = ["a", "a", "b", "b"], ["new", "new", "a", "a", "b", "b"]
 
     def list_sent(texts):
-        return [it for message in sender.update({"key": texts}) or () for it in message["items"] if isinstance(it, str)]
+        sender.offer({"key": texts})
+        return [it for message in iter(sender.take_part, None) for it in message["items"] if isinstance(it, str)]
 
     assert [list_sent(it) for it in (first, first, renewed)] == [["a", "b"], [], ["new"]]
     assert sender.keep_only([]) == {"do": "forget_files", "keys": ["key"]}
@@ -103,7 +106,7 @@ def test_directory_past_a_limit_is_refused_but_keeps_its_sites(tmp_path, sites, 
 
 
 def test_start_serves_first_and_validates_next(sites, issue, monkeypatch):
-    monkeypatch.setattr(pem, "MAX_VALIDATED_AT_START", 1)
+    monkeypatch.setattr(pem, "MAX_VALIDATED_PER_READ", 1)
     named = pem.with_ciphers((pem.DIRECTORY, str(sites)), LEVEL_3)
     issue("a.org")
     weak = issue("b.org", is_rsa=True)
@@ -113,6 +116,59 @@ def test_start_serves_first_and_validates_next(sites, issue, monkeypatch):
     files._snapshots = files._read_all([named])
     assert list_names(files.contents()[pem.key_of(named)]) == ["a.org"]
     assert str(weak) in files.find_problem([named])
+
+
+def read_names(files, named):
+    files._snapshots = files._read_all([named])
+    return list_names(files.contents()[pem.key_of(named)])
+
+
+def test_validation_of_a_large_directory_holds_up_no_renewal(sites, issue, monkeypatch):
+    monkeypatch.setattr(pem, "MAX_VALIDATED_PER_READ", 1)
+    validated = []
+    monkeypatch.setattr(pem, "_validate", lambda files, *_: validated.append(os.path.basename(files[0])))
+    for name in "abcde":
+        issue(name)
+    directory = pem.CertificateDirectory(str(sites))
+    directory.read()
+    renewed = issue("e").read_text()
+    assert directory.read()[0][-1] == renewed
+    assert validated == ["a.pem", "b.pem", "e.pem"]
+    for _ in range(2):
+        assert not directory.is_validated
+        directory.read()
+    assert (directory.is_validated, len(validated)) == (True, 5)
+
+
+@pytest.mark.parametrize("fault", ["no key", "empty"])
+def test_bad_replacement_under_a_new_name_keeps_the_site(sites, issue, fault):
+    directory = pem.CertificateDirectory(str(sites))
+    issue("a.org")
+    old = issue("shop.org").rename(sites / "shop-2026.pem")
+    before, _ = directory.read()
+    new = issue("shop.org").rename(sites / "shop-2027.pem")
+    text = new.read_text()
+    new.write_text(text.partition("-----BEGIN PRIVATE")[0] if fault == "no key" else "")
+    old.unlink()
+    for _ in range(2):
+        texts, error = directory.read()
+        assert (texts, error.filename) == (before, str(new))
+    new.write_text(text)
+    assert directory.read() == ([*before[:2], text, text], None)
+
+
+@pytest.mark.parametrize("is_upgraded", [False, True])
+def test_bad_file_keeps_no_other_sites_deleted_certificate(sites, issue, is_upgraded):
+    named = (pem.DIRECTORY, str(sites))
+    issue("a.org")
+    deleted = issue("b.org")
+    files = polling.Files({pem.key_of(named): pem.read_pem(named)} if is_upgraded else {})
+    bad = issue("c.org")
+    bad.write_text(bad.read_text().partition("-----BEGIN PRIVATE")[0])
+    assert read_names(files, named) == ["a.org", "b.org"]
+    deleted.unlink()
+    os.utime(sites, (1, 1))
+    assert read_names(files, named) == ["a.org"]
 
 
 @pytest.mark.parametrize("is_rsa", [True, False])
@@ -135,13 +191,14 @@ def test_upgrade_passes_on_no_more_than_it_can_read(sites, issue, monkeypatch):
     assert list(files.hand_over()) == [pem.key_of(listed)]
 
 
-def test_upgrade_keeps_the_content_of_a_damaged_file(sites, issue):
+def test_upgrade_keeps_the_content_of_a_damaged_file(sites, issue, monkeypatch):
+    monkeypatch.setattr(pem, "MAX_VALIDATED_PER_READ", 1)
     named = (pem.DIRECTORY, str(sites))
     damaged = issue("b.org")
     issue("a.org")
     files = polling.Files({pem.key_of(named): pem.read_pem(named)})
     damaged.write_text("damaged")
-    assert list_names(files._read(named).texts) == ["a.org", "b.org"]
+    assert [read_names(files, named) for _ in range(3)] == [["a.org", "b.org"]] * 3
 
 
 @pytest.mark.parametrize("is_listed", [True, False])
@@ -227,3 +284,55 @@ async def test_one_worker_serves_20_megabytes_on_eight_addresses(tmp_path, sites
                 await until(lambda: fetch_names(listener, "new.org"), ["new.org"])  # noqa: B023
             tasks.cancel_scope.cancel()
     assert "worker ended" not in caplog.text
+
+
+@pytest.mark.anyio
+@pytest.mark.process
+@pytest.mark.on_asyncio
+async def test_transfer_holds_up_only_the_listener_that_needs_it(tmp_path, sites, issue, caplog, monkeypatch):
+    split = _file_transfer._split
+    is_slow = True
+
+    def split_slowly(key, before, texts):
+        while is_slow and str(sites) in key:
+            yield {"do": "file", "key": key, "items": [], "isLast": False}
+        yield from split(key, before, texts)
+
+    monkeypatch.setattr(_file_transfer, "_split", split_slowly)
+    issue("a.org")
+    own = issue("own.org").rename(tmp_path / "own.pem")
+    large = make_listener(WorkerTls(certificate_folder=sites))
+    small = make_listener(WorkerTls(certificates=(Certificate(cert_file=own),)), "127.0.0.2")
+    host = make_host(tmp_path)
+    async with HTTP.open(HTTP.config(), host) as proxy:
+        async with proxy.serve(large, lambda health: None) as first:
+            first.set_drain(0)
+            await until(lambda: first._setup.is_ready)
+            async with proxy.serve(small, lambda health: None) as second:
+                second.set_drain(0)
+                await until(lambda: second._reports)
+                assert await fetch_names(small, "own.org") == ["own.org"]
+            await until(first._pool.hand_over, ignoring=BlockingIOError)
+        async with proxy.serve(large, lambda health: None):
+            is_slow = False
+            assert await fetch_names(large, "a.org") == ["a.org"]
+    assert "worker ended" not in caplog.text
+
+
+@pytest.mark.anyio
+async def test_upgrade_keeps_the_socket_of_a_listener_without_its_files():
+    listener = make_listener(WorkerTls(automatic_certificates=True))
+    listening = socket.create_server(("127.0.0.1", listener.port)).detach()
+    channel, worker_end = socket.socketpair()
+    described = {"id": "1", "address": "127.0.0.1", "port": listener.port, "drain": 1, "sockets": [listening]}
+    workers = [{"pid": os.getpid(), "channel": channel.detach(), "rest": ""}]  # no child, so it counts as ended
+    predecessors = Predecessors(Handover(state={"workers": workers, "listeners": [described | {"workers": []}]}))
+    async with create_task_group() as tasks:
+        tasks.start_soon(predecessors.run)
+        await until(lambda: predecessors.describe(0)[0], [])  # the worker has no listener, and ends at once
+        tasks.cancel_scope.cancel()
+    worker_end.close()
+    assert [it["sockets"] for it in predecessors.describe(0)[1]] == [[listening]]
+    (adopted,) = predecessors.adopt_sockets(listener, 1)
+    with adopted:
+        assert adopted.fileno() == listening

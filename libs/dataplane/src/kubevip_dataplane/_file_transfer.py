@@ -2,7 +2,7 @@
 
 The certificates of a directory may take a hundred megabytes, and many listeners share them. So they travel in messages
 `file` of their own, and options only list their keys (see `pem.Contents`). The `items` of such messages add up to the
-new texts of one key. An item is one of these:
+new texts of one key. Other messages, and the parts of other keys, may come between them. An item is one of these:
 
 - a text that the worker lacks;
 - a number: the text with that index in the key's previous content;
@@ -20,28 +20,44 @@ if TYPE_CHECKING:
     from kubevip_dataplane.pem import Contents
 
 #: A message is full after this many characters. Neither process may spend more than milliseconds on one.
-PART_BYTES = 128 << 10
+PART_BYTES = 64 << 10
 _BYTES_PER_ITEM = 32
 
 
 class FileSender:
-    """The control process's record of the content that one worker has."""
+    """The control process's record of the content that one worker has, or is getting."""
 
     def __init__(self) -> None:
         self._contents: Contents = {}
+        self._running: dict[str, tuple[list[str], Iterator[Message]]] = {}  # by key, in the order of their turns
 
-    def update(self, contents: Contents) -> Iterator[Message] | None:
-        """Return the messages that give the worker `contents`; None if it has them. Each is built on demand."""
-        known = self._contents
-        changes = [(key, known.get(key, ()), texts) for key, texts in contents.items() if known.get(key) is not texts]
-        known.update(contents)
-        return (message for change in changes for message in _split(*change)) if changes else None
+    def offer(self, contents: Contents) -> bool:
+        """Return whether the worker has `contents`. If not, begin to send them, and offer them again after that."""
+        lacking = [key for key, texts in contents.items() if self._contents.get(key) is not texts]
+        for key in lacking:
+            if key not in self._running:
+                self._running[key] = contents[key], _split(key, self._contents.get(key, ()), contents[key])
+        return not lacking
+
+    def take_part(self) -> Message | None:
+        """Return the next message, if any. The keys take turns, so that a large directory holds up no other file."""
+        key = next(iter(self._running), None)
+        if key is None:
+            return None
+        texts, parts = self._running.pop(key)
+        part = next(parts)
+        if part["isLast"]:
+            self._contents[key] = texts
+        else:
+            self._running[key] = texts, parts
+        return part
 
     def keep_only(self, keys: Collection[str]) -> Message | None:
         """Return the message that makes the worker forget all other files; None if it has no other."""
-        unused = [key for key in self._contents if key not in keys]
+        unused = [key for key in {*self._contents, *self._running} if key not in keys]
         for key in unused:
-            del self._contents[key]
+            self._contents.pop(key, None)
+            self._running.pop(key, None)
         return {"do": "forget_files", "keys": unused} if unused else None
 
 
@@ -67,12 +83,12 @@ class FileReceiver:
 
     def __init__(self) -> None:
         self._contents: Contents = {}
-        self._incomplete: list[str] = []
+        self._incomplete: Contents = {}
 
     def add_part(self, message: Message) -> None:
         """Apply a message `file`."""
         key = message["key"]
-        texts = self._incomplete
+        texts = self._incomplete.setdefault(key, [])
         for item in message["items"]:
             if item is None:
                 texts.append(texts[-1])
@@ -81,13 +97,13 @@ class FileReceiver:
             else:
                 texts.append(_identify(item))
         if message["isLast"]:
-            self._contents[key] = texts
-            self._incomplete = []
+            self._contents[key] = self._incomplete.pop(key)
 
     def forget(self, keys: Sequence[str]) -> None:
         """Apply a message `forget_files`."""
         for key in keys:
-            del self._contents[key]
+            self._contents.pop(key, None)
+            self._incomplete.pop(key, None)
 
     def complete(self, options: Message) -> Message:
         """Return received options with the content of their files."""

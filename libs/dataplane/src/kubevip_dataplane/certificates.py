@@ -170,7 +170,7 @@ def _build_context(settings: _Settings, pairs: _Pairs) -> ssl.SSLContext:
             context.set_ciphers(settings.ciphers)
     for texts in pairs:  # OpenSSL keeps one chain for each key type
         with opened(["pair"], {"pair": texts}) as (cert_file, key_file):
-            context.load_cert_chain(cert_file, key_file)
+            context.load_cert_chain(cert_file, key_file, password="")  # or OpenSSL would ask on the terminal
     if settings.alpn:
         context.set_alpn_protocols(settings.alpn)
     if not settings.is_http:

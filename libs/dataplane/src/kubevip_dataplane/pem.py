@@ -16,7 +16,7 @@ from kubevip_keeper.memory import open_memory
 from kubevip_keeper.tls import AUTOMATIC_DIRECTORY, make_tls_context
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Mapping, Sequence
+    from collections.abc import Generator, Iterable, Mapping, Sequence
     from ssl import SSLContext
 
     #: Contexts to use again, because making one takes as long as loading a certificate. There is one for each key type,
@@ -59,8 +59,9 @@ MAX_CERTIFICATES = 20_000
 MAX_DIRECTORY_BYTES = 128 << 20
 MAX_NAMES = 200_000
 
-#: The first read of a directory validates only this many certificates, because 10,000 would delay a start by 20 s.
-MAX_VALIDATED_AT_START = 200
+#: One read of a directory validates this many changed files, and as many that it has put off. All files of a proxy wait
+#: for that read, and 10,000 certificates would take 20 s.
+MAX_VALIDATED_PER_READ = 200
 
 #: The hashes of the texts that OpenSSL has accepted. That takes a millisecond each, and every reload asks again.
 _accepted: set[bytes] = set()
@@ -199,28 +200,31 @@ def list_directory(directory: str) -> list[PemFiles]:
 
 
 class _Entry(NamedTuple):
-    """The last valid content of one certificate in a directory."""
+    """What is known about one certificate in a directory."""
 
-    stamp: object  #: None: the content is not validated yet
-    texts: list[str]
-    size: int
-    name_count: int
+    stamp: object = None  #: of its files at the last read; None: read them again
+    texts: tuple[str, ...] = ()  #: the last valid content, if there was one
+    name_count: int = 0
+    is_validated: bool = True  #: False: `texts` are served on trust, so that a start is quick
+    error: OSError | None = None
+    claimed_names: Sequence[str] = ()  #: the names in an invalid file, as far as they can be read
 
 
 class CertificateDirectory:
-    """Reads the certificates in a directory. Each further `read` opens only the files that have changed."""
+    """Reads the certificates in a directory. Each further `read` opens only the files that have changed.
 
-    def __init__(self, path: str, ciphers: str | None = None) -> None:
+    :param inherited: the texts that the previous version of kubevip had. They count as those of deleted files.
+    """
+
+    def __init__(self, path: str, ciphers: str | None = None, inherited: Sequence[str] = ()) -> None:
+        self.is_validated = False
+        """Whether the last `read` has tested all files. If not, the next one goes on."""
         self._path = path
         self._ciphers = ciphers
         self._entries: dict[str, _Entry] = {}  # by the file of the certificate
-        self._has_read = False
+        self._stand_ins = pair_up(inherited)  # deleted certificates whose successors are not usable yet
+        self._trusts_files = not inherited  # until the end of the first read
         self._contexts: _Contexts = {}
-
-    @property
-    def is_validated(self) -> bool:
-        """Whether OpenSSL has accepted all that `read` has returned. If not, the next `read` tests the rest."""
-        return all(entry.stamp is not None for entry in self._entries.values())
 
     def read(self, *, stops_at_error: bool = False, may_be_empty: bool = False) -> tuple[list[str], OSError | None]:
         """Return each usable certificate followed by its key, and the first error. Blocks.
@@ -233,51 +237,86 @@ class CertificateDirectory:
             if not listed and not may_be_empty:
                 raise PemError("it has no file *.pem or *.crt", self._path)
         except OSError as unlisted:
-            return [text for entry in self._entries.values() for text in entry.texts], unlisted
+            return self._list_texts(), unlisted
 
+        before = [it.texts for it in self._entries.values() if it.texts and it.is_validated]
+        entries, failure = self._read_entries(listed, stops_at_error=stops_at_error)
+        self._entries = {file: entries[file] for file, _ in listed if file in entries}
+        self._stand_ins = self._choose_stand_ins([*before, *self._stand_ins])
+        self._trusts_files = False
+        self._contexts = {}
+        return self._list_texts(), failure
+
+    def _list_texts(self) -> list[str]:
+        pairs = (*(it.texts for it in self._entries.values()), *self._stand_ins)
+        return [text for pair in pairs for text in pair]
+
+    def _read_entries(
+        self, listed: Sequence[PemFiles], *, stops_at_error: bool
+    ) -> tuple[dict[str, _Entry], OSError | None]:
         failure = self._find_excess(len(listed), 0, 0)
         entries: dict[str, _Entry] = {}
         size = 0
         name_count = 0
+        validated = {True: 0, False: 0}  # by whether the file has changed
+        self.is_validated = True
         for files in sorted(listed, key=lambda it: it[0] not in self._entries):
             if failure is not None and stops_at_error:
                 break
-            validates = stops_at_error or self._has_read or len(entries) < MAX_VALIDATED_AT_START
-            entry, error = self._read_entry(files, validates=validates)
-            failure = failure or error
-            if entry is not None:
-                size += entry.size
-                name_count += entry.name_count
-                excess = self._find_excess(len(entries) + 1, size, name_count)
-                if excess is not None:
-                    failure = excess
-                    break
-                entries[files[0]] = entry
-        self._has_read = True
-        self._contexts = {}
-        self._entries = {file: entries[file] for file, _ in listed if file in entries}
-        return [text for entry in self._entries.values() for text in entry.texts], failure
+            entry = self._entries.get(files[0], _Entry())
+            stamp = [stamp_file(it) for it in dict.fromkeys(files)]  # first, so that a change during the read is seen
+            has_changed = stamp != entry.stamp
+            if has_changed or not entry.is_validated:
+                if stops_at_error or validated[has_changed] < MAX_VALIDATED_PER_READ:
+                    entry = self._read_entry(files, stamp, entry)
+                    validated[has_changed] += entry.error is None
+                else:
+                    self.is_validated = False
+                    entry = _read_on_trust(files, stamp) if self._trusts_files else entry
+            failure = failure or entry.error
+            size += sum(map(len, set(entry.texts)))
+            name_count += entry.name_count
+            excess = self._find_excess(len(entries) + 1, size, name_count)
+            if excess is not None:
+                return entries, excess
+            entries[files[0]] = entry
+        return entries, failure
 
-    def _read_entry(self, files: PemFiles, *, validates: bool) -> tuple[_Entry | None, OSError | None]:
+    def _read_entry(self, files: PemFiles, stamp: object, known: _Entry) -> _Entry:
         from kubevip_dataplane.server_names import read_identity
 
-        known = self._entries.get(files[0])
-        stamp = [stamp_file(it) for it in dict.fromkeys(files)]  # first, so that a change during the read is seen later
-        if known is not None and known.stamp == stamp:
-            return known, None
+        texts = ["", ""]
         try:
             texts = _read_ascii(files)
-            if validates:
-                _validate_once(files, texts, self._ciphers, self._contexts)
+            _validate_once(files, texts, self._ciphers, self._contexts)
         except OSError as error:
-            last_valid = None if known is None or known.stamp is None else known
-            return last_valid, PemError(str(error.strerror), error.filename or files[0])
-        if known is not None and known.texts == texts:
-            texts = known.texts  # saves a copy in memory
-        size = sum(map(len, set(texts)))
-        if not validates:
-            return _Entry(None, texts, size, 0), None
-        return _Entry(stamp, texts, size, len(read_identity(texts[0]).names)), None
+            last_valid = known if known.is_validated else _Entry()
+            return last_valid._replace(
+                stamp=stamp if isinstance(error, PemError) else None,  # any other error may be temporary
+                error=PemError(str(error.strerror), error.filename or files[0]),
+                claimed_names=read_identity(texts[0]).names,
+            )
+        pair = known.texts if known.texts == tuple(texts) else tuple(texts)  # saves a copy in memory
+        return _Entry(stamp, pair, len(read_identity(pair[0]).names))
+
+    def _choose_stand_ins(self, earlier: Iterable[tuple[str, ...]]) -> list[tuple[str, ...]]:
+        """Return the earlier certificates that an invalid or untested file may be meant to replace."""
+        entries = self._entries.values()
+        claims = [it.claimed_names for it in entries if it.error and not it.texts]
+        if self.is_validated and not claims:
+            return []
+        present = {it.texts for it in entries}
+        gone = [pair for pair in earlier if pair not in present]
+        if not gone:
+            return []
+        claims_all = not self.is_validated or not all(claims)
+        claimed = {name for names in claims for name in names}
+        served = {site for it in entries if it.texts and it.is_validated for site in _list_sites(it.texts)}
+
+        def is_needed(pair: tuple[str, ...]) -> bool:
+            return any(claims_all or name in claimed for name, _ in _list_sites(pair) - served)
+
+        return list(filter(is_needed, gone))
 
     def _find_excess(self, count: int, size: int, name_count: int) -> OSError | None:
         if count > MAX_CERTIFICATES:
@@ -287,6 +326,21 @@ class CertificateDirectory:
         if name_count > MAX_NAMES:
             return PemError(f"its certificates have more than {MAX_NAMES:,} names", self._path)
         return None
+
+
+def _read_on_trust(files: PemFiles, stamp: object) -> _Entry:
+    try:
+        return _Entry(stamp, tuple(_read_ascii(files)), is_validated=False)
+    except OSError:  # a later read reports it
+        return _Entry()
+
+
+def _list_sites(pair: Sequence[str]) -> set[tuple[str, bytes]]:
+    """Return each name of a certificate with the type of its key."""
+    from kubevip_dataplane.server_names import read_identity
+
+    identity = read_identity(pair[0])
+    return {(name, identity.key_type) for name in identity.names or [""]}
 
 
 def pair_up(texts: Sequence[str]) -> list[tuple[str, ...]]:

@@ -22,7 +22,6 @@ from kubevip_dataplane.pem import (
     PLAIN,
     CertificateDirectory,
     key_of,
-    pair_up,
     read_pem,
     split_ciphers,
     stamp_file,
@@ -191,13 +190,12 @@ def _read_named(files: PemFiles, known: _Snapshot) -> _Snapshot:
 class _Directory:
     """Polls a directory of certificates.
 
-    :param inherited: the texts that the previous version of kubevip had. They fill in until the directory is valid.
+    :param inherited: the texts that the previous version of kubevip had. They fill in for invalid files.
     """
 
     def __init__(self, path: str, ciphers: str | None, inherited: list[str], *, is_automatic: bool) -> None:
         self._path = path
-        self._reader = CertificateDirectory(path, ciphers)
-        self._inherited = inherited
+        self._reader = CertificateDirectory(path, ciphers, inherited)
         self._is_automatic = is_automatic
         self._stamp: object = None
         self._read_again_at = 0.0
@@ -219,11 +217,6 @@ class _Directory:
         if self._is_automatic and not os.path.isdir(self._path):  # there is no certificate yet
             texts = []
             error = None
-        if error is None and self._reader.is_validated:
-            self._inherited = []
-        if self._inherited:
-            found = set(pair_up(texts))
-            texts += [text for pair in pair_up(self._inherited) if pair not in found for text in pair]
         self._texts = texts
         self._problem = "" if error is None else f"{error.filename} cannot be used ({error.strerror})"
 

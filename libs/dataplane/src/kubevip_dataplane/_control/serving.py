@@ -88,6 +88,7 @@ class ServedListener:
         self._requests = Sums(add_encoded_requests)
         self._route_requests = Sums(add_encoded_requests)
         self._open_in: dict[int, dict[str, Message]] = {}  # by worker: the backends that it has
+        self._lacks_files: set[int] = set()  # the workers that get the current options when they have the files
         self._is_leaving = False
         self._waits_for_resets = True
         self._log_level = logging.INFO
@@ -124,7 +125,7 @@ class ServedListener:
 
     def opening(self, index: int) -> tuple[Message, socket.socket] | None:
         """Return the message and socket that open this listener in worker `index`; None if not ready, or closing."""
-        if self._is_leaving or not self._setup.is_ready:
+        if self._is_leaving or not self._setup.is_ready or not self._offer_files(index):
             return None
         self._open_in[index] = self._setup.wire_backends()
         backends = [*self._open_in[index].values()]
@@ -182,20 +183,38 @@ class ServedListener:
 
     def send_options(self) -> None:
         """Give the workers the new options, together with the backends."""
-        if not self._open_in:  # the listener has waited for its files, or has no worker at the moment
-            self._pool.admit(self)
-            self._report()
-            return
-        backends = self._setup.wire_backends()
-        for index in self._open_in:
-            self._open_in[index] = backends
-            self._send(index, {"do": "edit", "options": self._setup.options, "backends": [*backends.values()]})
+        for index in range(len(self._pool.workers)):
+            self._send_options_to(index)
         self.send_backends()
+
+    def _send_options_to(self, index: int) -> None:
+        if index not in self._open_in:  # the listener has waited for its files, or has no worker at the moment
+            opening = self.opening(index)
+            if opening is not None:
+                self._pool.workers[index].send(opening[0], opening[1:])
+        elif self._offer_files(index):
+            self._open_in[index] = self._setup.wire_backends()
+            backends = [*self._open_in[index].values()]
+            self._send(index, {"do": "edit", "options": self._setup.options, "backends": backends})
+
+    def _offer_files(self, index: int) -> bool:
+        """Return whether a worker has the files of the options. Only this listener waits for them."""
+        if self._pool.workers[index].offer_files(self._setup.options["pem"]):
+            self._lacks_files.discard(index)
+            return True
+        self._lacks_files.add(index)
+        return False
+
+    def _resume_with_files(self, index: int) -> None:
+        if index in self._lacks_files:
+            self._send_options_to(index)
 
     def send_backends(self) -> None:
         """Give the workers the backends that have changed, or whose states have."""
         backends = self._setup.wire_backends()
         for index, before in self._open_in.items():
+            if index in self._lacks_files:  # the backends belong to options that it has yet to get
+                continue
             self._open_in[index] = backends
             update = encode_update(before, backends)
             if update is not None:
@@ -268,6 +287,7 @@ class ServedListener:
         self._setup.set_user(self)
         self._pool.admit(self)
         self._pool.on_failure[self] = self._report
+        self._pool.on_files_sent[self] = self._resume_with_files
         self._pool.predecessors.follow(self._listener, self._report)
         self._report()
         logger.log(
@@ -286,6 +306,7 @@ class ServedListener:
         """
         stop_listening(self._sockets)
         self._is_leaving = True
+        self._pool.on_files_sent.pop(self, None)
         if self._setup.user is self:
             self._setup.set_user(None)
         try:

@@ -131,7 +131,7 @@ class Session:
                 else:
                     self._show_progress()
                     self._run_command(message)
-            if messages and messages[-1]["do"] == "file" and not messages[-1]["isLast"]:
+            if any(it["do"] == "file" and not it["isLast"] for it in messages):
                 return  # the other parts may take seconds, in which clients have to be served
 
     def _show_progress(self) -> None:

@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING
 
 from anyio import Event, wait_readable, wait_writable
 
-from kubevip_dataplane._file_transfer import FileSender
+from kubevip_dataplane._file_transfer import PART_BYTES, FileSender
 from kubevip_dataplane._messages import Decoder, encode
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterator, Sequence
+    from collections.abc import Callable, Collection, Sequence
 
     from kubevip_dataplane._messages import Message
     from kubevip_dataplane.pem import Contents
@@ -40,18 +40,19 @@ class Link:
     """
 
     def __init__(self, channel: socket.socket, rest: bytes = b"") -> None:
+        self.on_files_sent: Callable[[], None] = lambda: None
+        """Called when the worker has got some of the files that `offer_files` was given."""
         self._channel = channel
         self._decoder = Decoder(rest)
         self._files = FileSender()
-        # Each message with copies of its descriptors. The messages of files are encoded only when it is their turn.
-        self._unsent: deque[tuple[memoryview, tuple[int, ...]] | Iterator[Message]] = deque()
+        self._unsent: deque[tuple[memoryview, tuple[int, ...]]] = deque()  # each message with copies of its descriptors
         self._unsent_bytes = 0
         self._wake = Event()
         self._is_closed = False
 
     @property
     def is_idle(self) -> bool:
-        """Whether no message waits to be sent."""
+        """Whether no message waits to be sent. The rest of a file does not count, because no command relies on it."""
         return not self._unsent
 
     @property
@@ -64,15 +65,18 @@ class Link:
         return self._channel.fileno()
 
     def send(self, message: Message, sockets: Sequence[socket.socket] = ()) -> None:
-        """Send `message` with `sockets`, which the caller may close afterwards; never blocks."""
+        """Send `message` with `sockets`, which the caller may close afterwards; never blocks.
+
+        The worker has to have the files in the message's options; see `offer_files`.
+        """
         if self._is_closed:
             return
         contents = message.get("options", {}).get("pem")
         if contents:
-            self.send_files(contents)
             message = message | {"options": message["options"] | {"pem": list(contents)}}
-        data = memoryview(encode(message))
-        fds = tuple(opened.fileno() for opened in sockets)
+        self._send_encoded(memoryview(encode(message)), tuple(opened.fileno() for opened in sockets))
+
+    def _send_encoded(self, data: memoryview, fds: tuple[int, ...]) -> None:
         if not self._unsent:
             sent = self._try_send(data, fds)
             if sent == len(data):
@@ -86,12 +90,12 @@ class Link:
         if self._unsent_bytes > MAX_UNSENT_BYTES:
             self.shut()  # the worker does not read; `receive` returns now, and the pool replaces the worker
 
-    def send_files(self, contents: Contents) -> None:
-        """Send the texts that the worker lacks; never blocks."""
-        messages = self._files.update(contents)
-        if messages is not None and not self._is_closed:
-            self._unsent.append(messages)
+    def offer_files(self, contents: Contents) -> bool:
+        """Return whether the worker has `contents`. If not, send them while no other message waits; never blocks."""
+        has_all = self._files.offer(contents)
+        if not has_all:
             self._wake.set()
+        return has_all
 
     def keep_files(self, keys: Collection[str]) -> None:
         """Let the worker forget all other files."""
@@ -111,17 +115,14 @@ class Link:
             return len(data)  # the worker is gone: `receive` finds out
 
     async def flush(self) -> None:
-        """Send the messages that could not be sent at once; runs until cancelled."""
+        """Send the messages that could not be sent at once, and the files; runs until cancelled."""
         while True:
-            while self._unsent:
-                await wait_writable(self._channel)
-                first = self._unsent[0]
-                if isinstance(first, tuple):
-                    self._send_first(*first)
-                else:
-                    self._encode_next(first)
-            self._wake = Event()
-            await self._wake.wait()
+            await wait_writable(self._channel)
+            if self._unsent:
+                self._send_first(*self._unsent[0])
+            elif not self._send_parts():
+                self._wake = Event()
+                await self._wake.wait()
 
     def _send_first(self, data: memoryview, fds: tuple[int, ...]) -> None:
         sent = self._try_send(data, fds)
@@ -132,14 +133,18 @@ class Link:
             if sent == len(data):
                 self._unsent.popleft()
 
-    def _encode_next(self, messages: Iterator[Message]) -> None:
-        message = next(messages, None)
-        if message is None:
-            self._unsent.popleft()
-            return
-        data = memoryview(encode(message))
-        self._unsent.appendleft((data, ()))
-        self._unsent_bytes += len(data)
+    def _send_parts(self) -> bool:
+        """Send so little of the files that the next command waits only milliseconds. Return whether there were any."""
+        size = 0
+        has_completed = False
+        while size < PART_BYTES // 2 and (part := self._files.take_part()) is not None:
+            data = encode(part)
+            self._send_encoded(memoryview(data), ())
+            size += len(data)
+            has_completed |= part["isLast"]
+        if has_completed:
+            self.on_files_sent()
+        return size > 0
 
     async def receive(self, on_message: Callable[[Message], None]) -> None:
         """Give each message to `on_message`; return when the worker closed its end.
@@ -172,9 +177,8 @@ class Link:
         """Close the connection: the worker resets its clients and ends."""
         if not self._is_closed:
             self._is_closed = True
-            for entry in self._unsent:
-                if isinstance(entry, tuple):
-                    _close(entry[1])
+            for _, fds in self._unsent:
+                _close(fds)
             self._unsent.clear()
             self._channel.close()
 

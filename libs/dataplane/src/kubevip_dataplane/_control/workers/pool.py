@@ -115,6 +115,10 @@ class Worker:
         if self.link is not None:
             self.link.send(message, sockets)
 
+    def offer_files(self, contents: Contents) -> bool:
+        """Return whether a command may name these files. If not, the pool's `on_files_sent` are called later."""
+        return self.link is None or self.link.offer_files(contents)
+
     def kill(self, why: str = "it did not complete a command in time") -> None:
         """Kill the process, which ends all its connections. A new process replaces it."""
         if self._process is not None:
@@ -167,6 +171,7 @@ class Worker:
         except OSError as error:
             return f"cannot be started: {error.strerror or error}"
         self.link = Link(self._process.channel)
+        self.link.on_files_sent = self._note_files_sent
         self._liveness = Liveness()
         self._why_killed = ""
         logger.info("worker started index=%d pid=%d", self._index, self._process.pid)
@@ -174,8 +179,13 @@ class Worker:
             opening = hosted.opening(self._index)
             if opening is not None:
                 self.link.send(opening[0], opening[1:])
-        self.link.send_files(self._pool.preloaded)
+        self.offer_files(self._pool.preloaded)
         return ""
+
+    def _note_files_sent(self) -> None:
+        for callback in tuple(self._pool.on_files_sent.values()):
+            callback(self._index)
+        self.offer_files(self._pool.preloaded)  # they may have changed during the transfer
 
     async def _serve_process(self, process: WorkerProcess, link: Link) -> str:
         """Serve a process until it has ended; return the reason."""
@@ -261,6 +271,8 @@ class WorkerPool:
         self.files.on_dropped = self._forget_unused_files
         self.preloaded: Contents = {}
         """The content that all workers get in advance, so that a failover does not wait for it."""
+        self.on_files_sent: dict[object, Callable[[int], None]] = {}
+        """The functions to call with the index of a worker that has got more files, by their owners."""
         self.workers = tuple(Worker(self, index) for index in range(count))
         self.hosted: dict[str, HostedListener] = {}
         """The served listeners by id, in the order in which they came."""
@@ -289,8 +301,7 @@ class WorkerPool:
         """Give the workers the content of some files, for as long as `files` follows them."""
         self.preloaded.update(contents)
         for worker in self.workers:
-            if worker.link is not None:
-                worker.link.send_files(contents)
+            worker.offer_files(contents)
 
     def _forget_unused_files(self) -> None:
         used = self.files.contents()

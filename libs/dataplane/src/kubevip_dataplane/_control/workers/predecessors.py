@@ -136,7 +136,7 @@ class Predecessors:
                 "relieved": [numbers[index] for index in old.open_in & old.draining],
             }
             for (address, port), old in self._listeners
-            if old.open_in
+            if old.open_in or old.sockets
         ]
         return [(it.pid, it.link) for it in self._workers.values()], listeners
 
@@ -280,7 +280,8 @@ class Predecessors:
                 self._changed_endpoints.add(endpoint)
                 if not old.open_in:
                     old.closed.set()
-                    self._listeners.remove((endpoint, old))
+                    if not old.sockets:  # a listener that still waited for its files has sockets, but no worker
+                        self._listeners.remove((endpoint, old))
 
 
 def _endpoint(listener: Listener) -> Endpoint:
