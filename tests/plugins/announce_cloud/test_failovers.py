@@ -271,7 +271,9 @@ def test_address_of_a_service_moves_in_the_cloud(tmp_path):
         site.fitness = 25  # no node has the address's subnet
         site.start_all(virtualIPs=[], sources={"k8s": {"mode": "services", **source}})
         kubectl.create(NAMESPACES, "", {"metadata": {"name": "shop"}})
-        kubectl.create(SERVICES, "shop", service("web", ("http", 80), type="LoadBalancer", loadBalancerIP=site.vip))
+        web = service("web", ("http", 80), type="LoadBalancer", loadBalancerIP=site.vip)
+        web["spec"]["ports"].append({"name": "echo", "port": 7, "protocol": "UDP"})  # the filter closes other ports
+        kubectl.create(SERVICES, "shop", web)
         cut(site)
         holder, other = site.wait_until_calm()
         assert kubectl.ingress("web")[0]["ip"] == site.vip

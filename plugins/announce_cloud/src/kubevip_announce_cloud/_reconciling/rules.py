@@ -55,8 +55,9 @@ FIRST_PENALTY_SECONDS = 30.0
 MAX_PENALTY_SECONDS = 600.0
 
 #: The `Health.shortfall` of a node that has only an old answer "here". Of two such nodes, the holder keeps the group.
-_GUESSING_HOLDER_SHORTFALL = 0.25
-_GUESSING_STANDBY_SHORTFALL = 0.5
+#: Both are small enough to beat "elsewhere" also at a halved fitness, as with a Service's address outside the subnet.
+_GUESSING_HOLDER_SHORTFALL = 0.125
+_GUESSING_STANDBY_SHORTFALL = 0.375
 #: How long a guessing standby is as fit as a guessing holder when `kubevip move` has named it.
 _MOVE_SECONDS = 30.0
 #: How long a standby stays fit without an answer, in the first read after its start or its tenure.
