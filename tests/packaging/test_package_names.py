@@ -41,12 +41,14 @@ def test_file_name_lists_the_extras_beyond_the_default(extras, suffix, build):
     ]
 
 
-def test_build_replaces_only_packages_with_the_same_extras(build, tmp_path):
-    for name in ("kubevip_0.1.0_amd64.deb", "kubevip_0.1.0+envoy_amd64.deb"):
+def test_build_leaves_one_package_of_a_format_for_each_cpu(build, tmp_path):
+    """The manual's commands name that package by a pattern."""
+    kept = {"kubevip_0.1.0+aws_arm64.deb", "kubevip-0.1.0.x86_64.rpm", "kubevip-0.1.0.tar.gz"}
+    for name in ("kubevip_0.1.0_amd64.deb", "kubevip_0.1.0+envoy_amd64.deb", *kept):
         (tmp_path / name).touch()
-    built = {name for extras in ("aws,envoy", "envoy", "") for name in build(extras)}
-    assert len(built) == 6
-    assert {it.name for it in tmp_path.iterdir()} == built
+    for extras in ("", "envoy", "aws,envoy", ""):
+        built = build(extras)
+        assert {it.name for it in tmp_path.iterdir()} == {*built, *kept}
 
 
 def test_build_refuses_an_unknown_extra(build):

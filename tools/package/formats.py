@@ -185,10 +185,9 @@ class Formats:
         return f"#!/bin/sh\n{functions}\n{(FILES / name).read_text()}"
 
     def _make_room(self, name: str) -> Path:
-        """Remove the packages that differ only in their version, and return the path for the new one."""
-        for older in self._out.glob(name.replace(VERSION, "*")):
-            if older.name.count("+") == name.count("+"):  # the pattern also matches further extras
-                older.unlink()
+        """Remove the packages that differ only in their version or extras, and return the path for the new one."""
+        for older in self._out.glob(name.replace(self._variant, "*")):
+            older.unlink()
         return self._out / name
 
 
