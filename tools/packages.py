@@ -1,7 +1,8 @@
 """Build the packages that bring their own Python, from kubevip's wheels.
 
-It runs on Debian or Ubuntu, without root, and bundles the Python of one suite of Debian. DEBIAN_SUITE and DEBIAN_MIRROR
-name another suite and mirror. DEBFULLNAME and DEBEMAIL name the maintainer, and COMPRESSION is gzip's level.
+It runs on Debian or Ubuntu, without root, and bundles the Python of one suite of Debian. DEBIAN_SUITE, DEBIAN_MIRROR
+and DEBIAN_KEYRING name another suite, mirror and keyring. DEBFULLNAME and DEBEMAIL name the maintainer, and COMPRESSION
+is gzip's level.
 """
 
 import argparse
@@ -9,10 +10,9 @@ import os
 import shutil
 import subprocess
 import sys
-import tempfile
 from pathlib import Path
 
-from package.debian import MachineApt, SuiteApt
+from package.debian import MachineApt, SuiteApt, make_work_directory
 from package.formats import Formats, write_shared_files
 from package.runtime import Runtime
 from package.wheels import install_foreign, install_native, parse_extras, unpack_runtime
@@ -64,9 +64,9 @@ def main() -> None:
     if not shutil.which("apt-get"):
         sys.exit("the packages are built on Debian or Ubuntu; elsewhere use a container of Debian, or `make wheels`")
     os.umask(0o022)
-    with tempfile.TemporaryDirectory() as work:
+    with make_work_directory(given.directory) as work:
         try:
-            build_packages(given, Path(work).resolve())
+            build_packages(given, work)
         except subprocess.CalledProcessError as error:
             sys.exit(f"{error.cmd[0]} failed with status {error.returncode}, for the reason above")
 

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import argparse
 import os
+import shlex
 import shutil
 import subprocess
 import sys
-import tempfile
 from pathlib import Path
 
-from package.debian import MachineApt, SuiteApt
+from package.debian import MachineApt, SuiteApt, make_work_directory
 from package.runtime import VERSION, Runtime
 
 
@@ -25,7 +25,7 @@ def unpack_python(given: argparse.Namespace, work: Path) -> None:
     machine = MachineApt(work / "apt-machine")
     patchelf = machine.provide_program("patchelf", "patchelf")
     apt = SuiteApt(given.architecture or machine.architecture, work / "apt", machine)
-    more_packages = [f"python{given.version}-venv", f"libpython{given.version}-dev"]
+    more_packages = [f"python{given.version}-venv", f"libpython{given.version}-dev", "libffi-dev"]
     runtime = Runtime(apt, work / "python", patchelf, given.version, more_packages)
     runtime.write_interpreter(runtime.directory, prefix)
     add_development_files(runtime, prefix)
@@ -45,10 +45,17 @@ def add_development_files(runtime: Runtime, prefix: Path) -> None:
     # Debian's pyconfig.h only includes that of the architecture, which a compiler would look for in /usr/include.
     (configuration,) = runtime.root.glob(f"usr/include/*/{name}/pyconfig.h")
     shutil.copy(configuration, runtime.directory / headers)
+    # pip has to compile cffi on 32-bit ARM, where few machines have libffi-dev.
+    for header in runtime.root.glob("usr/include/*/ffi*.h"):
+        shutil.copy(header, runtime.directory / headers)
+    (libffi,) = runtime.directory.glob("lib/libffi.so.*")
+    libffi.with_name("libffi.so").symlink_to(libffi.name)
+    library_option = " -L" + shlex.quote(str(prefix / "lib"))
     places = {"INCLUDEPY": headers, "CONFINCLUDEPY": headers, "WHEEL_PKG_DIR": wheels}
     variables = {variable: str(prefix / path) for variable, path in places.items()}
+    changes = f"build_time_vars.update({variables!a})\nbuild_time_vars['LDSHARED'] += {library_option!a}\n"
     for module in runtime.directory.glob(f"lib/{name}/_sysconfigdata*.py"):
-        module.write_text(f"{module.read_text()}\nbuild_time_vars.update({variables!a})\n")
+        module.write_text(f"{module.read_text()}\n{changes}")
     for command in ("python3", name):
         (runtime.directory / "bin" / command).symlink_to("python")
 
@@ -64,9 +71,9 @@ def main() -> None:
     if given.directory.exists():
         sys.exit(f"{given.directory} exists; remove it, and try again")
     os.umask(0o022)
-    with tempfile.TemporaryDirectory() as work:
+    with make_work_directory(given.directory.parent) as work:
         try:
-            unpack_python(given, Path(work).resolve())
+            unpack_python(given, work)
         except subprocess.CalledProcessError as error:
             sys.exit(f"{error.cmd[0]} failed with status {error.returncode}, for the reason above")
 

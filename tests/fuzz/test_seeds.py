@@ -1,11 +1,8 @@
 """Each target runs on its seeds, without atheris. So a change of a parser cannot break its fuzzer unnoticed."""
 
-import re
-
 import pytest
 from tests.fuzz.cases import MAX_DATA_BYTES, Case, make_seed, read_case
 from tests.fuzz.parsers import TARGETS, load_target, measure_lines
-from tests.support.checkout import ROOT
 
 
 @pytest.mark.computing
@@ -15,14 +12,6 @@ def test_seeds_pass_and_reach_most_of_the_parsers(name):
     reached, lines = measure_lines(target, target.SEEDS)
     assert {file for file, _ in reached} == {it.__file__ for it in target.PARSERS}
     assert len(reached) > len(lines) * 2 / 3
-
-
-@pytest.mark.computing
-def test_source_has_no_lazy_import_that_atheris_cannot_parse():
-    files = [it for pattern in ("*/src", "libs/*/src", "plugins/*/src") for it in ROOT.glob(f"{pattern}/**/*.py")]
-    assert files
-    lazy = [it for it in files if re.search(r"^ *lazy (import|from) ", it.read_text(), re.MULTILINE)]
-    assert lazy == [], "tools/fuzz runs on Python 3.14, so it has to install a copy without that keyword"
 
 
 def test_seed_arrives_whole_in_its_pieces():

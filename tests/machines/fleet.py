@@ -161,12 +161,6 @@ def copy_last_release(directory):
     return directory
 
 
-def find_mirror() -> str:
-    """Return the address from which this machine gets Debian's packages."""
-    command = ["apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian"]
-    return subprocess.run(command, capture_output=True, text=True, check=True).stdout.split()[0]
-
-
 def only(folder, pattern: str):
     (file,) = folder.glob(pattern)
     return file

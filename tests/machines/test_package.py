@@ -27,8 +27,12 @@ def builds(fleet, node):
     return [it.partition("-")[0] for it in fleet.sh(node, "ls /usr/lib/kubevip").split() if it[0].isdigit()]
 
 
+def read_python_version(fleet, node):
+    return fleet.sh(node, f"$({KEEPER_PYTHON}) -V")
+
+
 def wait_for_python(fleet, node, version):
-    eventually(lambda: f"Python {version}." in fleet.sh(node, f"$({KEEPER_PYTHON}) -V"), f"a keeper on {version}")
+    eventually(lambda: version in read_python_version(fleet, node), f"a keeper on {version}")
 
 
 def test_lintian_accepts_the_package(package):
@@ -131,13 +135,14 @@ def test_package_replaces_the_released_one_under_a_client(fleet, released_packag
     for node in NODES:
         fleet.sh(node, "cat >>/etc/kubevip/config.yaml", BALANCER)
     fleet.move_to("n1")
+    released_python = read_python_version(fleet, "n1")  # that of the system that has built the package
     with fleet.under_a_client():
         for node in NODES:
             assert "NOT upgraded" not in install(fleet, node, package)
             assert (fleet.status(node)["version"], fleet.holders()) == (__version__, ["n1"])
-        wait_for_python(fleet, "n1", "3.15")
+        wait_for_python(fleet, "n1", "Python 3.15.")
         assert "NOT upgraded" not in install(fleet, "n1", released_package)
-        wait_for_python(fleet, "n1", "3.11")
+        wait_for_python(fleet, "n1", released_python)
         assert fleet.status("n1")["version"] != __version__
         assert fleet.holders() == ["n1"]
     for node in NODES:

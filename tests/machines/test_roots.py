@@ -1,11 +1,13 @@
 """The packages in root file systems of other releases, which have no Python, and those for ARM under qemu-user."""
 
+import runpy
 import subprocess
 
 import pytest
-from tests.machines.fleet import LATER, build_packages, find_mirror, only
+from tests.machines.fleet import LATER, build_packages, only
 from tests.machines.machines import documented
 from tests.support.builds import run
+from tests.support.checkout import ROOT
 from tests.support.root_file_system import EMULATORS, fail_over
 
 from kubevip import __version__
@@ -45,7 +47,8 @@ while pgrep supervise >/dev/null; do sleep 1; done # it gives up
 
 def make_root(folder, release, *options):
     command = ["mmdebstrap", "--quiet", "--variant=essential", "--dpkgopt=force-unsafe-io", *options]
-    subprocess.run(["unshare", "--mount", *command, release, folder, find_mirror()], check=True)
+    apt = runpy.run_path(str(ROOT / "tools/package/debian.py"))["MachineApt"](folder.with_name("apt"))
+    subprocess.run(["unshare", "--mount", *command, release, folder, apt.list_debian_mirrors()[0]], check=True)
     return folder
 
 

@@ -5,6 +5,8 @@ import importlib
 import os
 import shutil
 import subprocess
+import tempfile
+from types import SimpleNamespace
 
 import pytest
 from tests.support.checkout import ROOT
@@ -13,7 +15,10 @@ from kubevip.testing import free_port
 
 pytestmark = [pytest.mark.process, pytest.mark.skipif(not shutil.which("apt-get"), reason="needs Debian's apt-get")]
 
-CONTROL = "Package: sample\nVersion: 1\nArchitecture: all\nMaintainer: nobody\nDescription: sample\n"
+CONTROL = (
+    "Package: sample\nVersion: 1\nArchitecture: all\nMaintainer: nobody\nDescription: sample\n"
+    "Provides: debian-archive-keyring, python-apt-common\n"
+)
 EXPIRED = "Valid-Until: Wed, 08 Jan 2020 00:00:00 UTC\n"
 
 
@@ -36,12 +41,17 @@ def gpg(tmp_path_factory):
 
 @pytest.fixture
 def make_mirror(gpg, tmp_path):
-    """Makes a repository that has the package `sample` in one suite, and returns its URI."""
+    """Makes a repository that has the package `sample` in one suite, and returns its URI.
 
-    def make(name, suite="sid", signer="debian", fields=""):
+    The files in `moved` leave the machine, and that package has them instead.
+    """
+
+    def make(name, suite="sid", signer="debian", fields="", label="Debian", moved=()):
         mirror = tmp_path / name
         (mirror / "sample/DEBIAN").mkdir(parents=True)
         (mirror / "sample/DEBIAN/control").write_text(CONTROL)
+        for file in moved:
+            os.renames(file, mirror / "sample" / file.relative_to("/"))
         subprocess.run(["dpkg-deb", "--build", mirror / "sample"], check=True)
         package = (mirror / "sample.deb").read_bytes()
         index = f"{CONTROL}Filename: sample.deb\nSize: {len(package)}\nSHA256: {hashlib.sha256(package).hexdigest()}\n"
@@ -49,7 +59,7 @@ def make_mirror(gpg, tmp_path):
         (lists / "main/binary-all").mkdir(parents=True)
         (lists / "main/binary-all/Packages").write_text(index)
         release = (
-            f"Label: Debian\nSuite: {suite}\nDate: Wed, 01 Jan 2020 00:00:00 UTC\n{fields}Components: main\n"
+            f"Label: {label}\nSuite: {suite}\nDate: Wed, 01 Jan 2020 00:00:00 UTC\n{fields}Components: main\n"
             f"Architectures: all\nSHA256:\n {hashlib.sha256(index.encode()).hexdigest()} {len(index)} "
             "main/binary-all/Packages\n"
         )
@@ -67,8 +77,8 @@ def debian(tmp_path, monkeypatch):
     """The build's module, on a machine that has no source yet, prefers its own release, and verifies nothing."""
     monkeypatch.syspath_prepend(ROOT / "tools")
     monkeypatch.setenv("APT_CONFIG", str(tmp_path / "settings"))
-    monkeypatch.delenv("DEBIAN_MIRROR", raising=False)
-    monkeypatch.delenv("DEBIAN_SUITE", raising=False)
+    for name in ("DEBIAN_MIRROR", "DEBIAN_SUITE", "DEBIAN_KEYRING"):
+        monkeypatch.delenv(name, raising=False)
     (tmp_path / "state/lists/partial").mkdir(parents=True)
     (tmp_path / "settings").write_text(
         f'Dir::Etc "{tmp_path}"; Dir::State "{tmp_path}/state"; Dir::Cache "{tmp_path}/state";\n'
@@ -104,13 +114,19 @@ def test_build_names_a_dead_source_and_continues(kind, debian, make_mirror, tmp_
     assert dead in capfd.readouterr().err
 
 
-def test_build_uses_the_public_mirror_outside_of_debian(unpack, make_mirror):
+def test_build_on_ubuntu_downloads_debians_keys_and_address(debian, unpack, make_mirror, tmp_path):
+    ubuntu = make_mirror("ubuntu", "stable", label="Ubuntu", moved=(debian.KEYRING, debian.TEMPLATE))
+    use_sources(tmp_path, f"{ubuntu} stable")
     make_mirror("public/debian")
     assert unpack() == ["sample"]
 
 
-def test_build_prefers_the_mirror_of_the_machine(unpack, make_mirror, tmp_path):
+@pytest.mark.parametrize("has_lists", [True, False])
+def test_build_prefers_the_mirror_of_the_machine(has_lists, unpack, make_mirror, tmp_path):
+    """The images of containers come without apt's lists."""
     use_sources(tmp_path, f"{make_mirror('own')} sid")
+    if not has_lists:
+        shutil.rmtree(tmp_path / "state/lists")
     assert unpack() == ["sample"]
 
 
@@ -133,3 +149,28 @@ def test_build_refuses_a_named_mirror_that_it_cannot_verify(fault, unpack, make_
     monkeypatch.setenv("DEBIAN_MIRROR", make_mirror("named", **fault))
     with pytest.raises(SystemExit, match="DEBIAN_MIRROR"):
         unpack()
+
+
+def test_build_takes_newer_keys_from_a_named_keyring(unpack, make_mirror, gpg, tmp_path, monkeypatch):
+    """Debian stops signing with the keys that an old release knows."""
+    make_mirror("public/debian", signer="stranger")
+    (tmp_path / "newer keys.gpg").write_bytes(gpg("--export", "stranger"))
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("DEBIAN_KEYRING", "newer keys.gpg")
+    assert unpack() == ["sample"]
+
+
+def test_build_refuses_a_keyring_that_does_not_exist(unpack, monkeypatch):
+    monkeypatch.setenv("DEBIAN_KEYRING", "missing.gpg")
+    with pytest.raises(SystemExit, match=r"DEBIAN_KEYRING: .*missing\.gpg"):
+        unpack()
+
+
+@pytest.mark.parametrize(("flags", "parent"), [(0, "tmp"), (os.ST_NOEXEC, "build")])
+def test_build_works_where_programs_may_run(flags, parent, debian, tmp_path, monkeypatch):
+    (tmp_path / "tmp").mkdir()
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "tmp"))
+    monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_flag=flags))
+    with debian.make_work_directory(tmp_path / "build") as work:
+        assert work.parent == tmp_path / parent
+    assert not work.exists()

@@ -3,6 +3,7 @@
 import ast
 import re
 import runpy
+import shlex
 import shutil
 import subprocess
 import sys
@@ -11,6 +12,7 @@ import tomllib
 import pytest
 from tests.support.builds import copy_checkout, run
 from tests.support.checkout import PARTS, ROOT
+from tests.support.older_syntax import convert
 
 VERSION = (ROOT / ".python-version").read_text().strip()
 
@@ -23,10 +25,13 @@ ON_OLDER_PYTHONS = {
     "tools/project.py": (3, 9),
     "tools/machines/agent.py": (3, 9),
     "core/src/kubevip/_version.py": (3, 9),
+    "tests/fuzz/newer_builtins.py": (3, 14),
 }
 
 EXTENSION = """
 #include <Python.h>
+#include <ffi.h>
+void *type = &ffi_type_sint;
 static PyModuleDef module = {PyModuleDef_HEAD_INIT, "sample"};
 PyMODINIT_FUNC PyInit_sample(void) { return PyModuleDef_Init(&module); }
 """
@@ -45,7 +50,9 @@ def test_all_files_name_the_same_python():
 
 @pytest.mark.parametrize("path", ON_OLDER_PYTHONS)
 def test_script_for_an_older_python_keeps_its_syntax(path):
-    assert ast.parse((ROOT / path).read_text(), feature_version=ON_OLDER_PYTHONS[path]).body
+    source = (ROOT / path).read_text()
+    assert ast.parse(source, feature_version=ON_OLDER_PYTHONS[path]).body
+    assert convert(source) == source  # `feature_version` lets the syntax of 3.15 pass
 
 
 def make_old_python(path):
@@ -84,22 +91,61 @@ def test_install_looks_on_path_when_its_own_python_is_older(tmp_path, monkeypatc
         find_python()
 
 
-@pytest.mark.process
-def test_set_up_without_apt_names_a_way_to_get_python(tmp_path):
+@pytest.fixture
+def find_python(tmp_path):
+    """Runs a copy of tools/find-python, on a machine that has Python 3.11 and no apt."""
     (tmp_path / "tools").mkdir()
-    shutil.copy(ROOT / "tools/find-python", tmp_path / "tools")
+    script = shutil.copy(ROOT / "tools/find-python", tmp_path / "tools")
     path = make_old_python(tmp_path / "bin/python3").parent
-    (path / "dirname").symlink_to(shutil.which("dirname"))
-    command = [tmp_path / "tools/find-python", VERSION]
-    done = subprocess.run(command, env={"PATH": str(path)}, capture_output=True, text=True, check=False)
+    for name in ("dirname", "rm"):
+        (path / name).symlink_to(shutil.which(name))
+
+    def find(wanted, **variables):
+        variables["PATH"] = str(path)
+        return subprocess.run([script, wanted], env=variables, capture_output=True, text=True, check=False)
+
+    return find
+
+
+@pytest.mark.process
+def test_set_up_without_apt_names_a_way_to_get_python(find_python):
+    done = find_python(f"{VERSION}+")
     assert (done.returncode, done.stdout) == (1, "")
     assert done.stderr.endswith(f"uv python install {VERSION}\n")
+
+
+@pytest.mark.process
+def test_search_takes_a_later_python_only_when_asked(find_python, tmp_path):
+    assert find_python("3.10+").stdout == f"{tmp_path}/bin/python3\n"
+    assert find_python("3.10").returncode == 1
+
+
+@pytest.mark.process
+def test_search_skips_a_named_python_of_another_version(find_python, tmp_path):
+    """`PYTHON=... make check-release` also starts the fuzzers, which need an older one."""
+    assert find_python(VERSION, PYTHON=sys.executable).stdout == f"{sys.executable}\n"
+    assert find_python("3.11", PYTHON=sys.executable).stdout == f"{tmp_path}/bin/python3\n"
+
+
+@pytest.mark.process
+def test_set_up_explains_an_unpacked_python_that_does_not_run(find_python, tmp_path):
+    """As on a Raspberry Pi 1, whose CPU is older than Debian's armhf."""
+    if not shutil.which("/usr/bin/python3"):
+        pytest.skip("this needs Debian's python3")
+    for name in ("bin/apt-get", "tools/unpack_python.py"):
+        (tmp_path / name).symlink_to(shutil.which("true"))
+    done = find_python(VERSION)
+    assert (done.returncode, done.stdout) == (1, "")
+    assert "does not run on this machine" in done.stderr
 
 
 @pytest.mark.packaging
 @pytest.mark.timeout(700)
 def test_setup_replaces_an_old_environment_without_a_python(offline, tmp_path):
-    """As in a checkout of 0.7.0 on Debian 12 after `git pull`. The new Python also builds extension modules."""
+    """As in a checkout of 0.7.0 on Debian 12 after `git pull`.
+
+    The new Python also builds cffi's module, which has no wheel for 32-bit ARM, without the machine's libffi-dev.
+    """
     if not shutil.which("apt-get") or not shutil.which("cc"):
         pytest.skip("this needs Debian's apt-get, and a C compiler")
     checkout = copy_checkout(tmp_path / "a checkout", "commands", "netfilter")
@@ -110,8 +156,13 @@ def test_setup_replaces_an_old_environment_without_a_python(offline, tmp_path):
 
     python = checkout / ".venv/bin/python"
     assert python.resolve().is_relative_to(checkout / "build")
-    run(python, "-m", "venv", tmp_path / "another")
+    (tmp_path / "link").symlink_to(python.resolve())
+    run(tmp_path / "link", "-m", "venv", tmp_path / "another")
     assert f"(python {VERSION})" in run(tmp_path / "another/bin/pip", "--version").stdout
-    headers = run(python, "-c", "import sysconfig; print(sysconfig.get_config_var('INCLUDEPY'), end='')").stdout
-    run("cc", "-shared", "-fPIC", f"-I{headers}", "-o", tmp_path / "sample.so", "-xc", "-", input=EXTENSION)
+    ask = "import sysconfig; print(*sysconfig.get_config_vars('INCLUDEPY', 'LDSHARED'), sep='\\n')"
+    headers, linker = run(python, "-c", ask).stdout.splitlines()
+    options = (*shlex.split(linker)[1:], "-fPIC", f"-I{headers}", "-H", "-Wl,--trace", "-o", tmp_path / "sample.so")
+    built = run("cc", *options, "-xc", "-", "-lffi", input=EXTENSION)
+    used = [it for it in (built.stdout + built.stderr).splitlines() if it.endswith(("/ffi.h", "/libffi.so"))]
+    assert [str(checkout) in it for it in used] == [True, True]
     run(python, "-c", "import sample, ssl, ctypes, sqlite3", cwd=tmp_path)

@@ -39,7 +39,7 @@ make_debian() { # FOLDER PACKAGES
     mv "$1.new" "$1"
 }
 
-add_python() { # FOLDER: the packages' Python, at the place of the official image's
+add_python() { # FOLDER: the packages' Python, with a link where the official image has its own
     [ -d "$1$PYTHON_HOME" ] || "$CHECKOUT/tools/unpack_python.py" "$1$PYTHON_HOME" --prefix "$PYTHON_HOME"
     ln -sf "$PYTHON_HOME/bin/python" "$1/usr/local/bin/python"
 }

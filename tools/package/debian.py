@@ -10,7 +10,9 @@ import re
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator
+import tempfile
+from collections.abc import Generator, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -66,6 +68,17 @@ def run(*command: str | Path, env: dict[str, str] | None = None) -> str:
     return subprocess.run(command, env=env, stdout=subprocess.PIPE, text=True, check=True).stdout
 
 
+@contextmanager
+def make_work_directory(fallback: Path) -> Generator[Path]:
+    """Yield a temporary directory in which programs can run. It is in `fallback` if /tmp is mounted `noexec`."""
+    parent = Path(tempfile.gettempdir())
+    if os.statvfs(parent).f_flag & os.ST_NOEXEC:
+        parent = fallback
+        parent.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=parent) as work:
+        yield Path(work).resolve()
+
+
 class Apt:
     """The packages of one architecture. All its files are in the directory `work`."""
 
@@ -76,15 +89,18 @@ class Apt:
 
     def unpack(self, names: list[str], root: Path, *options: str) -> list[Package]:
         """Unpack packages and their dependencies into `root`."""
-        if not self._work.exists():
-            (self._work / "lists/partial").mkdir(parents=True)
-            (self._work / "archives/partial").mkdir(parents=True)
-            self._download_lists()
+        self._provide_lists()
         archives = self._work / root.name
         (archives / "partial").mkdir(parents=True)
         root.mkdir(parents=True, exist_ok=True)
         run(*self._apt_get, f"-oDir::Cache::archives={archives}", *options, "--download-only", "install", *names)
         return [_unpack_file(it, root) for it in sorted(archives.glob("*.deb"))]
+
+    def _provide_lists(self) -> None:
+        if not self._work.exists():
+            (self._work / "lists/partial").mkdir(parents=True)
+            (self._work / "archives/partial").mkdir(parents=True)
+            self._download_lists()
 
     def _download_lists(self) -> None:
         raise NotImplementedError
@@ -121,13 +137,19 @@ class MachineApt(Apt):
             self.unpack([package], root)
         return root / file.relative_to("/")
 
+    def list_debian_mirrors(self) -> list[str]:
+        """Return the URIs of the sources that are mirrors of Debian. Ubuntu has none."""
+        self._provide_lists()  # the machine's own lists may have been deleted
+        query = ("indextargets", "--format", "$(REPO_URI)", "Created-By: Packages", "Label: Debian")
+        return run(*self._apt_get, *query).split()
+
     def _download_lists(self) -> None:
         if not self._try_update(_SETTINGS):
             print("The build continues without the apt sources that have failed.", file=sys.stderr)
 
 
 class SuiteApt(Apt):
-    """One suite of Debian, with verified signatures. DEBIAN_SUITE and DEBIAN_MIRROR override the defaults."""
+    """One suite of Debian, with verified signatures. DEBIAN_SUITE, DEBIAN_MIRROR and DEBIAN_KEYRING can be set."""
 
     def __init__(self, architecture: str, work: Path, machine: MachineApt) -> None:
         super().__init__(architecture, work)
@@ -135,7 +157,7 @@ class SuiteApt(Apt):
 
     def _download_lists(self) -> None:
         suite = os.getenv("DEBIAN_SUITE") or SUITE
-        keyring = self._machine.provide_file(KEYRING, "debian-archive-keyring")
+        keyring = self._find_keyring()
         for number, mirror in enumerate(self._list_mirrors()):
             if number:
                 print(f"This machine's mirror has failed, so the build tries {mirror}.", file=sys.stderr)
@@ -147,16 +169,26 @@ class SuiteApt(Apt):
                 return
         sys.exit(
             f"apt cannot download and verify Debian's {suite} for {self.architecture}, for the reason above; "
-            "try again, or name another mirror in DEBIAN_MIRROR"
+            "try again, or name another mirror in DEBIAN_MIRROR. "
+            "If a key is missing, name a newer debian-archive-keyring.gpg in DEBIAN_KEYRING."
         )
+
+    def _find_keyring(self) -> Path:
+        chosen = os.getenv("DEBIAN_KEYRING")
+        if not chosen:
+            return self._machine.provide_file(KEYRING, "debian-archive-keyring")
+        copy = self._work / f"keyring{Path(chosen).suffix}"  # apt needs an absolute path without spaces
+        try:
+            return Path(shutil.copy(chosen, copy))
+        except OSError as error:
+            sys.exit(f"DEBIAN_KEYRING: cannot read {chosen}: {error.strerror}")
 
     def _list_mirrors(self) -> Iterator[str]:
         """Yield the mirrors to try. The machine's own may have only one release, so the public one follows."""
         if chosen := os.getenv("DEBIAN_MIRROR"):
             yield chosen
             return
-        query = ("apt-get", "indextargets", "--format", "$(REPO_URI)", "Created-By: Packages", "Label: Debian")
-        yield from run(*query).split()[:1]
+        yield from self._machine.list_debian_mirrors()[:1]
         template = self._machine.provide_file(TEMPLATE, "python-apt-common").read_text()
         yield from re.findall(r"^BaseURI: (\S+/debian)/?$", template, re.MULTILINE)[:1]
 
