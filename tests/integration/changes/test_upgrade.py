@@ -300,10 +300,14 @@ def test_old_version_goes_on_when_the_new_one_cannot(tmp_path: Path) -> None:
             now = status(subject, "n1")
             seen.append([done.returncode, now["version"], now["groups"][0]["fitness"], now["vips"][0]["is_held"]])
             announcer = tmp_path / "old" / "kubevip_announce_arp" / "_address" / "instance.py"
-            announcer.write_text("import nothing_like_it\n")
+            # With a package, the keeper starts the build that ran before. Here the link has to lead back to it.
+            (tmp_path / "back").symlink_to(tmp_path / "new")
+            going_back = f"import os; os.replace('{tmp_path}/back', '{tmp_path}/current')"
+            announcer.write_text(f"{going_back}\nimport nothing_like_it\n")
             use(tmp_path / "current", tmp_path / "old")
             done = reload(lab, subject, "n1")
             seen.append([done.returncode, "failed while it took over" in done.stderr])
+            eventually(has_failed, "the report of the version that has returned", 40)
         return seen
 
     assert sandbox.call(body) == [

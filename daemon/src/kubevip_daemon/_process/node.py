@@ -249,7 +249,6 @@ class _Node:
             tg.start_soon(core.run)
             tg.start_soon(self._backend_drain.run)
             tg.start_soon(self._watch_start)
-            tg.start_soon(self._upgrades.failure.run)
             tg.start_soon(commands.log_offline_commands, self._options.state_dir, self._started)
             tg.start_soon(self._watch_certificates)
             tg.start_soon(watch_pauses, core.context.pauses, core.observers)
@@ -263,6 +262,7 @@ class _Node:
                 tg.start_soon(update_status_line, core.store.published, self._status_from_thread, self._link.show)
             logger.info("started node=%s instance=%s", core.store.node, self._options.instance)
             await self._upgrades.finish_upgrade()  # a stop waits: only the holder of an address can give it away
+            tg.start_soon(self._upgrades.failure.run)  # not earlier: it deletes the record of a running handover
             await self._stopping.wait()
             signal.alarm(HARD_STOP_SECONDS)  # its default action ends the process, also when the loop is stuck
             await core.reconciler.transfer_groups()
