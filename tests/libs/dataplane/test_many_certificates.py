@@ -2,13 +2,14 @@
 
 import json
 import os
+import signal
 import socket
 import ssl
 from contextlib import AsyncExitStack
 from ipaddress import ip_address
 
 import pytest
-from anyio import create_task_group, sleep, to_thread
+from anyio import create_task_group, fail_after, sleep, to_thread
 from hypothesis import given
 from hypothesis import strategies as st
 from tests.support.certificates import Authority, make_certificate
@@ -19,6 +20,7 @@ from kubevip import Handover, Listener
 from kubevip.testing import free_port, make_host
 from kubevip_dataplane import _file_transfer, pem
 from kubevip_dataplane._control import files as polling
+from kubevip_dataplane._control.workers import pool
 from kubevip_dataplane._control.workers.predecessors import Predecessors
 from kubevip_dataplane._file_transfer import FileReceiver, FileSender
 from kubevip_dataplane.options import Certificate, WorkerTls
@@ -284,6 +286,24 @@ async def test_one_worker_serves_20_megabytes_on_eight_addresses(tmp_path, sites
                 await until(lambda: fetch_names(listener, "new.org"), ["new.org"])  # noqa: B023
             tasks.cancel_scope.cancel()
     assert "worker ended" not in caplog.text
+
+
+@pytest.mark.anyio
+@pytest.mark.process
+@pytest.mark.on_asyncio
+async def test_listener_that_opens_between_two_workers_is_served(tmp_path, sites, issue, monkeypatch):
+    monkeypatch.setattr(pool, "FIRST_PAUSE_SECONDS", 3.0)
+    issue("shop.org")
+    first, second = (make_listener(WorkerTls(certificate_folder=sites), f"127.0.0.{it}") for it in (1, 2))
+    async with HTTP.open(HTTP.config(), make_host(tmp_path)) as proxy, proxy.serve(first, lambda health: None):
+        for _ in range(2):  # the pause follows the second end
+            assert await fetch_names(first, "shop.org") == ["shop.org"]
+            (pid,) = proxy.status()["workers"]
+            os.kill(pid, signal.SIGKILL)
+            await until(lambda: proxy.status()["workers"] != [pid])  # noqa: B023
+        async with proxy.serve(second, lambda health: None):
+            with fail_after(30):
+                assert await fetch_names(second, "shop.org") == ["shop.org"]
 
 
 @pytest.mark.anyio

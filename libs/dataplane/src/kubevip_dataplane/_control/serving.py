@@ -125,7 +125,10 @@ class ServedListener:
 
     def opening(self, index: int) -> tuple[Message, socket.socket] | None:
         """Return the message and socket that open this listener in worker `index`; None if not ready, or closing."""
-        if self._is_leaving or not self._setup.is_ready or not self._offer_files(index):
+        if self._is_leaving:
+            return None
+        self._open_in.pop(index, None)  # it may have been opened while the worker had no process
+        if not self._setup.is_ready or not self._offer_files(index):
             return None
         self._open_in[index] = self._setup.wire_backends()
         backends = [*self._open_in[index].values()]
