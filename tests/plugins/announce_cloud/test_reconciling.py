@@ -346,6 +346,14 @@ async def test_standby_is_less_fit_while_its_first_read_hangs(cloud, saved, read
             await sleep(1)
 
 
+async def test_hanging_read_counts_for_the_addresses_behind_it(cloud):
+    cloud.read_seconds["n1"] = 20
+    addresses = [f"203.0.113.{it}" for it in range(1, 10)]
+    async with running(cloud, "n1", addresses, reads_all_at_once=False) as n1:
+        await sleep(1.5)
+        assert [it for it in addresses if not n1.health(it).shortfall] == []
+
+
 async def test_former_holder_is_less_fit_while_its_read_hangs(cloud):
     async with running(cloud, "n1") as n1:
         await n1.take()

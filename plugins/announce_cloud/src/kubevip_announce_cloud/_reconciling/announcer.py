@@ -242,10 +242,12 @@ class CloudAnnouncer:
             tasks.start_soon(self._watch_read, waiting, read)
 
     async def _watch_read(self, entries: Sequence[_Address], read: CancelScope) -> None:
-        """Tell the addresses if their read is slow, because its timeout may be longer than `failBack`."""
+        """Tell the addresses of a slow read, and those that wait behind it: its timeout may exceed `failBack`."""
         await sleep(SLOW_READ_SECONDS)
-        async for entry in in_turns(entries):
-            if entry.request is read:
+        if not any(it.request is read for it in entries):
+            return
+        async for entry in in_turns([it for it in self._addresses.values() if it.state.needs_answer]):
+            if entry.request in (read, None):
                 entry.state.note_slow_read()
                 self._publish_health(entry)
 
