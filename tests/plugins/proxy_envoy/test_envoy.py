@@ -251,6 +251,20 @@ def test_http3_needs_tls():
 
 @pytest.mark.process
 @may_drop_a_connection
+async def test_new_backends_leave_the_listeners_file_alone(tmp_path):
+    host = make_host(tmp_path)
+    async with ENVOY.open(EnvoyConfig(), host) as proxy, grpc_server(b"a") as (a, _), grpc_server(b"b") as (b, _):
+        listener = Listener(name="x", protocol="http", address=None, port=free_port(), backends=(a,), options=OPTIONS)
+        async with proxy.serve(listener, lambda _: None) as serving:
+            (file,) = host.state_dir.glob("envoy-*/listeners.json")
+            written_at = file.stat().st_mtime_ns
+            serving.set_backends((b,))
+            await until(lambda: say(listener.port), b"b")
+            assert file.stat().st_mtime_ns == written_at
+
+
+@pytest.mark.process
+@may_drop_a_connection
 async def test_envoy_may_read_a_listener_before_its_cluster(tmp_path: Path, monkeypatch) -> None:
     write, ports, held_back = Files.write, Admin.ports, []
 

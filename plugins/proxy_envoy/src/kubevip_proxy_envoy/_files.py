@@ -54,6 +54,7 @@ class Files:
         self._written: dict[str, tuple[Settings, Resources]] | None = (
             None  # by load balancer; None before the first write
         )
+        self._listeners: list[Resource] | None = None  # as written last
 
     def write_all(self, balancers: Mapping[str, Settings]) -> bool:
         """Write the resources of all load balancers, given by name. Return whether anything has changed."""
@@ -74,7 +75,10 @@ class Files:
         # Envoy reads them in any order. A load balancer gets clients once Envoy has its listener and its cluster.
         self.write(ROUTES_FILE, {"resources": [route_table(route for it in resources for route in it.routes)]})
         self.write("clusters.json", {"resources": [it.cluster for it in resources]})
-        self.write("listeners.json", {"resources": [listener for it in resources for listener in it.listeners]})
+        listeners = [listener for it in resources for listener in it.listeners]
+        if listeners != self._listeners:  # they can have thousands of sites, and the backends change more often
+            self.write("listeners.json", {"resources": listeners})
+            self._listeners = listeners
         self._written = current
         return True
 
