@@ -57,6 +57,7 @@ class Neighbours:
         self.others: dict[bytes, Neighbour] = {}  # the most recently heard last
         self.last_replier: Neighbour | None = None
         self._vips = vips
+        self._asked_gateway: IPv4Address | None = None
 
     @property
     def needs_others(self) -> bool:
@@ -113,6 +114,9 @@ class Neighbours:
 
     def choose(self, own_mac: bytes, turn: Turn, slot: int) -> list[Neighbour]:
         """Return the one neighbour to ask at rest, if any. A peer with more links is asked only as often as it asks."""
+        if self.gateway and not self.heard_gateway and self.gateway != self._asked_gateway:
+            self._asked_gateway = self.gateway  # a quiet gateway would otherwise leave all machines trusted
+            return [Neighbour(self.gateway)]
         alive = self.list_alive()
         if not alive:
             return self.list_retries(own_mac, slot)[:1]
