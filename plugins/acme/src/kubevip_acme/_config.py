@@ -11,7 +11,7 @@ from pathlib import Path
 from attrs import field, frozen
 
 from kubevip import CaFile, CertifiedName, CommandLine, Duration, GroupName, Secret
-from kubevip_keeper.host_names import normalize_host_name
+lazy from kubevip_keeper.host_names import normalize_host_name
 
 LETS_ENCRYPT = "https://acme-v02.api.letsencrypt.org/directory"
 

@@ -26,7 +26,7 @@ from kubevip_dataplane.options import (
     find_pem_files,
     wire_check,
 )
-from kubevip_keeper.host_names import normalize_host_name
+lazy from kubevip_keeper.host_names import normalize_host_name
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
