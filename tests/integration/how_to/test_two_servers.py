@@ -80,6 +80,8 @@ def test_two_gateways_stay_off_a_dead_uplink():
             wait_for_holder("n1")
             reader.run("n1", "kubevip status --local", "No problem on n1...")
 
+            # Until its next check, n2 takes itself for the holder, which has no reason to try again.
+            wait_until(lambda: "only a holder can ask" in machines.run("n2", "kubevip status --local").stdout)
             machines.run("n1", "kubevip move gateway n2")
             wait_until(lambda: "leading group=gateway term=2" in (machines.directory / "n2/log").read_text())
             wait_for_holder("n1")
