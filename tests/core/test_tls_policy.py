@@ -3,12 +3,13 @@
 import inspect
 import os
 import re
-import shutil
 import ssl
 import subprocess
+import sys
 from contextlib import suppress
 
 import pytest
+from tests.support.arm import find_arm_python
 from tests.support.checkout import ROOT
 
 from kubevip_keeper.tls import make_tls_context
@@ -99,11 +100,8 @@ def test_defaults_have_forward_secrecy():
 @pytest.mark.parametrize("delivery", ["image", "packages"])
 def test_policy_is_the_same_on_each_delivered_python(pki, delivery):
     """The packages bundle Debian's Python, which takes its defaults from OpenSSL."""
-    (version,) = set(re.findall(r"python:?(3\.\d+)", (ROOT / "Containerfile").read_text()))
-    python = shutil.which(f"python{version}" if delivery == "image" else "/usr/bin/python3")
-    environment = {**os.environ, "PYENV_VERSION": version, "OPENSSL_CONF": os.devnull}
-    if python is None or subprocess.run([python, "-V"], env=environment, capture_output=True, check=False).returncode:
-        pytest.skip(f"Python {version} cannot be had")
+    python = [sys.executable] if delivery == "image" else find_arm_python()
+    environment = {**os.environ, "OPENSSL_CONF": os.devnull}
     script = f"""
 import ssl, sys
 from contextlib import suppress
@@ -119,6 +117,6 @@ for ca in ("root.crt", "intermediate.crt"):
     assert shake_hands(*contexts)
 """
     done = subprocess.run(
-        [python, "-B", "-c", script], cwd=pki, env=environment, capture_output=True, text=True, check=False
+        [*python, "-B", "-c", script], cwd=pki, env=environment, capture_output=True, text=True, check=False
     )
     assert done.returncode == 0, done.stderr

@@ -3,19 +3,16 @@
 from __future__ import annotations
 
 import os
-import shutil
 import site
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+from tests.support.arm import find_arm_python
 from tests.support.checkout import ROOT
 
 pytestmark = pytest.mark.packaging
-
-CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "kubevip" / "armhf"
-PYTHON = CACHE / f"python{(ROOT / '.python-version').read_text().strip()}" / "bin/python"
 
 #: Every native structure and wire format, as hexadecimal digits: they are the same bytes for every word size.
 STRUCTURES = """
@@ -49,10 +46,7 @@ assert main(["check", sys.argv[2]]) == 0
 
 def test_kubevip_checks_a_file_on_32_bit_arm(tmp_path: Path) -> None:
     """The machine's devices are read on the way, and every plugin is loaded."""
-    emulator = shutil.which("qemu-arm") or shutil.which("qemu-arm", path=str(CACHE))
-    if emulator is None or not PYTHON.exists():
-        pytest.skip("there is no Python for 32-bit ARM: make armhf")
-    command = [emulator, str(PYTHON)]
+    command = find_arm_python()
     packages, file = site.getsitepackages()[0], ROOT / "examples" / "config.yaml"
     begin = "import site, sys; site.addsitedir(sys.argv[1])\n"
     found = run([*command, "-c", begin + STRUCTURES + COMMANDS, packages, str(file)])
