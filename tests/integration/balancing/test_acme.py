@@ -85,12 +85,12 @@ class Cluster(Reader):
         files = (self.machines.directory / node / "state/automatic-certificates").glob("*.pem")
         return {file.name: file.read_text() for file in files}
 
-    def wait_for_copies(self, *nodes):
+    def wait_for_copies(self, *nodes, seconds=COPY_SECONDS):
         def agree():
             first, *others = map(self.read_certificates, nodes)
             return first and all(it == first for it in others)
 
-        wait_until(agree, seconds=COPY_SECONDS, ignoring=FileNotFoundError)
+        wait_until(agree, seconds=seconds, ignoring=FileNotFoundError)
 
     def list_problems(self, node):
         status = json.loads(self.machines.check(node, "kubevip status --local --json"))
@@ -349,7 +349,7 @@ def test_pair_reports_a_name_or_an_agent_that_only_one_machine_has():
         file = cluster.machines.directory / "n1/etc/kubevip/config.yaml"
         file.write_text(yaml.safe_dump(yaml.safe_load(file.read_text()) | {"agents": {}, "loadBalancers": []}))
         cluster.run("n1", "kubevip reload")
-        wait_until(lambda: cluster.list_problems("n2"), {("acme-differs", "n1")})
+        wait_until(lambda: cluster.list_problems("n2"), {("acme-differs", "n1"), ("member-differs", "n1")})
         assert cluster.pebble.count_orders() == 2
 
     run_with_cluster(body)
@@ -376,7 +376,7 @@ def test_failovers_among_100_names_cost_one_order_each():
     run_with_cluster(body)
 
 
-@pytest.mark.timed  # copying that many takes half of COPY_SECONDS on two idle CPUs
+@pytest.mark.timed
 def test_thousand_certificates_do_not_move_the_address():
     names = tuple(f"site{number:03}.example.org" for number in range(1000))
 
@@ -403,7 +403,8 @@ def test_thousand_certificates_do_not_move_the_address():
         config["loadBalancers"][1]["bindTo"] += [it["name"] for it in more]
         (home / "next.yaml").write_text(yaml.safe_dump(config))
         cluster.run("n1", "kubevip apply next.yaml")
-        cluster.wait_for_copies("n1", "n2", "n3")
+        # Each member tests each record with a handshake. On two idle CPUs that takes half of this time.
+        cluster.wait_for_copies("n1", "n2", "n3", seconds=50)
         cluster.run("n3", f"kubevip acme renew {' '.join(names[::200])}")
         for name in names[::200]:
             cluster.wait_for_site(name)

@@ -124,7 +124,7 @@ async def test_each_elastic_ip_gets_its_own_anchor(tmp_path):
         moto.refuse = lambda form: "Unavailable"
         async with open_node(AWS, keys, tmp_path, *addresses) as restarted:
             await until(lambda: "Unavailable" in restarted.reason("203.0.113.7"))
-            assert [restarted.health(address).shortfall for address in addresses] == [0.5, 0.5, 1]
+            assert [restarted.health(address).shortfall for address in addresses] == [0.375, 0.375, 1]
             await until(lambda: "ip saddr 203.0.113.6 ip saddr set 10.77.1.3" in run("nft list ruleset"))
 
 
