@@ -1,6 +1,6 @@
 # Versions, places and addresses, and the helpers that all parts use.
 
-# conda-forge has no newer Kubernetes.
+# conda-forge has no newer Kubernetes. tests/cluster/upstream follows this release.
 KUBERNETES=1.34.3 ETCD=3.4.16 COREDNS=1.8.4 PAUSE=3.10.1 # node/etc names some of them, too
 REPOSITORY=localhost/cluster
 

@@ -39,7 +39,7 @@ _LOG_CHARACTERS = 2000
 
 @frozen(kw_only=True)
 class RealServer:
-    """A server that is ready: `kubeconfig` is an administrator's, `version` the server's own ("v1.34.4").
+    """A server that is ready: `kubeconfig` is an administrator's, `version` the server's own ("v1.38.0").
 
     `store` is the URL of its etcd, on loopback.
     """

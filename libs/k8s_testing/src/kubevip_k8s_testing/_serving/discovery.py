@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from kubevip_k8s_testing._objects.requests import Request
 
 #: The version whose behaviour is imitated: the one that the real server is tested in.
-VERSION = "v1.34.4"
+VERSION = "v1.38.0"
 
 _VERBS = ["create", "delete", "get", "list", "patch", "update", "watch"]
 

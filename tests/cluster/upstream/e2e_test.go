@@ -1,4 +1,4 @@
-// Kubernetes' own tests of networking, for `make test-upstream`. tools/apiserver builds them.
+// Kubernetes' own tests of networking, in the release of tools/cluster. tools/apiserver builds them.
 package e2e
 
 import (
