@@ -111,7 +111,7 @@ def show_value(value: object) -> str:
     return "a mapping" if isinstance(value, Mapping) else "a list"
 
 
-def phrase(wanted: Any) -> str:  # Any: a type form, for which there is no type yet
+def phrase(wanted: Any) -> str:  # Any: a type form
     """Describe the type `wanted` for a message: "an integer 1-65535"."""
     if get_origin(wanted) is Annotated:
         return phrase(get_args(wanted)[0])
