@@ -60,7 +60,7 @@ class EnvoyOptions:
     compression: bool = False
     """If true, Envoy compresses text, such as HTML, CSS, JavaScript and JSON, for clients that accept Brotli or gzip.
     It leaves ranges, gRPC, server-sent events and compressed responses unchanged. The `ETag` of a response that Envoy
-    has compressed becomes weak. This key needs Envoy 1.38 or later.
+    has compressed becomes weak. This key needs Envoy 1.40 or later.
     """
     connect_timeout: Duration = field(default=Duration(1.0))
     """How long a backend may take to accept a connection before Envoy tries the next backend."""
