@@ -43,6 +43,9 @@ jobs:
     runs-on: ubuntu-24.04 # has buildah and helm
     steps:
       - uses: actions/checkout@v6
+      - uses: actions/setup-python@v6 # so that a release that is public already does not wait for Debian's mirror
+        with:
+          python-version-file: .python-version
       - run: make setup
       - run: gh release download "$GITHUB_REF_NAME" --dir dist/release
         env:
