@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 from tests.machines.fleet import NODES
 from tests.machines.machines import CLIENT, VIP, CommandError, documented, eventually
-from tests.machines.steps import copy_package, join, say, wait_until_healthy
+from tests.machines.steps import check_apply, copy_package, install, join, say, wait_until_healthy
 from tests.support.certificates import Authority
 from tests.support.checkout import ROOT
 
@@ -111,6 +111,25 @@ def test_reinstalled_first_machine_joins_and_gets_the_site(fleet, package):
     check_site_survives_power_cut(fleet, "n2")  # the quorum needs n1's vote
     fleet.move_to("n1")
     wait_for_site(fleet)
+
+
+def test_cluster_is_restored_from_backups_and_takes_edits(fleet, package):
+    """The package starts kubevip as soon as it finds the restored file, before `init` has run."""
+    backups = {node: fleet.sh(node, "tar -C /etc -c kubevip | base64") for node in NODES}
+    for node in NODES:
+        fleet.tool("off", node)
+    for node in NODES:
+        fleet.reinstall(node)
+        fleet.sh(node, "base64 -d | tar -C /etc -x", backups[node])
+        install(fleet, node, package)
+    say(fleet, "n2", "kubevip init --restore")
+    for node in ("n1", "n3"):
+        say(fleet, node, f"kubevip init {VIP}")
+    fleet.wait_for_three_members()
+    for node in NODES:
+        check_apply(fleet, node, f"from the restored {node}")
+    wait_for_site(fleet)
+    wait_until_healthy(fleet, "n1")
 
 
 def test_member_runs_without_root(fleet):

@@ -6,7 +6,7 @@ import subprocess
 import pytest
 from tests.machines.fleet import BALANCER, LATER, NODES, with_steady_timing
 from tests.machines.machines import LISTED, VIP, CommandError, documented, eventually
-from tests.machines.steps import KEEPER_PYTHON, install
+from tests.machines.steps import KEEPER_PYTHON, copy_package, install, say, wait_until_healthy
 from tests.support.checkout import ROOT
 
 from kubevip import __version__
@@ -33,6 +33,18 @@ def read_python_version(fleet, node):
 
 def wait_for_python(fleet, node, version):
     eventually(lambda: version in read_python_version(fleet, node), f"a keeper on {version}")
+
+
+def has_failed_upgrade(fleet, node):
+    return any(it["kind"] == "upgrade-failed" for it in fleet.status(node)["problem_details"])
+
+
+def install_without_proxy(fleet, node, package):
+    """Install a package as if it had been built without the extra that the configuration needs."""
+    copy_package(fleet, node, package)
+    fleet.sh(node, f"dpkg --unpack {package.name}")
+    fleet.sh(node, "find /usr/lib/kubevip/package -name 'kubevip_proxy_tcp*' -prune -exec rm -r {} +")
+    return say(fleet, node, "dpkg --configure kubevip")
 
 
 def test_lintian_accepts_the_package(package):
@@ -81,8 +93,21 @@ def test_old_version_goes_on_when_the_upgrade_is_refused(fleet, later_package):
         assert "the running daemon was NOT upgraded" in install(fleet, "n2", later_package)
         assert fleet.status("n2")["version"] == __version__
         assert __version__ in builds(fleet, "n2")
+        assert has_failed_upgrade(fleet, "n2")
         fleet.sh("n2", "cp good /etc/kubevip/config.yaml; systemctl reload kubevip")
     assert fleet.status("n2")["version"] == LATER
+    assert not has_failed_upgrade(fleet, "n2")
+
+
+def test_status_fails_while_the_package_lacks_a_plugin(fleet, rebuilt_package, later_package):
+    with fleet.under_a_client():
+        assert "do NOT restart" in install_without_proxy(fleet, "n2", rebuilt_package)
+        assert has_failed_upgrade(fleet, "n2")
+        with pytest.raises(CommandError):
+            say(fleet, "n1", "kubevip status --check")
+        assert "NOT upgraded" not in install(fleet, "n2", later_package)
+        wait_until_healthy(fleet, "n1")
+    assert fleet.holders() == ["n2"]
 
 
 def test_package_removes_the_builds_that_nothing_runs(fleet, later_package):
@@ -129,7 +154,7 @@ def test_removal_leaves_no_address_and_no_table(fleet):
         assert fleet.sh(node, "find /etc /usr/lib /var/lib /var/log -maxdepth 4 -name '*kubevip*'") == ""
 
 
-def test_package_replaces_the_released_one_under_a_client(fleet, released_package, package):
+def test_package_replaces_the_released_one_under_a_client(fleet, released_package, package, later_package):
     set_up_by_the_manual(fleet, released_package)
     fleet.wait_for_three_members()
     for node in NODES:
@@ -137,6 +162,7 @@ def test_package_replaces_the_released_one_under_a_client(fleet, released_packag
     fleet.move_to("n1")
     released_python = read_python_version(fleet, "n1")  # that of the system that has built the package
     with fleet.under_a_client():
+        assert "do NOT restart" in install_without_proxy(fleet, "n1", later_package)
         for node in NODES:
             assert "NOT upgraded" not in install(fleet, node, package)
             assert (fleet.status(node)["version"], fleet.holders()) == (__version__, ["n1"])
