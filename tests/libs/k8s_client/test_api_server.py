@@ -304,7 +304,7 @@ async def test_server_refuses_a_wrong_lease(client: Client, spec: dict[str, Any]
         (SERVICES, "web", {"spec": {"ports": [{"port": 0}]}}, 422),
         (SERVICES, "web", {"spec": {"ports": [{"port": 1}, {"port": 2}]}}, 422),
         (SERVICES, "web", {"spec": {"type": "Other", "ports": [{"port": 1}]}}, 422),
-        (SERVICES, "1web", {"spec": {"ports": [{"port": 1}]}}, 422),
+        (SERVICES, "a.web", {"spec": {"ports": [{"port": 1}]}}, 422),
         (ENDPOINTS, "web", {"subsets": [{"ports": [{"port": 1}]}]}, 422),
         (ENDPOINT_SLICES, "web", {"endpoints": []}, 422),
         (ENDPOINT_SLICES, "web", {"addressType": "IPv4", "endpoints": [{"addresses": []}]}, 422),

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from kubevip_k8s import Resource
 
 _SUBDOMAIN = re.compile(r"[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*")
-_LABEL = re.compile(r"[a-z]([-a-z0-9]{0,61}[a-z0-9])?")
+_LABEL = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")
 _DATA_KEY = re.compile(r"[-._a-zA-Z0-9]{1,253}")
 #: RFC 3339 with exactly six digits: the only form that k8s.io/apimachinery's MicroTime reads.
 _MICRO_TIME = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}(Z|[+-]\d\d:\d\d)")
@@ -118,7 +118,7 @@ def _service(document: Document, old: Document | None) -> Iterator[_Problem]:
     kind = spec.get("type", "ClusterIP")
     ports = items(spec.get("ports"))
     if not _LABEL.fullmatch(document["metadata"].get("name") or ""):
-        yield "metadata.name", "Invalid value: a DNS-1035 label must consist of [-a-z0-9] and begin with a letter"
+        yield "metadata.name", "Invalid value: an RFC 1123 label must consist of [-a-z0-9], without a hyphen at an end"
     if kind not in ("ClusterIP", "NodePort", "LoadBalancer", "ExternalName"):
         yield "spec.type", f'Unsupported value: "{kind}"'
     if not ports and kind != "ExternalName" and spec.get("clusterIP") != "None":
