@@ -129,4 +129,5 @@ def _make_client_context(trusted: str | None) -> ssl.SSLContext:
     context = make_tls_context(ca_text=trusted, verify=trusted is not None)
     context.check_hostname = False
     context.verify_flags |= _NO_CHECK_TIME
+    context.set_groups("P-256")  # the default post-quantum exchange would double the time, and tests nothing
     return context
