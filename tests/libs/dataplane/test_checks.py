@@ -135,6 +135,22 @@ def test_backend_that_rises_first_waits_for_the_other(make_bench, next_answer):
     assert bench.checker.list_unconfirmed() == []
 
 
+def test_promoted_standby_waits_for_no_other_backend(make_bench):
+    primary, standby, replica = Server(), Server(), Server()
+    bench = make_bench(primary, standby, replica, type="http", rise=1, fall=1, timeoutSeconds=60.0)
+    bench.answer(replica, BAD)
+    bench.answer(standby, BAD)
+    bench.answer(primary, GOOD, GOOD)
+    bench.answer(standby, BAD, BAD)
+    bench.answer(primary, BAD)
+    bench.answer(standby, BAD, GOOD)
+    assert bench.checker.list_unconfirmed() == []
+
+    # The next outage affects all backends, so it may be this node's.
+    bench.answer(standby, BAD, BAD, GOOD)
+    assert bench.checker.list_unconfirmed() == [standby.target().key]
+
+
 @pytest.mark.parametrize(
     ("kind", "status", "answer", "reason"),
     [

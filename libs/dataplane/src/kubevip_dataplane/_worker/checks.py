@@ -133,6 +133,7 @@ class Checker:
         """Why no backend can be checked; "" if the checks run."""
         self._new_results: dict[str, str] = {}
         self._failing_since = float("-inf")  # when the last backend to go down began to fail
+        self._passed_at = float("-inf")  # when a backend that is up has passed last
         self._unconfirmed: set[str] = set()  # as reported last
         self._is_report_due = False
         self._reported_at = float("-inf")
@@ -179,6 +180,10 @@ class Checker:
         """Report the verdict after an answer, if it is news or the backend is unconfirmed."""
         key = backend.target.key
         reason = backend.verdict.reason
+        if not reason:
+            self._passed_at = max(self._passed_at, backend.passed_at)
+        elif backend.failing_since < self._passed_at < backend.failed_at:
+            backend.has_failed_alone = True
         if not is_news and key not in self._unconfirmed:
             return
         if reason:
@@ -245,7 +250,9 @@ class _CheckedBackend:
         self.failed_at = loop.now
         """When the last failed probe began."""
         self.rising_since = float("-inf")
-        """When the first good answer after the last outage arrived."""
+        """When the first good answer arrived after the last outage that may have been this node's."""
+        self.has_failed_alone = False
+        """Whether it kept failing while another backend passed, as a database's standby does until its promotion."""
         self._probed_at = loop.now
         self.verdict = Verdict(
             rise=settings.rise, fall=settings.fall, reason=target.illness, is_known=not target.is_unchecked
@@ -292,9 +299,10 @@ class _CheckedBackend:
             self.failed_at = self._probed_at
             if is_turning:
                 self.failing_since = self._loop.now
+                self.has_failed_alone = False
         else:
             self.passed_at = self._loop.now
-            if is_turning:
+            if is_turning and not self.has_failed_alone:
                 self.rising_since = self._loop.now
         self._answered(self, self.verdict.record_answer(reason))
         if self.verdict.is_changing:
