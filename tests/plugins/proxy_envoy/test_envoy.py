@@ -237,11 +237,15 @@ async def test_envoy_tells_when_the_port_for_http3_is_taken(tmp_path: Path, usua
             backends=(Backend(address="127.0.0.1", port=1),),
             options=EnvoyOptions(tls=front, http3=True),
         )
-        async with ENVOY.open(EnvoyConfig(), make_host(tmp_path)) as proxy, proxy.serve(listener, reports.append):
-            with anyio.fail_after(20):
-                while not reports or not reports[-1].problem.startswith("http3: "):
-                    await anyio.sleep(0.05)
-    assert f"127.0.0.1:{port}" in reports[-1].problem
+        async with (
+            ENVOY.open(EnvoyConfig(), make_host(tmp_path)) as proxy,
+            proxy.serve(listener, reports.append) as serving,
+        ):
+            await until(lambda: reports and reports[-1].problem.startswith("http3: "))
+            assert f"127.0.0.1:{port}" in reports[-1].problem
+            taken.close()
+            serving.set_backends((Backend(address="127.0.0.1", port=2),))
+            await until(lambda: not reports[-1].problem.startswith("http3: "))
 
 
 def test_http3_needs_tls():

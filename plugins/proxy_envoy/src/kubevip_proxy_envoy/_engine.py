@@ -185,6 +185,8 @@ class Engine:
         if is_complete and not self._rejection_polls_left:
             return ports, down, {}
         refusals = self._admin.refusals()
+        if refusals:
+            self._files.forget_listeners()
         self._rejection_polls_left = 1 if refusals else max(0, self._rejection_polls_left - 1)
         return ports, down, refusals
 

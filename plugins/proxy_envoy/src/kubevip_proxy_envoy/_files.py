@@ -82,6 +82,10 @@ class Files:
         self._written = current
         return True
 
+    def forget_listeners(self) -> None:
+        """Write the listeners with the next change of any kind, so that Envoy tries a refused one again."""
+        self._listeners = None
+
     def write(self, name: str, content: Resource) -> None:
         """Write a file."""
         save_file(self._directory / name, json.dumps(content).encode(), sync=False)  # Envoy notices the rename
