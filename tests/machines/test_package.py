@@ -101,7 +101,7 @@ def test_old_version_goes_on_when_the_upgrade_is_refused(fleet, later_package):
 
 def test_status_fails_while_the_package_lacks_a_plugin(fleet, rebuilt_package, later_package):
     with fleet.under_a_client():
-        assert "do NOT restart" in install_without_raft(fleet, "n2", rebuilt_package)
+        assert "check` fails" in install_without_raft(fleet, "n2", rebuilt_package)
         assert has_failed_upgrade(fleet, "n2")
         with pytest.raises(CommandError):
             say(fleet, "n1", "kubevip status --check")
@@ -162,7 +162,7 @@ def test_package_replaces_the_released_one_under_a_client(fleet, released_packag
     fleet.move_to("n1")
     released_python = read_python_version(fleet, "n1")  # that of the system that has built the package
     with fleet.under_a_client():
-        assert "do NOT restart" in install_without_raft(fleet, "n1", later_package)
+        assert "check` fails" in install_without_raft(fleet, "n1", later_package)
         for node in NODES:
             assert "NOT upgraded" not in install(fleet, node, package)
             assert (fleet.status(node)["version"], fleet.holders()) == (__version__, ["n1"])
