@@ -104,9 +104,9 @@ def test_status_fails_while_the_package_lacks_a_plugin(fleet, rebuilt_package, l
         assert "check` fails" in install_without_raft(fleet, "n2", rebuilt_package)
         assert has_failed_upgrade(fleet, "n2")
         with pytest.raises(CommandError):
-            say(fleet, "n1", "kubevip status --check")
+            say(fleet, "n2", "kubevip status --check")
         assert "NOT upgraded" not in install(fleet, "n2", later_package)
-        wait_until_healthy(fleet, "n1")
+        wait_until_healthy(fleet, "n2")
     assert fleet.holders() == ["n2"]
 
 
