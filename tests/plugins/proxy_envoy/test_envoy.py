@@ -241,7 +241,8 @@ async def test_envoy_tells_when_the_port_for_http3_is_taken(tmp_path: Path, usua
             ENVOY.open(EnvoyConfig(), make_host(tmp_path)) as proxy,
             proxy.serve(listener, reports.append) as serving,
         ):
-            await until(lambda: reports and reports[-1].problem.startswith("http3: "))
+            with anyio.fail_after(20):
+                await until(lambda: reports and reports[-1].problem.startswith("http3: "))
             assert f"127.0.0.1:{port}" in reports[-1].problem
             taken.close()
             serving.set_backends((Backend(address="127.0.0.1", port=2),))
