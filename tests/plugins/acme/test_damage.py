@@ -46,7 +46,8 @@ def test_one_changed_character_is_found(part):
 
 @pytest.mark.computing
 def test_each_character_of_an_accounts_key_counts():
-    pem = ACCOUNT.pem
+    # If a key ends with zero bits, OpenSSL also accepts a wrong count of unused bits.
+    pem = next(it for it in iter(make_key, None) if it.endswith("A\n-----END PRIVATE KEY-----\n"))
     changed = (pem[:at] + ("B" if pem[at] == "A" else "A") + pem[at + 1 :] for at in range(len(pem)))
     assert [it for it in changed if not find_damage(ACCOUNT._replace(pem=it))] == []
 

@@ -38,8 +38,10 @@ _BLANK_START = bytes.fromhex(
 )
 _BLANK_END = bytes.fromhex("300a06082a8648ce3d04030203020000")
 _POINT_BYTES = 65
-#: How a key of P-256 begins in PKCS #8. OpenSSL ignores the version numbers in it, but the ACME client does not.
+#: What precedes the secret part of a P-256 key in PKCS #8, and what leads from it into the point. OpenSSL overlooks
+#: some changes in both, such as a version number that the ACME client refuses.
 _KEY_START = bytes.fromhex("308187020100301306072a8648ce3d020106082a8648ce3d030107046d306b0201010420")
+_KEY_MIDDLE = bytes.fromhex("a14403420004")
 
 
 def find_damage(record: Record, intact_pem: str = "") -> str:
@@ -103,7 +105,8 @@ def _verify_chain_and_key(pem: str) -> None:
 def _verify_account_key(pem: str) -> None:
     """An account has no certificate, so make one for the public part, with which the key ends (RFC 5915 3)."""
     encoded = b64decode("".join(line for line in pem.splitlines() if not line.startswith("-")))
-    if "BEGIN PRIVATE KEY" in pem and not encoded.startswith(_KEY_START):
+    is_well_formed = encoded.startswith(_KEY_START) and encoded[: 1 - _POINT_BYTES].endswith(_KEY_MIDDLE)
+    if "BEGIN PRIVATE KEY" in pem and not is_well_formed:
         raise ValueError("not a key of P-256")
     _shake_hands(ssl.DER_cert_to_PEM_cert(_BLANK_START + encoded[-_POINT_BYTES:] + _BLANK_END) + pem, trusted=None)
 
