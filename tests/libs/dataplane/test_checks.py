@@ -91,6 +91,7 @@ def make_bench() -> Iterator[Callable[..., CheckBench]]:
 
 
 GOOD, BAD = b"HTTP/1.1 204 No Content\r\n\r\n", b"HTTP/1.1 503 x\r\nContent-Length: 0\r\n\r\n"
+NOTHING = b""
 
 
 def test_backend_that_answers_badly_is_down(make_bench: Callable[..., CheckBench]) -> None:
@@ -128,11 +129,30 @@ def test_backend_is_unconfirmed_until_it_passes_after_a_failure(make_bench: Call
 def test_backend_that_rises_first_waits_for_the_other(make_bench, next_answer):
     first, second = Server(), Server()
     bench = make_bench(first, second, type="http", rise=1, fall=1, timeoutSeconds=60.0)
-    bench.answer(first, BAD)
-    bench.answer(second, BAD, GOOD)
+    bench.answer(first, NOTHING)
+    bench.answer(second, NOTHING, GOOD)
     assert bench.checker.list_unconfirmed() == [second.target().key]
     bench.answer(first, next_answer, next_answer)
+    bench.answer(second, GOOD)
     assert bench.checker.list_unconfirmed() == []
+
+
+def test_second_outage_does_not_confirm_the_backend_that_rose_first(make_bench):
+    first, second = Server(), Server()
+    bench = make_bench(first, second, type="http", rise=1, fall=1, timeoutSeconds=60.0)
+    bench.answer(first, NOTHING)
+    bench.answer(second, NOTHING, GOOD)
+    bench.answer(first, NOTHING, NOTHING)
+    assert bench.checker.list_unconfirmed() == [second.target().key]
+
+
+def test_backend_that_outlasted_a_short_outage_waits_for_the_other(make_bench):
+    first, second = Server(), Server()
+    bench = make_bench(first, second, type="http", fall=2, timeoutSeconds=60.0)
+    bench.answer(second, GOOD)
+    bench.answer(first, GOOD, NOTHING, NOTHING)
+    bench.answer(second, NOTHING, GOOD)
+    assert bench.checker.list_unconfirmed() == [second.target().key]
 
 
 def test_promoted_standby_waits_for_no_other_backend(make_bench):
@@ -146,9 +166,25 @@ def test_promoted_standby_waits_for_no_other_backend(make_bench):
     bench.answer(standby, BAD, GOOD)
     assert bench.checker.list_unconfirmed() == []
 
-    # The next outage affects all backends, so it may be this node's.
-    bench.answer(standby, BAD, BAD, GOOD)
-    assert bench.checker.list_unconfirmed() == [standby.target().key]
+
+def test_former_primary_that_returns_with_the_network_waits_for_the_active_backend(make_bench):
+    former, active = Server(), Server()
+    bench = make_bench(former, active, type="http", rise=1, fall=1, timeoutSeconds=60.0)
+    bench.answer(former, BAD)
+    bench.answer(active, GOOD, GOOD)
+    bench.answer(former, BAD, BAD)
+    bench.answer(active, NOTHING)
+    bench.answer(former, NOTHING, GOOD)
+    assert bench.checker.list_unconfirmed() == [former.target().key]
+
+
+def test_backend_that_rises_first_after_a_second_outage_waits_for_the_other(make_bench):
+    first, second = Server(), Server()
+    bench = make_bench(first, second, type="http", rise=1, fall=1, timeoutSeconds=60.0)
+    bench.answer(second, NOTHING)
+    bench.answer(first, NOTHING, GOOD, NOTHING)
+    bench.answer(second, NOTHING, NOTHING, GOOD)
+    assert bench.checker.list_unconfirmed() == [second.target().key]
 
 
 @pytest.mark.parametrize(

@@ -133,7 +133,7 @@ class Checker:
         """Why no backend can be checked; "" if the checks run."""
         self._new_results: dict[str, str] = {}
         self._failing_since = float("-inf")  # when the last backend to go down began to fail
-        self._passed_at = float("-inf")  # when a backend that is up has passed last
+        self._rising_since = float("-inf")  # when the last unreachable backend returned
         self._unconfirmed: set[str] = set()  # as reported last
         self._is_report_due = False
         self._reported_at = float("-inf")
@@ -180,14 +180,13 @@ class Checker:
         """Report the verdict after an answer, if it is news or the backend is unconfirmed."""
         key = backend.target.key
         reason = backend.verdict.reason
-        if not reason:
-            self._passed_at = max(self._passed_at, backend.passed_at)
-        elif backend.failing_since < self._passed_at < backend.failed_at:
-            backend.has_failed_alone = True
+        self._rising_since = max(self._rising_since, backend.rising_since)
+        if reason:
+            if backend.failing_since < self._rising_since < backend.failed_at:
+                backend.failing_since = self._loop.now  # the network may have gone again
+            self._failing_since = max(self._failing_since, backend.failing_since)
         if not is_news and key not in self._unconfirmed:
             return
-        if reason:
-            self._failing_since = max(self._failing_since, backend.failing_since)
         self._new_results[key] = reason
         if not self._is_report_due:
             self._is_report_due = True
@@ -251,8 +250,7 @@ class _CheckedBackend:
         """When the last failed probe began."""
         self.rising_since = float("-inf")
         """When the first good answer arrived after the last outage that may have been this node's."""
-        self.has_failed_alone = False
-        """Whether it kept failing while another backend passed, as a database's standby does until its promotion."""
+        self._is_silent = bool(target.illness)  # unlike a database's standby, which replies before its promotion too
         self._probed_at = loop.now
         self.verdict = Verdict(
             rise=settings.rise, fall=settings.fall, reason=target.illness, is_known=not target.is_unchecked
@@ -291,19 +289,19 @@ class _CheckedBackend:
 
     def _record_answer(self, reason: str | None) -> None:
         """Handle the result of a probe. None means that the probe says nothing about the backend."""
+        has_reply = self._probe is not None and self._probe.has_reply
         self._probe = None
         if reason is None or self._is_stopped:
             return
-        is_turning = bool(reason) != bool(self.verdict.reason) and not self.verdict.is_changing
         if reason:
             self.failed_at = self._probed_at
-            if is_turning:
+            if not self.verdict.reason and not self.verdict.is_changing:
                 self.failing_since = self._loop.now
-                self.has_failed_alone = False
         else:
             self.passed_at = self._loop.now
-            if is_turning and not self.has_failed_alone:
+            if self._is_silent:
                 self.rising_since = self._loop.now
+        self._is_silent = bool(reason) and not has_reply
         self._answered(self, self.verdict.record_answer(reason))
         if self.verdict.is_changing:
             if self._settings.retry_seconds is not None:

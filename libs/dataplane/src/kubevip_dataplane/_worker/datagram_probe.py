@@ -29,6 +29,7 @@ class DatagramProbe:
         self._done = done
         self._sock: Socket | None = None
         self._is_over = False
+        self.has_reply = False
         if settings.query_type is None:
             self._request = settings.request_for(target)
         else:
@@ -61,8 +62,10 @@ class DatagramProbe:
         except BlockingIOError:
             return
         except OSError as error:
+            self.has_reply = isinstance(error, ConnectionRefusedError)
             self.end(str(error.strerror).lower())
             return
+        self.has_reply = True
         if self._settings.query_type is None or dns.is_response_to(self._request, response):
             self.end(self._evaluate(response))
 

@@ -7,6 +7,7 @@ tests the response. A check with several steps repeats the last two. A *target* 
 
 from __future__ import annotations
 
+import errno
 import os
 import re
 import select
@@ -233,6 +234,8 @@ class Probe:
         self.answer = b""
         """The bytes that the backend has sent since the last request."""
         self.is_timed_out = False
+        self.has_reply = False
+        """Whether the backend has sent something or refused the connection, which shows that the network works."""
 
     def begin(self) -> None:
         """Begin to connect."""
@@ -276,6 +279,7 @@ class Probe:
     def _on_connected(self, sock: Socket, events: int) -> None:
         if events & _LOST:
             code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+            self.has_reply = code == errno.ECONNREFUSED
             self.end(os.strerror(code).lower() if code else "it ended the connection")
             return
         self._is_connected = True
@@ -340,6 +344,7 @@ class Probe:
         try:
             while (room := MAX_RESPONSE_BYTES - len(self.answer)) and (data := self._sock.recv(room)):
                 self.answer += data
+                self.has_reply = True
         except BlockingIOError:
             is_complete = False
         except OSError as caught:  # earlier bytes count: many servers end TLS without close_notify
