@@ -15,4 +15,4 @@ def test_failed_upgrade_offers_a_restart_only_if_it_works(can_start):
     script += "is_allowed() { true; }; upgrade_by false"
     said = subprocess.run(["sh", "-c", script], capture_output=True, text=True, check=True).stderr
     assert ("systemctl restart kubevip" in said, "do NOT restart kubevip" in said) == (can_start, not can_start)
-    assert ("kubevip status" in said) == can_start  # only the status shows a crash during the handover
+    assert ("crashed" in said) == can_start  # `check` cannot foresee a crash during the handover

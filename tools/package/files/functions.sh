@@ -44,7 +44,7 @@ upgrade_by() { # COMMAND...
         # The status of version 0.7.0 and older does not show a failed upgrade, so ask the installed version.
         if /usr/bin/kubevip check >&2; then
             echo "kubevip: fix that and run \`systemctl reload kubevip\`, or run \`systemctl restart kubevip\`." >&2
-            echo "kubevip: do NOT restart while \`kubevip status\` says that the installed version cannot start." >&2
+            echo "kubevip: do NOT restart if the journal shows that the installed version crashed or hung." >&2
         else
             echo "kubevip: do NOT restart kubevip or this machine, because \`kubevip check\` fails." >&2
             echo "kubevip: fix that, and run \`systemctl reload kubevip\`." >&2
