@@ -8,6 +8,7 @@ A stage leaves out its tests that are marked `long`. With `--long` it runs only 
 
 import os
 import sys
+from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, is_hypothesis_test, settings
@@ -35,6 +36,9 @@ SEEDS_IN_CI = 30
 
 #: The audit events by which Python starts a process.
 _STARTS = {"subprocess.Popen", "os.fork", "os.forkpty", "os.posix_spawn", "os.system"}
+
+#: Removed from the environment, because some tests run pytest on tests that have to fail.
+_FAILURES = os.environ.pop("KUBEVIP_TEST_FAILURES", None)
 
 _left_out = pytest.StashKey[int]()
 
@@ -164,6 +168,14 @@ def pytest_sessionfinish(session, exitstatus):
     """Let `make test-long ARGS=DIRECTORY` pass the stages in which that directory has no long test."""
     if session.config.getoption("long") and exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:
         session.exitstatus = pytest.ExitCode.OK
+
+
+def pytest_terminal_summary(terminalreporter):
+    """Add the failures to the file that `.ci/run` prints after the last stage."""
+    if _FAILURES is not None:
+        with Path(_FAILURES).open("a") as file:
+            for report in (*terminalreporter.getreports("failed"), *terminalreporter.getreports("error")):
+                print(report.nodeid, report.longreprtext[-2500:], sep="\n", end="\n\n", file=file)
 
 
 def pytest_unconfigure(config):
