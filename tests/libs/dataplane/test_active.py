@@ -43,6 +43,13 @@ async def test_node_that_is_cut_off_records_no_switch():
     assert node.records._unwritten == {}
 
 
+async def test_node_that_starts_without_its_network_records_no_switch():
+    node = Node()
+    steps = [("abc", ""), ("ab", "c"), ("", "")]
+    assert [node.active(failed, "", unconfirmed) for failed, unconfirmed in steps][1:] == [*"aa"]
+    assert node.records._unwritten == {}
+
+
 async def test_switch_waits_until_the_next_backend_has_passed():
     node = Node()
     assert [node.active(), node.active("a", "", "c"), node.active("a"), node.active("a", "", "c")] == [*"aacc"]

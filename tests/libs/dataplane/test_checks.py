@@ -64,9 +64,25 @@ class CheckBench:
         self.until(is_complete)
         return bytes(received)
 
-    def answer(self, server: Server, *answers: bytes) -> None:
-        """Answer the next checks with `answers`."""
+    def lose_probe(self, server):
+        """Let the next check of `server` find no route."""
+        backend = self.checker._backends[server.target().key]
+        if backend._probe is not None:
+            self.next_probe(server)
+            backend._probe.end(None)
+        failed_at = backend.failed_at
+        backend.target.address = ("255.255.255.255", 1)  # the kernel refuses it, and sends nothing
+        while backend.failed_at == failed_at:
+            self.time += 0.1
+            self.loop.turn(0.002)
+        backend.target.address = (server.host, server.port)
+
+    def answer(self, server: Server, *answers: bytes | None) -> None:
+        """Answer the next checks with `answers`. None loses the probe."""
         for answer in answers:
+            if answer is None:
+                self.lose_probe(server)
+                continue
             taken = self.next_probe(server)
             self.request(taken)
             taken.send(answer)
@@ -91,7 +107,7 @@ def make_bench() -> Iterator[Callable[..., CheckBench]]:
 
 
 GOOD, BAD = b"HTTP/1.1 204 No Content\r\n\r\n", b"HTTP/1.1 503 x\r\nContent-Length: 0\r\n\r\n"
-NOTHING = b""
+NOTHING = None
 
 
 def test_backend_that_answers_badly_is_down(make_bench: Callable[..., CheckBench]) -> None:
@@ -132,7 +148,7 @@ def test_backend_that_rises_first_waits_for_the_other(make_bench, next_answer):
     bench.answer(first, NOTHING)
     bench.answer(second, NOTHING, GOOD)
     assert bench.checker.list_unconfirmed() == [second.target().key]
-    bench.answer(first, next_answer, next_answer)
+    bench.answer(first, next_answer, next_answer, next_answer)
     bench.answer(second, GOOD)
     assert bench.checker.list_unconfirmed() == []
 
@@ -155,7 +171,30 @@ def test_backend_that_outlasted_a_short_outage_waits_for_the_other(make_bench):
     assert bench.checker.list_unconfirmed() == [second.target().key]
 
 
-def test_promoted_standby_waits_for_no_other_backend(make_bench):
+def test_failure_just_after_the_outage_confirms_nothing(make_bench):
+    """The kernel may still be waiting for the answer to an ARP request that was lost."""
+    first, second = Server(), Server()
+    bench = make_bench(first, second, type="http", rise=1, fall=1, timeoutSeconds=60.0, intervalSeconds=0.3)
+    bench.answer(first, NOTHING)
+    bench.answer(second, NOTHING, GOOD)
+    bench.answer(first, NOTHING)
+    bench.answer(second, GOOD)
+    assert bench.checker.list_unconfirmed() == [second.target().key]
+
+
+def test_lost_probe_does_not_wait_for_the_interval_of_a_dead_backend(make_bench):
+    dead, standby = Server(), Server()
+    bench = make_bench(dead, standby, type="http", timeoutSeconds=60.0, downSeconds=600.0)
+    bench.answer(dead, BAD)
+    bench.answer(standby, GOOD, NOTHING, GOOD)
+    returned_at = bench.time
+    bench.answer(dead, BAD)
+    bench.answer(standby, GOOD)
+    assert (bench.time - returned_at < 5, bench.checker.list_unconfirmed()) == (True, [])
+
+
+@pytest.mark.parametrize("refusal", [BAD, b""])
+def test_promoted_standby_waits_for_no_other_backend(make_bench, refusal):
     primary, standby, replica = Server(), Server(), Server()
     bench = make_bench(primary, standby, replica, type="http", rise=1, fall=1, timeoutSeconds=60.0)
     bench.answer(replica, BAD)
@@ -163,7 +202,7 @@ def test_promoted_standby_waits_for_no_other_backend(make_bench):
     bench.answer(primary, GOOD, GOOD)
     bench.answer(standby, BAD, BAD)
     bench.answer(primary, BAD)
-    bench.answer(standby, BAD, GOOD)
+    bench.answer(standby, refusal, GOOD)
     assert bench.checker.list_unconfirmed() == []
 
 

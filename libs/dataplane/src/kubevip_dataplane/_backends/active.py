@@ -119,7 +119,8 @@ class SingleBackend:
         if not self._current and unchecked and (recorded not in usable or recorded in unchecked):
             return Inactive(frozenset(ordered), is_undecided=True)
         preferred = [text for text in (recorded, self._current if decides else "") if text in usable]
-        active = next(iter(preferred or usable), self._current)
+        expected = recorded if recorded in ordered else next(iter(ordered), "")
+        active = next(iter(preferred or usable), self._current or expected)
         if not preferred and active in unconfirmed:
             active = self._current or active
         if active != self._current and is_serving:

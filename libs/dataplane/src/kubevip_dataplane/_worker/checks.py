@@ -35,6 +35,9 @@ REPORT_SECONDS_PER_BACKEND = 0.0002
 #: After a delay of the loop, the rate limiter catches up on at most this much time.
 _CATCH_UP_SECONDS = 0.02
 
+#: For this long after the network has returned, a connection can still fail because an ARP request was lost (arp(7)).
+_ARP_SECONDS = 1.0
+
 
 class Verdict:
     """Decides from the answers so far whether a backend is up.
@@ -180,7 +183,11 @@ class Checker:
         """Report the verdict after an answer, if it is news or the backend is unconfirmed."""
         key = backend.target.key
         reason = backend.verdict.reason
-        self._rising_since = max(self._rising_since, backend.rising_since)
+        if backend.rising_since > self._rising_since:
+            self._rising_since = backend.rising_since
+            if self._settings.down_seconds is not None:  # a switch to it waits for the backends that are down
+                for other in self._backends.values():
+                    other.ignore_down_interval(backend.rising_since)
         if reason:
             if backend.failing_since < self._rising_since < backend.failed_at:
                 backend.failing_since = self._loop.now  # the network may have gone again
@@ -249,9 +256,10 @@ class _CheckedBackend:
         self.failed_at = loop.now
         """When the last failed probe began."""
         self.rising_since = float("-inf")
-        """When the first good answer arrived after the last outage that may have been this node's."""
+        """When the last outage that may have been this node's was over, for the other backends too."""
         self._is_silent = bool(target.illness)  # unlike a database's standby, which replies before its promotion too
         self._probed_at = loop.now
+        self._usual_interval_until = float("-inf")
         self.verdict = Verdict(
             rise=settings.rise, fall=settings.fall, reason=target.illness, is_known=not target.is_unchecked
         )
@@ -279,6 +287,12 @@ class _CheckedBackend:
             self._probed_at = self._loop.now
             self._probe.begin()
 
+    def ignore_down_interval(self, until: float) -> None:
+        """Check at the usual interval, until a probe that began after that time has failed."""
+        self._usual_interval_until = until
+        if self._next_at > self._loop.now + self._settings.interval_seconds:
+            self._schedule_check(self._settings.interval_seconds)
+
     def _schedule_check(self, seconds: float) -> None:
         self._next_at = self._loop.now + seconds
         self._loop.call_at(self._next_at, partial(self._on_timer, self._next_at))
@@ -300,13 +314,13 @@ class _CheckedBackend:
         else:
             self.passed_at = self._loop.now
             if self._is_silent:
-                self.rising_since = self._loop.now
+                self.rising_since = self._loop.now + _ARP_SECONDS
         self._is_silent = bool(reason) and not has_reply
         self._answered(self, self.verdict.record_answer(reason))
         if self.verdict.is_changing:
             if self._settings.retry_seconds is not None:
                 self._schedule_check(self._settings.retry_seconds)
-        elif reason and self._settings.down_seconds is not None:
+        elif reason and self._settings.down_seconds is not None and self.failed_at > self._usual_interval_until:
             self._schedule_check(self._settings.down_seconds)
 
     def stop(self) -> None:

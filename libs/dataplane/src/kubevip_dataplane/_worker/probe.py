@@ -235,7 +235,7 @@ class Probe:
         """The bytes that the backend has sent since the last request."""
         self.is_timed_out = False
         self.has_reply = False
-        """Whether the backend has sent something or refused the connection, which shows that the network works."""
+        """Whether the backend has accepted or refused the connection, which shows that the network works."""
 
     def begin(self) -> None:
         """Begin to connect."""
@@ -283,6 +283,7 @@ class Probe:
             self.end(os.strerror(code).lower() if code else "it ended the connection")
             return
         self._is_connected = True
+        self.has_reply = True
         if self._settings.connect_seconds is not None:
             self._loop.call_at(self._loop.now + self._settings.timeout_seconds, self._time_out)
         header = self._settings.header_for(self._target, sock)
@@ -344,7 +345,6 @@ class Probe:
         try:
             while (room := MAX_RESPONSE_BYTES - len(self.answer)) and (data := self._sock.recv(room)):
                 self.answer += data
-                self.has_reply = True
         except BlockingIOError:
             is_complete = False
         except OSError as caught:  # earlier bytes count: many servers end TLS without close_notify
