@@ -404,7 +404,7 @@ def test_thousand_certificates_do_not_move_the_address():
         (home / "next.yaml").write_text(yaml.safe_dump(config))
         cluster.run("n1", "kubevip apply next.yaml")
         # Each member tests each record with a handshake. On two idle CPUs that takes half of this time.
-        cluster.wait_for_copies("n1", "n2", "n3", seconds=50)
+        cluster.wait_for_copies("n1", "n2", "n3", seconds=40)
         cluster.run("n3", f"kubevip acme renew {' '.join(names[::200])}")
         for name in names[::200]:
             cluster.wait_for_site(name)
