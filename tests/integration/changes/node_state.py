@@ -7,6 +7,7 @@ import json
 import os
 import re
 import signal
+from contextlib import suppress
 from pathlib import Path
 
 from tests.support.networks.routed import kernel_routes, run
@@ -58,9 +59,8 @@ def read_proxy_state(node):
 
 def _read_settings(node, programs):
     for pid in node.daemon.tree():
-        if any(it in command_line(pid) for it in programs) and _catches_signal(pid):
+        if any(it in command_line(pid) for it in programs) and _send_signal(pid):
             file = node.file.with_name(str(pid))
-            os.kill(pid, signal.SIGRTMIN)
             wait_until(lambda file=file, pid=pid: file.exists() or not command_line(pid))
             if file.exists():
                 for name, settings in json.loads(file.read_text().replace(str(file.parent), "")):
@@ -68,10 +68,14 @@ def _read_settings(node, programs):
                 file.unlink()
 
 
-def _catches_signal(pid):
-    """Return False for a process that has only just started, which the signal would end."""
-    caught = re.search(r"SigCgt:\s+(\w+)", Path(f"/proc/{pid}/status").read_text())[1]
-    return int(caught, 16) >> (signal.SIGRTMIN - 1) & 1
+def _send_signal(pid):
+    """Return False for a process that has just ended, or has only just started, so that the signal would end it."""
+    with suppress(FileNotFoundError, ProcessLookupError):
+        caught = re.search(r"SigCgt:\s+(\w+)", Path(f"/proc/{pid}/status").read_text())[1]
+        if int(caught, 16) >> (signal.SIGRTMIN - 1) & 1:
+            os.kill(pid, signal.SIGRTMIN)
+            return True
+    return False
 
 
 def _read_envoy_files(node):
