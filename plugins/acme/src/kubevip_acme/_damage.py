@@ -38,8 +38,8 @@ _BLANK_START = bytes.fromhex(
 )
 _BLANK_END = bytes.fromhex("300a06082a8648ce3d04030203020000")
 _POINT_BYTES = 65
-#: What precedes the secret part of a P-256 key in PKCS #8, and what leads from it into the point. OpenSSL overlooks
-#: some changes in both, such as a version number that the ACME client refuses.
+#: In PKCS #8, a P-256 key has these fixed bytes before and after its secret part. OpenSSL ignores some changes in them,
+#: such as a wrong version number, which the ACME client refuses.
 _KEY_START = bytes.fromhex("308187020100301306072a8648ce3d020106082a8648ce3d030107046d306b0201010420")
 _KEY_MIDDLE = bytes.fromhex("a14403420004")
 
