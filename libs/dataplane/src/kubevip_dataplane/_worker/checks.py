@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections import deque
 from functools import partial
+from math import ceil
 from typing import TYPE_CHECKING
 
 from kubevip_dataplane._worker.datagram_probe import DatagramProbe
@@ -136,7 +137,7 @@ class Checker:
         """Why no backend can be checked; "" if the checks run."""
         self._new_results: dict[str, str] = {}
         self._failing_since = float("-inf")  # when the last backend to go down began to fail
-        self._rising_since = float("-inf")  # when the last unreachable backend returned
+        self._rising_since = 0.0  # when the last unreachable backend returned
         self._unconfirmed: set[str] = set()  # as reported last
         self._is_report_due = False
         self._reported_at = float("-inf")
@@ -183,11 +184,12 @@ class Checker:
         """Report the verdict after an answer, if it is news or the backend is unconfirmed."""
         key = backend.target.key
         reason = backend.verdict.reason
-        if backend.rising_since > self._rising_since:
-            self._rising_since = backend.rising_since
-            if self._settings.down_seconds is not None:  # a switch to it waits for the backends that are down
-                for other in self._backends.values():
-                    other.ignore_down_interval(backend.rising_since)
+        # A switch to a backend that has returned waits for those that are down. Whole seconds keep this loop rare
+        # when thousands return.
+        if self._settings.down_seconds is not None and backend.rising_since > ceil(self._rising_since):
+            for other in self._backends.values():
+                other.ignore_down_interval(ceil(backend.rising_since))
+        self._rising_since = max(self._rising_since, backend.rising_since)
         if reason:
             if backend.failing_since < self._rising_since < backend.failed_at:
                 backend.failing_since = self._loop.now  # the network may have gone again
