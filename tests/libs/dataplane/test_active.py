@@ -50,6 +50,12 @@ async def test_node_that_starts_without_its_network_records_no_switch():
     assert node.records._unwritten == {}
 
 
+async def test_node_that_starts_without_dns_waits_for_the_first_checks():
+    node = Node()
+    node.active("abc")
+    assert [node.active("ab", "c"), node.active("b", "ac"), node.active()] == ["", "", "a"]
+
+
 async def test_switch_waits_until_the_next_backend_has_passed():
     node = Node()
     assert [node.active(), node.active("a", "", "c"), node.active("a"), node.active("a", "", "c")] == [*"aacc"]

@@ -193,6 +193,16 @@ def test_lost_probe_does_not_wait_for_the_interval_of_a_dead_backend(make_bench)
     assert (bench.time - returned_at < 5, bench.checker.list_unconfirmed()) == (True, [])
 
 
+def test_lost_probe_keeps_a_down_interval_that_is_shorter(make_bench):
+    dead, standby = Server(), Server()
+    bench = make_bench(dead, standby, type="http", timeoutSeconds=600.0, intervalSeconds=10.0, downSeconds=1.0)
+    bench.answer(dead, BAD)
+    bench.answer(standby, GOOD, NOTHING, GOOD)
+    returned_at = bench.time
+    bench.answer(dead, BAD, BAD, BAD)
+    assert bench.time - returned_at < 3
+
+
 @pytest.mark.parametrize("refusal", [BAD, b""])
 def test_promoted_standby_waits_for_no_other_backend(make_bench, refusal):
     primary, standby, replica = Server(), Server(), Server()

@@ -87,12 +87,14 @@ class SingleBackend:
         self._records = records
         self._changed = changed
         self._current = ""
+        self._has_chosen = False
         self._is_recorded = False  # each choice is recorded once, so two nodes that disagree cannot take turns for ever
 
     def leave(self) -> None:
         """Forget the choice, and stop following the record, until the next call of `choose`."""
         self._records.followers.pop(self, None)
         self._current = ""
+        self._has_chosen = False
 
     def choose(
         self,
@@ -116,7 +118,7 @@ class SingleBackend:
         recorded = self._records.read(key)
         decides = is_serving or not self._records.is_shared
 
-        if not self._current and unchecked and (recorded not in usable or recorded in unchecked):
+        if not self._has_chosen and unchecked and (recorded not in usable or recorded in unchecked):
             return Inactive(frozenset(ordered), is_undecided=True)
         preferred = [text for text in (recorded, self._current if decides else "") if text in usable]
         expected = recorded if recorded in ordered else next(iter(ordered), "")
@@ -128,6 +130,7 @@ class SingleBackend:
         if active != self._current or not decides:
             self._is_recorded = False
         self._current = active
+        self._has_chosen |= active in usable
 
         is_news = active != (recorded or next(iter(ordered), ""))
         if decides and is_news and not self._is_recorded and active in usable and active not in unchecked:

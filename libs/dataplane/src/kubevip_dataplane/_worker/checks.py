@@ -186,7 +186,8 @@ class Checker:
         reason = backend.verdict.reason
         # A switch to a backend that has returned waits for those that are down. Whole seconds keep this loop rare
         # when thousands return.
-        if self._settings.down_seconds is not None and backend.rising_since > ceil(self._rising_since):
+        has_long_pauses = (self._settings.down_seconds or 0.0) > self._settings.interval_seconds
+        if has_long_pauses and backend.rising_since > ceil(self._rising_since):
             for other in self._backends.values():
                 other.ignore_down_interval(ceil(backend.rising_since))
         self._rising_since = max(self._rising_since, backend.rising_since)
